@@ -15,6 +15,16 @@ use crate::executor::{self, Launch};
 use crate::networks::Networks;
 use crate::staging;
 
+/// Returns `berth-transfer` and the connectors next to it: `berth-connect` and `berth-connect-NAME`.
+fn with_connectors(program: &Path) -> Vec<PathBuf> {
+    let siblings = program.parent().and_then(|dir| dir.read_dir().ok()).into_iter().flatten().flatten();
+    let connectors = siblings.map(|entry| entry.path()).filter(|path| {
+        let suffix = path.file_name().and_then(|name| name.to_str()?.strip_prefix("berth-connect"));
+        suffix.is_some_and(|suffix| suffix.is_empty() || suffix.starts_with('-')) && path.is_file()
+    });
+    connectors.chain([program.to_owned()]).collect()
+}
+
 impl Launcher {
     pub(super) fn build_spec(&self, launch: &Launch, image: Option<Image>) -> Result<LaunchSpec, Error> {
         let transfer = &self.host.config.transfer_program;
@@ -60,7 +70,7 @@ impl Launcher {
             read_only: volume.read_only,
         });
         let upload = upload.transpose().map_err(Error::Upload)?;
-        let transfer_binary =
+        let transfer_binaries =
             transfer.iter().filter(|_| matches!(launch.params.program, executor::Program::Transfer));
         config.policy.create_tenant_dirs(launch);
         let mut sandbox = self.host.isolation.sandbox.then(|| SandboxSpec {
@@ -79,7 +89,7 @@ impl Launcher {
                 .policy
                 .host_paths_for(launch)
                 .into_iter()
-                .chain(transfer_binary.cloned())
+                .chain(transfer_binaries.flat_map(|program| with_connectors(program)))
                 .collect(),
             writable_paths: config.policy.writable_paths_for(launch),
             writable_paths_owner: launch.files_user(),
