@@ -5,6 +5,7 @@
 
 mod bench;
 mod command;
+mod connect;
 mod dist;
 mod guest;
 mod host;

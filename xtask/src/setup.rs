@@ -32,6 +32,9 @@ pub(crate) enum Prerequisite {
     Docker,
     Postgres,
     MariaDb,
+    MongoDb,
+    /// A Python interpreter with the libraries that check the results of connectors.
+    ConnectorClients,
     Azurite,
     SeaweedFs,
     FakeGcs,
@@ -116,6 +119,8 @@ impl Environment {
             PackagingTools => return dist::require(host, true),
             Postgres => ("BERTH_TEST_POSTGRES", stores::postgres(host)?),
             MariaDb => ("BERTH_TEST_MARIADB", stores::mariadb(host)?),
+            MongoDb => ("BERTH_TEST_MONGODB", stores::mongodb(host)?),
+            ConnectorClients => ("BERTH_TEST_CLIENTS", stores::connector_clients(host)?),
             Azurite => ("BERTH_TEST_AZURITE", stores::azurite(host)?),
             SeaweedFs => ("BERTH_TEST_SEAWEEDFS", stores::seaweedfs(host)?),
             FakeGcs => ("BERTH_TEST_GCS", stores::fake_gcs(host)?),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 
-use super::packages;
+use super::{Venv, packages};
 use crate::command::{command, find, quiet};
 use crate::host::Host;
 
@@ -17,6 +17,9 @@ const SEAWEEDFS: &str = "seaweedfs=4.18";
 const FAKE_GCS: &str = "github.com/fsouza/fake-gcs-server@v1.56.1";
 /// The independent client with which tests inspect object stores.
 const RCLONE: &str = "rclone=1.73.3";
+const MONGODB: &str = "mongodb=8.0";
+/// The independent clients with which tests inspect MongoDB and Parquet files.
+const CONNECTOR_CLIENTS: [&str; 2] = ["pymongo>=4.10,<5", "pyarrow>=21"];
 
 pub(super) fn sshd(host: &Host) -> Result<PathBuf> {
     host.require(&[("sshd", "openssh-server")])?;
@@ -48,6 +51,18 @@ pub(super) fn mariadb(host: &Host) -> Result<PathBuf> {
         ("my_print_defaults", "mariadb-client-core"),
     ])?;
     find("mariadbd").context("cannot find mariadbd")
+}
+
+pub(super) fn mongodb(host: &Host) -> Result<PathBuf> {
+    Ok(packages::conda(host, &[MONGODB])?.join("bin/mongod"))
+}
+
+/// Returns a Python interpreter that has the clients.
+pub(super) fn connector_clients(host: &Host) -> Result<PathBuf> {
+    Venv::require(host)?;
+    let venv = Venv::named("connectors")?;
+    venv.install(&CONNECTOR_CLIENTS)?;
+    Ok(venv.bin_dir().join("python"))
 }
 
 pub(super) fn seaweedfs(host: &Host) -> Result<PathBuf> {

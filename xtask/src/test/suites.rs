@@ -10,7 +10,7 @@ use super::{Context, alerts, layers, node, python};
 use crate::command::{cargo, run};
 use crate::setup::Prerequisite::{self, *};
 use crate::setup::STORES;
-use crate::{dist, guest};
+use crate::{connect, dist, guest};
 
 pub(super) const DEFAULT: &str = "default";
 
@@ -113,6 +113,20 @@ pub(super) const SUITES: &[Suite] = &[
                 &[OpenSearch, Postgres, Azurite],
                 "cluster",
                 &["search_example"],
+            ),
+        ],
+    },
+    Suite {
+        name: "connectors",
+        about: "berth-connect against MongoDB and pyarrow, and the conformance test of connectors",
+        steps: &[
+            lint("connectors: lints", &[], |_| connect::lint()),
+            other("connectors: berth-connect", &[], |_| connect::build_and_test()),
+            tests(
+                "connectors: transfers",
+                &[MongoDb, Postgres, ConnectorClients],
+                "integration",
+                &["connectors::"],
             ),
         ],
     },

@@ -3,6 +3,7 @@
 
 mod archives;
 mod backups;
+mod connectors;
 mod corruption;
 mod credentials;
 mod databases;

@@ -1,0 +1,109 @@
+//! Connectors, with results checked by pymongo, pyarrow and PostgreSQL.
+//!
+//! These tests need `berth-connect` next to `berth-transfer`, and `BERTH_TEST_MONGODB`, `BERTH_TEST_POSTGRES` and
+//! `BERTH_TEST_CLIENTS`, a Python interpreter with both libraries. `cargo xtask test connectors` provides them.
+
+mod conformance;
+mod mongodb;
+mod parquet;
+mod protocol;
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::{env, fs};
+
+use anyhow::{Context as _, Result, ensure};
+use nix::sys::signal::Signal;
+
+use crate::databases::servers::start_postgres;
+use crate::support::{Run, Server, Workspace, env_or_skip, free_port, stdout_of, wait_for};
+
+/// A workspace with the connection `crm` to PostgreSQL, and optionally `docs` to MongoDB.
+struct Fixture {
+    postgres: Server,
+    mongod: Option<Server>,
+    python: PathBuf,
+    /// Last, so that the servers stop before their files are deleted.
+    workspace: Workspace,
+}
+
+impl Fixture {
+    fn start() -> Result<Option<Fixture>> {
+        let (Some(postgres), Some(python)) =
+            (env_or_skip("BERTH_TEST_POSTGRES")?, env_or_skip("BERTH_TEST_CLIENTS")?)
+        else {
+            return Ok(None);
+        };
+        let workspace = Workspace::new()?;
+        let postgres = start_postgres(&postgres, workspace.dir())?;
+        let endpoint = format!("127.0.0.1:{}/postgres", postgres.port);
+        workspace.connect("crm", &format!("kind=pg\nendpoint={endpoint}\naccount=postgres\n\n"))?;
+        let fixture = Fixture { postgres, mongod: None, python, workspace };
+        wait_for("PostgreSQL", || fixture.sql("SELECT 1").ok())?;
+        Ok(Some(fixture))
+    }
+
+    fn with_mongodb() -> Result<Option<Fixture>> {
+        Fixture::start()?.map_or(Ok(None), |fixture| fixture.start_mongodb(&[]))
+    }
+
+    fn start_mongodb(self, arguments: &[String]) -> Result<Option<Fixture>> {
+        let Some(program) = env_or_skip("BERTH_TEST_MONGODB")? else { return Ok(None) };
+        let (port, data) = (free_port()?, self.workspace.path("mongodb"));
+        fs::create_dir(&data)?;
+        let mut command = Command::new(program);
+        command.args(["--bind_ip=127.0.0.1", "--nounixsocket", "--setParameter=enableTestCommands=1"]);
+        command.arg(format!("--port={port}")).arg("--dbpath").arg(data).args(arguments);
+        let mongod = Server::start(&mut command, port, &self.workspace.path("mongod.log"), Signal::SIGKILL)?;
+        self.workspace
+            .connect("docs", &format!("kind=mongodb\nauth=anonymous\nendpoint=127.0.0.1:{port}/shop\n\n"))?;
+        Ok(Some(Fixture { mongod: Some(mongod), ..self }))
+    }
+
+    /// Runs a transfer. Connectors in the workspace and the example are on its `PATH`.
+    fn copy(&self, from: &str, to: &str, options: &str) -> Result<Run> {
+        let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/connector");
+        let path = format!("{}:{example}:{}", self.workspace.dir().display(), env::var("PATH")?);
+        Run::of(self.workspace.command(&format!("from {from}\nto {to}\n{options}"))?.env("PATH", path))
+    }
+
+    /// Runs SQL, and returns the first value of the first row.
+    fn sql(&self, text: &str) -> Result<String> {
+        let config = format!("host=127.0.0.1 port={} user=postgres", self.postgres.port);
+        let messages = postgres::Client::connect(&config, postgres::NoTls)?.simple_query(text);
+        let messages = messages.with_context(|| text.to_owned())?;
+        let value = messages.iter().find_map(|message| match message {
+            postgres::SimpleQueryMessage::Row(row) => row.get(0),
+            _ => None,
+        });
+        Ok(value.unwrap_or_default().to_owned())
+    }
+
+    /// Checks that two PostgreSQL tables have the same rows.
+    fn ensure_equal(&self, one: &str, other: &str) -> Result<()> {
+        let difference = format!(
+            "(TABLE {one} EXCEPT ALL TABLE {other}) UNION ALL (TABLE {other} EXCEPT ALL TABLE {one})"
+        );
+        let rows = self.sql(&format!("SELECT string_agg(d::text, ' ') FROM ({difference}) d"))?;
+        ensure!(rows.is_empty(), "{one} and {other} differ: {rows}");
+        Ok(())
+    }
+
+    /// Runs Python code, indented by eight spaces after its first line, in the workspace.
+    /// `db` is the database of the connection `docs`.
+    fn python(&self, code: &str) -> Result<String> {
+        let client = self.mongod.as_ref().map_or_else(
+            || "import pyarrow as pa, pyarrow.parquet as pq".to_owned(),
+            |mongod| {
+                format!(
+                    "import pymongo; from bson import *; db = pymongo.MongoClient(port={}).shop",
+                    mongod.port
+                )
+            },
+        );
+        let imports =
+            "from datetime import date, datetime, time, timezone; from decimal import Decimal; import uuid";
+        let script = format!("{client}\n{imports}\nif True:\n        {code}");
+        stdout_of(Command::new(&self.python).args(["-c", &script]).current_dir(self.workspace.dir()))
+    }
+}

@@ -1,0 +1,69 @@
+//! What every connector must do. To test your own, put it on `PATH` and set `BERTH_TEST_CONNECTION` to its
+//! connection file. The test overwrites the table `conformance`.
+
+use std::{env, fs};
+
+use anyhow::Result;
+
+use super::Fixture;
+
+const SOURCE: &str = r#"
+    CREATE TABLE source (id bigint PRIMARY KEY, flag boolean, small smallint, amount numeric(30,10), ratio float8,
+        note text, data bytea, day date, at timestamptz(3), token uuid, doc jsonb);
+    INSERT INTO source VALUES
+        (9223372036854775807, true, -32768, 12345678901234567890.0123456789, 0.1, E'a,"b"\n\\ é 😀', '\x00ff',
+            '0001-01-01', '1969-12-31 23:59:59.999+00', '00000000-0000-4000-8000-0000000000ff', '{"a": [1, null, 2.5]}'),
+        (-1, false, 0, -0.0000000001, '-Infinity', '', '', '9999-12-31', '9999-12-31 23:59:59+00', NULL, 'null'),
+        (0, NULL, NULL, NULL, 1e300, NULL, NULL, NULL, NULL, NULL, NULL);
+    INSERT INTO source (id, note) SELECT n, repeat('x', 200) FROM generate_series(1, 5000) n;
+    CREATE TABLE expected AS TABLE source;
+    CREATE TABLE returned (LIKE source)"#;
+
+fn check(fixture: &Fixture, scheme: &str, connection: &str) -> Result<()> {
+    let table = &format!("{scheme}://{connection}/conformance");
+    let ensure_expected = || {
+        // A store may add a column of its own, and return dates as timestamps.
+        fixture.copy(table, "pg://crm/returned", "new_columns ignore\ncast day=zone=UTC")?.expect(0, "")?;
+        fixture.ensure_equal("expected", "returned")
+    };
+    fixture.sql(SOURCE)?;
+    fixture.copy(&format!("{table}_absent"), "pg://crm/returned", "")?.expect(66, "does not exist")?;
+
+    // Values survive a round trip.
+    fixture.copy("pg://crm/source", table, "verify read_back")?.expect(0, "")?.expect_output("rows", 5003)?;
+    ensure_expected()?;
+
+    // A replacement removes the other rows, and a merge keeps them.
+    fixture.sql("DELETE FROM source WHERE id = 7; DELETE FROM expected WHERE id = 7")?;
+    fixture.copy("pg://crm/source", table, "")?.expect(0, "")?;
+    fixture
+        .sql("UPDATE source SET note = 'new' WHERE id = 8; UPDATE expected SET note = 'new' WHERE id = 8")?;
+    fixture.sql("DELETE FROM source WHERE id = 9")?;
+    fixture.copy("pg://crm/source", table, "rows merge\nonly verify")?.expect(79, "1 rows are missing")?;
+    fixture.copy("pg://crm/source", table, "rows merge\nverify read_back")?.expect(0, "")?;
+    ensure_expected()?;
+
+    // A load that is abandoned changes nothing: first after several frames, and then without any rows.
+    fixture.sql("UPDATE source SET note = 'lost'")?;
+    fixture.workspace.write("notes.csv", "id,extra\n1,x\n")?;
+    let unmatched = "lookup $DIR/notes.csv\nby id\ntake extra\ndrop extra\nexact true";
+    fixture.copy("pg://crm/source", table, unmatched)?.expect(79, "exact")?;
+    fixture.sql("TRUNCATE source")?;
+    fixture.copy("pg://crm/source", table, "")?.expect(79, "allow_empty")?;
+    ensure_expected()
+}
+
+#[test]
+fn mongodb() -> Result<()> {
+    Fixture::with_mongodb()?.map_or(Ok(()), |fixture| check(&fixture, "mongodb", "docs"))
+}
+
+#[test]
+fn custom() -> Result<()> {
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    let example = || Ok("kind=connector\nprogram=sqlite\nauth=anonymous\nendpoint=test.db\n\n".to_owned());
+    fixture
+        .workspace
+        .connect("own", &env::var_os("BERTH_TEST_CONNECTION").map_or_else(example, fs::read_to_string)?)?;
+    check(&fixture, "connector", "own")
+}

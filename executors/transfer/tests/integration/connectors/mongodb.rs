@@ -1,0 +1,163 @@
+//! MongoDB as a source and a destination.
+
+use std::process::Stdio;
+
+use anyhow::{Context as _, Result, ensure};
+
+use super::Fixture;
+use crate::support::{PrivateCa, wait_for};
+
+#[test]
+fn copy_between_collections_keeps_all_types_and_missing_fields() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.python(
+        r"db.a.insert_many([
+            {'_id': ObjectId(), 'n': 1, 'at': datetime(2026, 1, 31), 'ref': ObjectId(), 'maybe': None, 'same': 'x',
+                'nested': {'z': Int64(1), 'a': [1.0, -0.0, Decimal128('1.50'), Binary(b'x', 128), Regex('a', 'i')]}},
+            {'_id': 7, 'n': Int64(1), 'at': DatetimeMS(2**62), 'ref': ObjectId(), 'same': None},
+            {'_id': '7', 'n': float('nan'), 'at': Timestamp(1, 2), 'ref': None, 'maybe': MinKey(), 'same': ''}])",
+    )?;
+    fixture.copy("mongodb://docs/a", "mongodb://docs/b", "verify read_back")?.expect(0, "")?;
+    fixture.python(
+        "options = CodecOptions(datetime_conversion=DatetimeConversion.DATETIME_MS)
+        read = lambda name: [encode(dict(sorted(d.items()))) for d in db[name].with_options(options).find().sort('_id')]
+        assert read('a') == read('b'), (read('a'), read('b'))",
+    )?;
+    Ok(())
+}
+
+#[test]
+fn fields_become_typed_columns_and_can_be_filtered_and_loaded_incrementally() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.python(
+        "db.a.insert_many([{'_id': n, 'at': datetime(2020, 1, n), 'price': n, 'big': n} for n in range(1, 21)])
+        db.a.insert_one({'_id': 21, 'at': datetime(2020, 2, 1), 'price': 0.5, 'big': 2**40, 'rare': {'a': [1]}})",
+    )?;
+    let incremental = "rows merge\nnewer_by at";
+    fixture.copy("mongodb://docs/a", "pg://crm/a", incremental)?.expect(0, "")?.expect_output("rows", 21)?;
+    let types = "SELECT string_agg(udt_name, ' ' ORDER BY ordinal_position) FROM information_schema.columns";
+    ensure!(fixture.sql(&format!("{types} WHERE table_name = 'a'"))? == "int4 timestamptz float8 int8 jsonb");
+    ensure!(fixture.sql("SELECT rare FROM a WHERE _id = 21")? == r#"{"a": [1]}"#);
+
+    fixture.python("db.a.update_one({'_id': 1}, {'$set': {'at': datetime(2020, 3, 1), 'price': 9}})")?;
+    fixture.copy("mongodb://docs/a", "pg://crm/a", incremental)?.expect(0, "")?.expect_output("rows", 2)?;
+    ensure!(fixture.sql("SELECT price FROM a WHERE _id = 1")? == "9");
+
+    let query = |query: &str| fixture.copy("mongodb://docs/a", "$DIR/a.csv", &format!("query {query}"));
+    query(r#"{"at": {"$gte": {"$date": "2020-02-01T00:00:00Z"}}}"#)?
+        .expect(0, "")?
+        .expect_output("rows", 2)?;
+    query(r#"[{"$group": {"_id": 1, "n": {"$sum": 1}}}]"#)?.expect(0, "")?;
+    ensure!(fixture.workspace.read("a.csv")? == b"_id,n\n1,21\n");
+    query(r#"[{"$out": "b"}]"#)?.expect(64, "it writes to a collection")?;
+    query(r#"[{"$nothing": 1}]"#)?.expect(64, "correct the location or the `query`").map(drop)
+}
+
+#[test]
+fn table_keeps_its_types_and_loses_digits_only_with_a_cast() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.sql(
+        "CREATE TABLE t (a int, b text, at timestamptz, amount numeric, tags int[], PRIMARY KEY (b, a));
+        INSERT INTO t VALUES (1, 'x', '2026-01-31 02:00:00.123456+00', 1.50, '{1,2}')",
+    )?;
+    fixture.copy("pg://crm/t", "mongodb://docs/t", "")?.expect(79, "cast: {at: round}")?;
+    fixture.python("assert db.list_collection_names() == []")?;
+    fixture.copy("pg://crm/t", "mongodb://docs/t", "cast at=round\nverify read_back")?.expect(0, "")?;
+    fixture.python(
+        "assert list(db.t.find()) == [{'_id': {'b': 'x', 'a': 1}, 'a': 1, 'b': 'x', 'tags': [1, 2],
+            'at': datetime(2026, 1, 31, 2, 0, 0, 123000), 'amount': Decimal128('1.50')}], list(db.t.find())",
+    )?;
+    Ok(())
+}
+
+#[test]
+fn import_of_extended_json_keeps_the_indexes_and_reports_bad_documents() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.python(
+        "db.create_collection('a', validator={'n': {'$gte': 0}}).create_index('n', unique=True)
+        db.a.insert_one({'_id': 'old', 'n': 1})",
+    )?;
+    let lines = [
+        r#"{"_id": {"$oid": "0123456789abcdef01234567"}, "n": {"$numberLong": "1"}, "s": "5", "x": null}"#,
+        r#"{"_id": 2, "n": 2, "at": {"$date": "2026-01-31T00:00:00Z"}}"#,
+        r#"{"_id": 2, "n": 3}"#,
+        r#"{"_id": 4, "n": 2}"#,
+        r#"{"_id": 5, "n": -1}"#,
+        r#"{"n": 6}"#,
+    ];
+    fixture.workspace.write("a.json", lines.join("\n"))?;
+    fixture.copy("$DIR/a.json", "mongodb://docs/a", "bad_rows 3")?.expect(79, "nothing was changed")?;
+    fixture.python("assert db.a.distinct('_id') == ['old'] and db.list_collection_names() == ['a']")?;
+    fixture.copy("$DIR/a.json", "mongodb://docs/a", "bad_rows 4")?.expect(0, "")?.expect_output("rows", 2)?;
+    fixture.python(
+        "first, second = db.a.find().sort('n')
+        assert first == {'_id': ObjectId('0123456789abcdef01234567'), 'n': 1, 's': '5', 'x': None}, first
+        assert type(first['n']) is Int64 and second == {'_id': 2, 'n': 2, 'at': datetime(2026, 1, 31)}
+        assert db.a.index_information()['n_1']['unique'] and 'validator' in db.a.options()",
+    )?;
+    Ok(())
+}
+
+#[test]
+fn killed_or_overtaken_load_publishes_nothing_and_the_next_one_cleans_up() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.sql(
+        "CREATE TABLE t AS SELECT n AS _id, repeat('x', 100) AS note FROM generate_series(1, 30000) n",
+    )?;
+    fixture.python("db.t.insert_one({'_id': 'old'})")?;
+    let staged = "print(*(n for n in db.list_collection_names() if n != 't' and db[n].find_one()), end='')";
+    let start_slow_load = |previous: &str| {
+        let mut command =
+            fixture.workspace.command("from pg://crm/t\nto mongodb://docs/t\nmax_rate 200000\n")?;
+        let child = command.stderr(Stdio::null()).spawn()?;
+        let is_new = |name: &String| !name.is_empty() && name != previous;
+        anyhow::Ok((child, wait_for("staged rows", || fixture.python(staged).ok().filter(is_new))?))
+    };
+    let (mut killed, name) = start_slow_load("")?;
+    killed.kill().and_then(|()| killed.wait())?;
+    let (mut overtaken, _) = start_slow_load(&name)?;
+    fixture.python("assert db.t.distinct('_id') == ['old']")?;
+
+    fixture.copy("pg://crm", "mongodb://docs/t", "query SELECT 'new' AS _id")?.expect(0, "")?;
+    ensure!(overtaken.wait()?.code() == Some(73));
+    fixture.python("assert db.t.distinct('_id') == ['new'] and db.list_collection_names() == ['t']").map(drop)
+}
+
+#[test]
+fn read_that_breaks_off_fails() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.python(
+        "db.a.insert_many([{'n': n} for n in range(1000)])
+        fault = {'failCommands': ['getMore'], 'closeConnection': True}
+        db.client.admin.command('configureFailPoint', 'failCommand', mode={'skip': 1}, data=fault)",
+    )?;
+    fixture.copy("mongodb://docs/a", "$DIR/a.csv", "")?.expect(69, "cannot read mongodb://docs/a")?;
+    ensure!(!fixture.workspace.path("a.csv").exists());
+    Ok(())
+}
+
+#[test]
+fn authenticates_and_verifies_the_server() -> Result<()> {
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    let ca = PrivateCa::new()?;
+    ca.write_server_files(fixture.workspace.dir())?;
+    fixture.workspace.sh("cat server.key >> server.pem")?;
+    let file = |option: &str, name| format!("--{option}={}", fixture.workspace.path(name).display());
+    let mut arguments = vec![file("tlsCertificateKeyFile", "server.pem"), file("tlsCAFile", "ca.pem")];
+    arguments.extend(
+        ["--auth", "--tlsMode=allowTLS", "--tlsAllowConnectionsWithoutCertificates"].map(String::from),
+    );
+    let Some(fixture) = fixture.start_mongodb(&arguments)? else { return Ok(()) };
+    fixture.python("db.client.admin.command('createUser', 'ann', pwd='p@ss:/', roles=['root'])")?;
+    let port = fixture.mongod.as_ref().context("no server")?.port;
+    let copy = |settings: &str, password: &str| {
+        let connection =
+            format!("kind=mongodb\nendpoint=127.0.0.1:{port}/shop\naccount=ann\n{settings}\n{password}");
+        fixture.workspace.connect("docs", &connection)?;
+        fixture.copy("pg://crm", "mongodb://docs/a", "query SELECT 1 AS n")
+    };
+    copy(&ca.setting(), "p@ss:/")?.expect(0, "")?;
+    copy(&ca.setting(), "wrong")?.expect(77, "password")?;
+    copy(&PrivateCa::new()?.setting(), "p@ss:/")?.expect(69, "certificate")?;
+    copy("tls=require\n", "p@ss:/")?.expect(0, "").map(drop)
+}

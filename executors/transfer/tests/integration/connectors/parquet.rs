@@ -1,0 +1,97 @@
+//! Parquet files as a source and a destination of rows.
+
+use anyhow::{Result, ensure};
+
+use super::Fixture;
+
+#[test]
+fn export_has_exact_types_and_can_create_the_table_again() -> Result<()> {
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    fixture.sql(
+        r#"CREATE TABLE t (id bigint, flag boolean, small smallint, amount numeric(38,10), ratio real, note text,
+            data bytea, day date, clock time, local timestamp(3), at timestamptz, token uuid, doc jsonb);
+        INSERT INTO t VALUES (-9223372036854775808, true, 7, -1234567890123456789012345678.0123456789, 0.5, '', '\x00ff',
+            '0001-01-01', '23:59:59.999999', '1969-12-31 23:59:59.999', '9999-12-31 23:59:59.000001+00',
+            '00000000-0000-4000-8000-0000000000ff', '{"a": 1}');
+        INSERT INTO t (id) SELECT generate_series(1, 5000)"#,
+    )?;
+    fixture
+        .copy("pg://crm/t", "$DIR/t.parquet", "verify read_back")?
+        .expect(0, "")?
+        .expect_output("rows", 5001)?;
+    fixture.python(
+        r#"table = pq.read_table('t.parquet')
+        types = [str(column.logical_type.type) for column in pq.ParquetFile('t.parquet').schema]
+        assert types[-2:] == ['UUID', 'JSON'] and table.schema.field('amount').type == pa.decimal128(38, 10), types
+        first, second = table.slice(0, 2).to_pylist()
+        assert list(first.values()) == [-2**63, True, 7, Decimal('-1234567890123456789012345678.0123456789'), 0.5, '',
+            b'\x00\xff', date(1, 1, 1), time(23, 59, 59, 999999), datetime(1969, 12, 31, 23, 59, 59, 999000),
+            datetime(9999, 12, 31, 23, 59, 59, 1, timezone.utc), uuid.UUID('00000000-0000-4000-8000-0000000000ff'),
+            '{"a": 1}'], first
+        assert set(second.values()) == {1, None} and len(table) == 5001"#,
+    )?;
+    fixture.copy("$DIR/t.parquet", "pg://crm/back", "verify read_back")?.expect(0, "")?;
+    fixture.ensure_equal("t", "back")?;
+
+    fixture.sql("UPDATE t SET at = 'infinity' WHERE id = 2")?;
+    fixture.copy("pg://crm/t", "$DIR/u.parquet", "")?.expect(79, "`infinity` in column `at`")?;
+    ensure!(!fixture.workspace.path("u.parquet").exists());
+    fixture.copy("pg://crm/t", "$DIR/u.parquet", "bad_rows 1")?.expect(0, "")?;
+    fixture.python("assert len(pq.read_table('u.parquet')) == 5000").map(drop)
+}
+
+#[test]
+fn import_reads_a_directory_with_nested_and_unsigned_values() -> Result<()> {
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    fixture.workspace.write("in/_SUCCESS", "")?;
+    fixture.python(
+        "for id, codec in enumerate(['snappy', 'gzip', 'zstd', 'lz4']):
+            pq.write_table(pa.table({
+                'id': [id], 'big': pa.array([2**64 - 1], pa.uint64()), 'at': pa.array([1001], pa.timestamp('ns', 'UTC')),
+                'wide': pa.array([Decimal('9' * 50)], pa.decimal256(50, 0)), 'label': pa.array(['a']).dictionary_encode(),
+                'nested': [{'list': [Decimal('0.10'), None], 'day': date(2026, 1, 31)}],
+                'map': pa.array([[(1, True)]], pa.map_(pa.int8(), pa.bool_()))}), f'in/{id}.parquet', compression=codec)",
+    )?;
+    let copy =
+        |options: &str| fixture.copy("$DIR/in/", "pg://crm/t", &format!("include *.parquet\n{options}"));
+    copy("")?.expect(79, "cast: {at: round}")?;
+    copy("cast at=round")?.expect(0, "")?.expect_output("rows", 4)?;
+    let row =
+        fixture.sql("SELECT concat_ws('|', big, extract(epoch FROM at), wide, label, nested, map) FROM t")?;
+    let nested = r#"{"day": "2026-01-31", "list": [0.10, null]}|{"1": true}"#;
+    ensure!(row == format!("18446744073709551615|0.000001|{}|a|{nested}", "9".repeat(50)), "{row}");
+    fixture.copy("$DIR/in/", "pg://crm/t", "")?.expect(64, "it is Parquet")?;
+
+    fixture.python("pq.write_table(pa.table({'id': ['x']}), 'in/other.parquet')")?;
+    copy("cast at=round")?.expect(79, "other.parquet: it has the columns id text")?;
+    fixture.workspace.sh("head -c 100 in/0.parquet > in/other.parquet")?;
+    copy("cast at=round")?.expect(79, "other.parquet").map(drop)
+}
+
+#[test]
+fn legacy_timestamps_are_exact_or_rejected() -> Result<()> {
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    fixture.python(
+        "for year in 2026, 9999:
+            table = pa.table({'at': [datetime(year, 1, 31, 0, 0, 0, 1), None]})
+            pq.write_table(table, f'{year}.parquet', use_deprecated_int96_timestamps=True)",
+    )?;
+    fixture.copy("$DIR/2026.parquet", "pg://crm/t", "")?.expect(0, "")?;
+    ensure!(fixture.sql("SELECT max(at) FROM t")? == "2026-01-31 00:00:00.000001");
+    fixture.copy("$DIR/9999.parquet", "pg://crm/t", "")?.expect(79, "INT96").map(drop)
+}
+
+#[test]
+fn collection_passes_through_a_file_and_a_file_can_be_looked_up() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture
+        .python("db.a.insert_one({'_id': 1, 'at': datetime(2026, 1, 31), 'tags': ['x'], 'n': Int64(2)})")?;
+    fixture.copy("mongodb://docs/a", "$DIR/a.parquet", "verify read_back")?.expect(0, "")?;
+    fixture.copy("$DIR/a.parquet", "mongodb://docs/b", "verify read_back")?.expect(0, "")?;
+    fixture.python("assert encode(db.a.find_one()) == encode(db.b.find_one())")?;
+    fixture
+        .copy("pg://crm", "$DIR/c.csv", "query SELECT 1 AS _id\nlookup $DIR/a.parquet\nby _id\ntake n")?
+        .expect(0, "")?;
+    ensure!(fixture.workspace.read("c.csv")? == b"_id,n\n1,2\n");
+    Ok(())
+}

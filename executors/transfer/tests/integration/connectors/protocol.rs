@@ -1,0 +1,56 @@
+//! A connector that misbehaves fails the transfer.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+
+use anyhow::{Result, ensure};
+
+use super::Fixture;
+
+/// Answers up to a read, sends one row, and then runs the statement in the connection's secret.
+const FAULTY: &str = r#"#!/usr/bin/env python3
+import json, os, struct, sys
+def send(tag, body):
+    data = json.dumps(body).encode()
+    os.write(1, tag + struct.pack(">I", len(data)) + data)
+while header := sys.stdin.buffer.read(5):
+    request = json.loads(sys.stdin.buffer.read(struct.unpack(">xI", header)[0]))
+    if request["request"] == "hello":
+        fault = request["connection"]["secret"]
+        send(b"C", {"reply": "hello", "version": 1, "capabilities": ["read", "teleport"]})
+    elif request["request"] == "describe":
+        send(b"C", {"reply": "columns", "columns": [{"name": "id", "type": "int32"}]})
+    else:
+        send(b"R", [["1"]])
+        exec(fault)
+"#;
+
+#[test]
+fn incomplete_or_malformed_stream_is_never_published() -> Result<()> {
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    fs::set_permissions(
+        fixture.workspace.write("berth-connect-faulty", FAULTY)?,
+        Permissions::from_mode(0o755),
+    )?;
+    let copy = |program: &str, fault: &str, options| {
+        fixture.workspace.connect("own", &format!("kind=connector\nprogram={program}\n\n{fault}"))?;
+        fixture.copy("connector://own/t", "$DIR/out.csv", options)
+    };
+    for (fault, code, message) in [
+        ("sys.exit(0)", 69, "ended without a reply"),
+        (r"os.write(1, b'R\0\0\0\x09[['); os.kill(os.getpid(), 9)", 69, "SIGKILL"),
+        ("send(b'C', {'reply': 'count', 'rows': 2})", 64, "it sent 1 of 2 rows"),
+        ("send(b'R', [['1', '2']])", 64, "wrong number of values"),
+        ("os.write(1, b'done')", 64, "unknown frame type"),
+        ("send(b'E', {'kind': 'access_denied', 'message': 'no'})", 77, "cannot read connector://own/t: no"),
+    ] {
+        copy("faulty", fault, "")?.expect(code, message)?;
+    }
+    let complete = "send(b'C', {'reply': 'count', 'rows': 1})";
+    copy("faulty", complete, "query x")?.expect(64, "does not support `query`")?;
+    copy("absent", complete, "")?.expect(64, "cannot start berth-connect-absent")?;
+    ensure!(!fixture.workspace.path("out.csv").exists());
+    copy("faulty", complete, "")?.expect(0, "")?;
+    ensure!(fixture.workspace.read("out.csv")? == b"id\n1\n");
+    Ok(())
+}
