@@ -33,7 +33,7 @@ pub(super) fn build(binaries: &Path, tree: &Path) -> Result<()> {
     let (bin, documents, manual) =
         (tree.join("bin"), tree.join("share/doc/berth"), tree.join("share/man/man1"));
     fs::create_dir_all(&bin)?;
-    for (name, _) in BINARIES {
+    for name in BINARIES {
         // Keep the symbol table for backtraces.
         quiet(command("objcopy", &["--strip-debug"]).args([binaries.join(name), bin.join(name)]))?;
     }
