@@ -47,6 +47,7 @@ pub(crate) enum Prerequisite {
     Yarn,
     Elasticsearch,
     OpenSearch,
+    Solr,
     Chromium,
     OidcProvider,
     Python,
@@ -131,6 +132,7 @@ impl Environment {
             Yarn => ("BERTH_TEST_YARN", remote::yarn(host)?),
             Elasticsearch => ("BERTH_TEST_ELASTICSEARCH", search::elasticsearch(host)?),
             OpenSearch => ("BERTH_TEST_OPENSEARCH", search::opensearch(host)?),
+            Solr => ("BERTH_TEST_SOLR", search::solr(host)?),
             OidcProvider => ("BERTH_TEST_OIDC_PROVIDER", oidc_provider(host)?),
             Chromium => {
                 host.require(&[("chromium", "chromium"), ("npm", "npm"), ("openssl", "openssl")])?;

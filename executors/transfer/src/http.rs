@@ -2,6 +2,7 @@
 
 pub(crate) mod limiter;
 pub(crate) mod one_shot;
+pub(crate) mod pager;
 
 use std::io::{self, Read};
 use std::sync::LazyLock;

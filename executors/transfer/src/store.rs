@@ -36,6 +36,7 @@ mod properties;
 pub mod s3;
 pub(crate) mod search;
 pub mod sftp;
+pub(crate) mod solr;
 pub(crate) mod sort;
 mod walk;
 pub mod web;

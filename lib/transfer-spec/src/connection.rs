@@ -93,7 +93,7 @@ const AZURE: &[Store] = &[Store::Azure, Store::AzureTable];
 const AWS: &[Store] = &[Store::S3];
 const GOOGLE: &[Store] = &[Store::Gcs];
 const CLOUDS: &[Store] = &[Store::Azure, Store::AzureTable, Store::S3, Store::Gcs];
-const DATABASES: &[Store] = &[Store::Postgres, Store::Mysql, Store::Search, Store::Mongodb, Store::Connector];
+const DATABASES: &[Store] = &[Store::Postgres, Store::Mysql, Store::Search, Store::Solr, Store::Mongodb, Store::Connector];
 
 #[rustfmt::skip]
 const PROVIDERS: [Provider; 18] = {
@@ -135,7 +135,7 @@ fn store_settings(store: Store) -> &'static [&'static str] {
             &["account", "endpoint", "tls", "ca", "client_cert"]
         }
         Store::S3 => &["endpoint", "region", "tls", "ca", "client_cert"],
-        Store::Gcs | Store::Search => &["endpoint", "tls", "ca", "client_cert"],
+        Store::Gcs | Store::Search | Store::Solr => &["endpoint", "tls", "ca", "client_cert"],
         Store::Mongodb => &["endpoint", "tls", "ca", "client_cert"],
         Store::Connector => &["program", "endpoint", "tls", "ca", "client_cert"],
         Store::Sftp => &["account", "endpoint", "host_key"],
@@ -254,7 +254,7 @@ pub fn check(kind: &str, settings: &Settings) -> Result<(), Error> {
     let required: &[&str] = match store {
         Store::Azure | Store::AzureTable if get(settings, "endpoint").is_none() => &["account"],
         Store::Postgres | Store::Mysql | Store::Sftp => &["endpoint", "account"],
-        Store::Search | Store::Mongodb => &["endpoint"],
+        Store::Search | Store::Solr | Store::Mongodb => &["endpoint"],
         Store::Connector => &["program"],
         _ => &[],
     };

@@ -21,7 +21,7 @@ impl Transfer<'_> {
 
     /// The destination stores rows or documents.
     fn loads_rows(&self) -> bool {
-        self.to.is_table() || self.to == Store::Search
+        self.to.is_table() || self.to.is_index()
     }
 
     /// Files are copied as they are, to a store of files.
@@ -46,7 +46,7 @@ impl Transfer<'_> {
     /// Both sides can be read again for a comparison.
     fn is_repeatable(&self) -> bool {
         let stores = [self.from, self.to];
-        !stores.contains(&Store::Pipe) && self.to != Store::Search && self.options.archive.is_none()
+        !stores.contains(&Store::Pipe) && !self.to.is_index() && self.options.archive.is_none()
     }
 }
 
@@ -120,7 +120,7 @@ const RULES: &[Rule] = &[
     rule("add", |o| !o.transforms.add.is_empty(), |t| t.has_rows(), ROWS),
     rule("cast", |o| !o.casts.is_empty(), |t| t.to.is_sql() || t.to.has_connector() || t.writes_parquet,
         "PostgreSQL, MySQL, MongoDB, a custom connector or a Parquet file as the destination"),
-    rule("types", |o| !o.types.is_empty(), |t| t.to.is_sql() || t.to == Store::Search,
+    rule("types", |o| !o.types.is_empty(), |t| t.to.is_sql() || t.to.is_index(),
         "a PostgreSQL or MySQL table or a search index as the destination"),
     rule("new_columns", |o| o.new_columns != NewColumns::Fail, |t| t.to.is_sql(), SQL_DESTINATION),
     rule("row_security", |o| o.row_security, |t| t.from == Store::Postgres, "PostgreSQL as the source"),
@@ -145,12 +145,16 @@ const RULES: &[Rule] = &[
         "a destination that can store a watermark with the rows; select the new rows with `query` instead"),
 
     // Search indexes.
-    rule("id", |o| o.id.is_some(), |t| t.to == Store::Search, "a search index as the destination"),
+    rule("id", |o| o.id.is_some(), |t| t.to.is_index(), "a search index as the destination"),
     rule("data_stream", |o| o.data_stream, |t| t.to == Store::Search && t.options.rows != RowsMode::Replace,
-        "a search index as the destination, and `rows: append` or `rows: merge`"),
+        "Elasticsearch or OpenSearch as the destination, and `rows: append` or `rows: merge`"),
+    rule("rows: append", |o| o.rows == RowsMode::Append, |t| t.to != Store::Solr,
+        "a destination other than Solr, where a document replaces the one with its ID (`rows: merge`)"),
+    rule("newer_by", |o| o.newer_by.is_some(), |t| t.to != Store::Solr,
+        "a destination other than Solr, which cannot store a watermark with the documents (select recent rows with `query`)"),
 
     // Verification.
-    rule("verify: read_back", |o| o.verify == Verify::ReadBack, |t| t.is_repeatable() || t.to == Store::Search,
+    rule("verify: read_back", |o| o.verify == Verify::ReadBack, |t| t.is_repeatable() || t.to.is_index(),
         "a transfer without an archive or a command"),
     rule("only verify", |o| o.mode == Mode::Verify, |t| t.is_repeatable(), REPEATABLE),
     rule("only verify", |o| o.mode == Mode::Verify, |t| !t.from.is_table() || t.to.is_table(),
@@ -174,7 +178,7 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
         reads_parquet: reads_parquet && !from.is_table(),
         writes_parquet: writes_parquet && from.is_table() && to.has_files(),
     };
-    if transfer.from == Store::Search {
+    if transfer.from.is_index() {
         return Err(Error::new("from", "a search index can only be a destination"));
     }
     if transfer.to == Store::Http {
@@ -236,6 +240,7 @@ mod tests {
             ("mysql://a/t", "pg://b/t", "row_security", "true"),
             ("pg://a/t", "mongodb://b/t", "rows", "append"),
             ("pg://a/t", "connector://b/t", "new_columns", "add"),
+            ("/in.csv", "solr://b/c", "rows", "append"),
         ] {
             assert_eq!(rejected(from, to, &[]), None, "{from} {to}");
             assert_eq!(rejected(from, to, &[(name, value)]).as_deref(), Some(name), "{from} {to}");

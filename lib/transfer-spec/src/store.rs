@@ -16,6 +16,7 @@ pub enum Store {
     AzureTable,
     /// Elasticsearch or OpenSearch.
     Search,
+    Solr,
     Mongodb,
     /// A store that a user's own connector reaches.
     Connector,
@@ -24,7 +25,7 @@ pub enum Store {
 impl Store {
     /// The stores that are reached through a connection, by URL scheme. The scheme is also the connection's
     /// `kind`.
-    pub const SCHEMES: [(&str, Store); 10] = [
+    pub const SCHEMES: [(&str, Store); 11] = [
         ("az", Store::Azure),
         ("s3", Store::S3),
         ("gs", Store::Gcs),
@@ -33,6 +34,7 @@ impl Store {
         ("mysql", Store::Mysql),
         ("aztable", Store::AzureTable),
         ("es", Store::Search),
+        ("solr", Store::Solr),
         ("mongodb", Store::Mongodb),
         ("connector", Store::Connector),
     ];
@@ -76,6 +78,11 @@ impl Store {
         matches!(self, Store::Postgres | Store::Mysql)
     }
 
+    /// Returns whether the store is a search index of any kind.
+    pub fn is_index(self) -> bool {
+        matches!(self, Store::Search | Store::Solr)
+    }
+
     /// Returns a noun phrase for messages.
     pub fn description(self) -> &'static str {
         match self {
@@ -90,6 +97,7 @@ impl Store {
             Store::Mysql => "MySQL",
             Store::AzureTable => "Azure Table Storage",
             Store::Search => "a search index",
+            Store::Solr => "Solr",
             Store::Mongodb => "MongoDB",
             Store::Connector => "a custom connector",
         }

@@ -1,4 +1,4 @@
-//! Installs the distributions of Elasticsearch and OpenSearch. Both run on the system's Java.
+//! Installs the distributions of Elasticsearch, OpenSearch and Solr. All run on the system's Java.
 
 use std::path::{Path, PathBuf};
 
@@ -10,6 +10,8 @@ use crate::host::Host;
 
 const ELASTICSEARCH_VERSION: &str = "8.19.0";
 const OPENSEARCH: &str = "opensearch=2.19.1";
+/// Maven Central has no Solr distribution. The test framework has the real server and a launcher for it.
+const SOLR: &str = "org.apache.solr:solr-test-framework:9.10.0";
 
 /// What the tests need to start a server as another user, and to inspect it.
 const PROGRAMS: &[(&str, &str)] =
@@ -31,4 +33,10 @@ pub(super) fn elasticsearch(host: &Host) -> Result<PathBuf> {
 pub(super) fn opensearch(host: &Host) -> Result<PathBuf> {
     host.require(PROGRAMS)?;
     Ok(packages::conda(host, &[OPENSEARCH])?.join("libexec/opensearch"))
+}
+
+/// Returns the directory with Solr's JAR files. The tests compile a launcher against them.
+pub(super) fn solr(host: &Host) -> Result<PathBuf> {
+    host.require(&[("javac", "default-jdk-headless"), ("curl", "curl")])?;
+    packages::maven(host, "solr", &[SOLR])
 }

@@ -100,11 +100,11 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "search",
-        about: "transfers into Elasticsearch and OpenSearch",
+        about: "transfers with Elasticsearch, OpenSearch and Solr",
         steps: &[
             tests(
                 "search: berth-transfer",
-                &[Elasticsearch, OpenSearch, Postgres],
+                &[Elasticsearch, OpenSearch, Solr, Postgres],
                 "integration",
                 &["search::"],
             ),

@@ -105,6 +105,8 @@ pub(crate) enum Kind {
     Aztable,
     /// Elasticsearch or OpenSearch: es://
     Es,
+    /// Apache Solr: solr://
+    Solr,
     /// MongoDB: mongodb://
     Mongodb,
     /// A custom connector: connector://

@@ -67,6 +67,7 @@ impl Credential {
             _ if secret.is_empty() => Ok(Credential::Anonymous),
             _ => Ok(Credential::Header(match connection.get("account") {
                 Some(user) => format!("Basic {}", BASE64.encode(format!("{user}:{secret}"))),
+                None if store == Store::Solr => format!("Bearer {secret}"),
                 None => format!("ApiKey {secret}"),
             })),
         }

@@ -1,4 +1,4 @@
-//! Loads the rows of a table or of files into Elasticsearch or OpenSearch (ADR 70).
+//! Loads the rows of a table or of files into Elasticsearch or OpenSearch (ADR 70), or into [`solr`].
 //!
 //! ```text
 //! source ──> spool ──> mapping ──> check ──> write ──> verify ──> publish
@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_transfer_spec::Store;
 use jiff::Timestamp;
 use serde_json::{Map, json};
 
@@ -14,19 +15,22 @@ use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::spec::options::RowsMode;
 use crate::spec::{Connection, TransferSpec};
-use crate::store::search::{Bulk, Index, Operation, Replacement, SCHEME, Search, State, Target};
+use crate::store::search::{Bulk, Index, Operation, Replacement, Search, State, Target};
 use crate::task;
+use documents::Documents;
 use load::Load;
 use mapping::Wanted;
 use rejects::Rejects;
 use source::Contents;
 
+mod documents;
 mod fit;
 mod json;
 mod load;
 mod mapping;
 mod rejects;
 mod shape;
+mod solr;
 mod source;
 mod spool;
 mod transform;
@@ -38,18 +42,20 @@ const TIMESTAMP: &str = "@timestamp";
 
 /// Returns `true` if the destination is a search index.
 pub(crate) fn applies_to(spec: &TransferSpec) -> bool {
-    spec.to.split_once("://").is_some_and(|(scheme, _)| scheme == SCHEME)
+    Store::of(&spec.to).is_some_and(Store::is_index)
 }
 
 /// Indexes the rows.
 ///
 /// # Errors
-/// If this fails with `rows: replace`, the destination is unchanged. Otherwise it may have some of the rows, and
-/// another attempt of the same run adds only the others.
+/// If this fails with `rows: replace`, an Elasticsearch or OpenSearch index is unchanged. Otherwise the destination
+/// may have some of the rows, and another attempt of the same run adds only the others.
 pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
-    let location = spec.to.split_once("://").map_or("", |(_, rest)| rest);
-    let (connection, name) = location.split_once('/').unwrap_or((location, ""));
-    let search = Search::new(&spec.to, &Connection::read(&spec.dir, connection, SCHEME)?, &spec.options)?;
+    if Store::of(&spec.to) == Some(Store::Solr) {
+        return solr::copy(spec);
+    }
+    let (connection, name) = Connection::of_location(&spec.dir, &spec.to)?;
+    let search = Search::new(&spec.to, &connection, &spec.options)?;
     search.check_name(name)?;
     let receipt = task::run_key().filter(|_| spec.options.rows == RowsMode::Append);
     let destination = Destination { spec, search: &search, name, receipt };
@@ -60,14 +66,23 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
     }
     let watermarks = if destination.has_lost_documents(&state)? { BTreeMap::new() } else { state.watermarks };
     let mut rejects = Rejects::new(spec);
-    let (contents, spool) = source::read(spec, &watermarks, &mut rejects)?;
-    let mut load = Load::new(spec, &search, spool, rejects, destination.id_scope());
+    let (contents, spool) = source::read(spec, &watermarks, None, &mut rejects)?;
+    let mut load = Load::new(spec, &search, Documents::new(spec, spool, rejects, destination.id_scope()));
     if spec.options.rows == RowsMode::Replace {
         destination.replace(&contents, &mut load)?;
     } else {
         destination.update(&contents, &mut load, &watermarks)?;
     }
     Ok(Summary { files: contents.files, bytes: contents.bytes, ..load.summary() })
+}
+
+/// Fails if a replacement with this number of rows would empty the destination by accident.
+fn refuse_empty(spec: &TransferSpec, rows: u64) -> Result<(), Error> {
+    if rows > 0 || spec.options.allow_empty {
+        return Ok(());
+    }
+    let cause = "the source has no valid rows; set `allow_empty` to empty the index";
+    Err(Error::new(Kind::Rejected, format!("cannot replace {}: {cause}", spec.to)))
 }
 
 struct Destination<'a> {
@@ -113,7 +128,7 @@ impl Destination<'_> {
 
     /// Fills a new index and gives it the destination's name.
     fn replace(&self, contents: &Contents, load: &mut Load<'_>) -> Result<(), Error> {
-        self.refuse_empty(contents.rows)?;
+        refuse_empty(self.spec, contents.rows)?;
         let wanted = Wanted::new(&contents.shape, &self.spec.options.types)?;
         let (mut model, state) = match self.find()? {
             // Its other aliases move only if it is deleted.
@@ -128,20 +143,12 @@ impl Destination<'_> {
             let bulk = Bulk { target: &alias, operation: Operation::Index, requires_alias: true };
             load.run(&target, bulk, contents.rows)?;
             load.verify_count(&alias)?;
-            self.refuse_empty(load.written())?;
+            refuse_empty(self.spec, load.written())?;
             self.spec.report.ensure_exact()?;
             replacement.publish()
         };
         // If the server cannot be reached for this either, the next attempt deletes the index.
         fill().inspect_err(|_| drop(replacement.discard()))
-    }
-
-    fn refuse_empty(&self, rows: u64) -> Result<(), Error> {
-        if rows > 0 || self.spec.options.allow_empty {
-            return Ok(());
-        }
-        let cause = "the source has no valid rows; set `allow_empty` to empty the index";
-        Err(self.search.error(Kind::Rejected, "replace", cause))
     }
 
     /// Merges or appends the rows, and then records the watermark and the receipt. `valid` are the watermarks

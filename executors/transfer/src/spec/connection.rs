@@ -25,6 +25,13 @@ impl std::fmt::Debug for Connection {
 }
 
 impl Connection {
+    /// Reads the connection of a location `SCHEME://CONNECTION/PATH`, and returns it with the path.
+    pub(crate) fn of_location<'a>(dir: &Path, location: &'a str) -> Result<(Connection, &'a str), Error> {
+        let (scheme, rest) = location.split_once("://").unwrap_or_default();
+        let (name, path) = rest.split_once('/').unwrap_or((rest, ""));
+        Ok((Connection::read(dir, name, scheme)?, path))
+    }
+
     /// Reads the connection `name` from a spec's directory. `kind` is the URL scheme of its store.
     ///
     /// # Errors

@@ -8,18 +8,19 @@ use anyhow::{Result, ensure};
 
 use server::{Product, SearchServer};
 
-mod faults;
-mod files;
-mod server;
-mod tables;
-
-type Case = fn(&SearchServer) -> Result<()>;
-
 macro_rules! cases {
     ($($case:path),* $(,)?) => { &[$((stringify!($case), $case)),*] };
 }
 
-const CASES: &[(&str, Case)] = cases![
+mod faults;
+mod files;
+mod server;
+mod solr;
+mod tables;
+
+type Case<S> = fn(&S) -> Result<()>;
+
+const CASES: &[(&str, Case<SearchServer>)] = cases![
     files::identical_rows_stay_apart,
     files::mapping_holds_all_values,
     files::other_delimiter_needs_a_setting,
@@ -45,20 +46,19 @@ const CASES: &[(&str, Case)] = cases![
 
 #[test]
 fn loads_into_elasticsearch() -> Result<()> {
-    run_cases(Product::Elasticsearch)
+    SearchServer::start(Product::Elasticsearch)?.map_or(Ok(()), |server| run_cases(&server, CASES))
 }
 
 #[test]
 fn loads_into_opensearch() -> Result<()> {
-    run_cases(Product::OpenSearch)
+    SearchServer::start(Product::OpenSearch)?.map_or(Ok(()), |server| run_cases(&server, CASES))
 }
 
-fn run_cases(product: Product) -> Result<()> {
-    let Some(server) = SearchServer::start(product)? else { return Ok(()) };
+fn run_cases<S>(server: &S, cases: &[(&str, Case<S>)]) -> Result<()> {
     let filter = std::env::var("BERTH_TEST_CASE").unwrap_or_default();
-    let cases = CASES.iter().filter(|(name, _)| name.contains(&filter));
+    let cases = cases.iter().filter(|(name, _)| name.contains(&filter));
     let failures: Vec<String> =
-        cases.filter_map(|(name, case)| Some(format!("{name}: {:?}", case(&server).err()?))).collect();
+        cases.filter_map(|(name, case)| Some(format!("{name}: {:?}", case(server).err()?))).collect();
     ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
     Ok(())
 }

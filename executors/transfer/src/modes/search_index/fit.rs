@@ -8,32 +8,26 @@ use std::ops::RangeInclusive;
 
 use serde_json::Value;
 
+use super::documents::{Fit, Loss};
 use super::json::{Decimal, Json};
 use super::mapping::{Dynamic, has_properties, type_of};
 use super::shape::IsoDate;
+use super::spool::Record;
 use crate::store::search::Index;
 
 /// Digits with which a time since 1970 in milliseconds cannot be mistaken for `20260131`.
 const EPOCH_DIGITS: RangeInclusive<usize> = 12..=13;
 
-/// A value that is not stored or not indexed as it is.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Loss {
-    pub(super) path: String,
-    pub(super) reason: &'static str,
-}
-
 /// The result of checking one value: what is lost, or why the value is rejected.
 type Verdict = Result<Option<&'static str>, &'static str>;
 
-/// Checks a document, and gives untyped text the types of its fields.
-///
-/// # Errors
-/// Returns the reason if the document must be rejected.
-pub(super) fn fit(index: &Index, document: &mut Json, is_untyped: bool) -> Result<Vec<Loss>, String> {
-    let mut walk = Walk { is_untyped, path: Vec::new(), losses: Vec::new() };
-    walk.value(&index.mappings, Dynamic::Add, document)?;
-    Ok(walk.losses)
+impl Fit for Index {
+    /// Checks a document, and gives untyped text the types of its fields.
+    fn fit(&self, _id: &str, record: &mut Record) -> Result<Vec<Loss>, String> {
+        let mut walk = Walk { is_untyped: record.header.is_untyped, path: Vec::new(), losses: Vec::new() };
+        walk.value(&self.mappings, Dynamic::Add, &mut record.document)?;
+        Ok(walk.losses)
+    }
 }
 
 struct Walk<'a> {

@@ -65,6 +65,14 @@ impl<'a> Rejects<'a> {
         self.rows.count
     }
 
+    /// Fails if the spec is `exact`, and a row has been rejected or anything has been reported.
+    pub(super) fn ensure_exact(&self) -> Result<(), Error> {
+        if self.spec.options.exact {
+            self.report();
+        }
+        self.spec.report.ensure_exact()
+    }
+
     /// Adds the number of rejected rows to the transfer's report.
     pub(super) fn report(&self) {
         let count = self.count();

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use jiff::Timestamp;
 use jiff::fmt::temporal::Pieces;
 use serde_json::{Map, Value, json};
 
@@ -23,7 +24,7 @@ const MAX_FIELDS: usize = 5_000;
 
 /// The type of one value, or the narrowest type for several.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Type {
+pub(super) enum Type {
     Boolean,
     Long,
     /// An integer beyond 64 bits, which is more likely an identifier than a quantity.
@@ -88,6 +89,8 @@ pub(super) struct IsoDate {
     pub(super) has_nanos: bool,
     /// It is within the range of a `date_nanos` field.
     pub(super) fits_nanos: bool,
+    /// The point in time, in UTC if the text has no offset. `None` if it is out of range.
+    pub(super) instant: Option<Timestamp>,
 }
 
 impl IsoDate {
@@ -105,10 +108,11 @@ impl IsoDate {
         let pieces = Pieces::parse(text).ok()?;
         let time = pieces.time().unwrap_or_default();
         let offset = pieces.to_numeric_offset().unwrap_or(jiff::tz::Offset::UTC);
-        let nanos = offset.to_timestamp(pieces.date().to_datetime(time)).map(|at| at.as_nanosecond());
+        let instant = offset.to_timestamp(pieces.date().to_datetime(time)).ok();
         Some(IsoDate {
             has_nanos: time.subsec_nanosecond() % 1_000_000 != 0,
-            fits_nanos: nanos.is_ok_and(|nanos| (0..=i128::from(i64::MAX)).contains(&nanos)),
+            fits_nanos: instant.is_some_and(|at| (0..=i128::from(i64::MAX)).contains(&at.as_nanosecond())),
+            instant,
         })
     }
 }
@@ -153,6 +157,11 @@ impl Shape {
             return Err(format!("the documents have more than {MAX_FIELDS} different fields"));
         }
         Ok(())
+    }
+
+    /// Takes one string, number or Boolean of a field into account.
+    pub(super) fn add_scalar(&mut self, value: &Json, is_untyped: bool) {
+        self.add_value(value, is_untyped, 0);
     }
 
     fn add_member(&mut self, path: &str, value: &Json, is_untyped: bool, depth: usize) {
@@ -227,15 +236,24 @@ impl Shape {
         &self.fields
     }
 
+    /// Returns the type of the field's column, if the source is a table.
+    pub(super) fn declared(&self) -> Option<Type> {
+        self.declared
+    }
+
+    /// Returns the type for the observed values of a column that has the `declared` type.
+    pub(super) fn resolve(&self, declared: Option<Type>) -> Option<Type> {
+        match (declared, self.observed) {
+            // A Boolean of MySQL can hold any small integer.
+            (Some(Type::Boolean), Some(observed)) => Some(observed),
+            (declared, observed) => declared.or(observed),
+        }
+    }
+
     /// Returns the field's definition for a mapping, or `None` if it has neither a type nor a value.
     pub(super) fn definition(&self) -> Option<Value> {
         let simple = |name: &str| json!({ "type": name });
-        let found = match (self.declared, self.observed) {
-            // A Boolean of MySQL can hold any small integer.
-            (Some(Type::Boolean), Some(observed)) => observed,
-            (declared, observed) => declared.or(observed)?,
-        };
-        Some(match found {
+        Some(match self.resolve(self.declared)? {
             Type::Boolean => simple("boolean"),
             Type::Long => simple("long"),
             Type::Double => simple("double"),

@@ -41,14 +41,16 @@ pub(super) struct Contents {
     pub(super) watermark: Option<(String, String)>,
 }
 
-/// Reads the whole source or, with `newer_by`, what is new since its entry in `watermarks`.
+/// Reads the whole source or, with `newer_by`, what is new since its entry in `watermarks`. If the rows have no
+/// key, those with a value for the destination's `unique_key` field use that as their ID.
 pub(super) fn read(
     spec: &TransferSpec,
     watermarks: &BTreeMap<String, String>,
+    unique_key: Option<&str>,
     rejects: &mut Rejects<'_>,
 ) -> Result<(Contents, Spool), Error> {
     let mut collector =
-        Collector { spec, rejects, spool: SpoolWriter::new()?, contents: Contents::default() };
+        Collector { spec, unique_key, rejects, spool: SpoolWriter::new()?, contents: Contents::default() };
     match TableSource::open(spec)? {
         Some(table) => collector.read_table(table, watermarks)?,
         None => collector.read_files()?,
@@ -58,6 +60,7 @@ pub(super) fn read(
 
 struct Collector<'a, 'r> {
     spec: &'a TransferSpec,
+    unique_key: Option<&'a str>,
     rejects: &'a mut Rejects<'r>,
     spool: SpoolWriter,
     contents: Contents,
@@ -67,13 +70,13 @@ impl Collector<'_, '_> {
     /// Chooses the key: the fields in `id`, or else the table's primary key.
     fn set_key(&mut self, primary_key: &[&str]) -> Result<(), Error> {
         let TransferSpec { to, options, .. } = self.spec;
-        let key =
+        let mut key =
             options.id.as_ref().map_or(primary_key.to_vec(), |id| id.split(',').map(str::trim).collect());
         if key.is_empty() && options.rows == RowsMode::Merge {
-            let remedy = "set `id` to the fields that identify a row";
-            return Err(Error::invalid(format!(
-                "cannot merge into {to}: the source has no primary key; {remedy}"
-            )));
+            let cause = "the source has no primary key; set `id` to the fields that identify a row";
+            key.push(
+                self.unique_key.ok_or_else(|| Error::invalid(format!("cannot merge into {to}: {cause}")))?,
+            );
         }
         self.contents.key = key.into_iter().map(str::to_owned).collect();
         Ok(())
@@ -166,7 +169,7 @@ impl Collector<'_, '_> {
         }
         self.contents.rows += 1;
         let id = match take_id(&self.contents.key, &mut document) {
-            Ok(id) => id,
+            Ok(id) => id.or_else(|| Some(document.get(self.unique_key?)?.scalar()?.to_owned())),
             Err(reason) => return self.rejects.document(&origin, &document, &reason),
         };
         let added = self.contents.shape.add_document(&document, is_untyped);
@@ -204,7 +207,7 @@ fn take_id(key: &[String], document: &mut Json) -> Result<Option<String>, String
         document
             .get(name)
             .and_then(Json::scalar)
-            .ok_or_else(|| format!("the ID field `{name}` has no string or number"))
+            .ok_or_else(|| format!("the ID field `{name}` has no string or number; check `id`"))
     };
     let id = match &key.iter().map(value).collect::<Result<Vec<&str>, String>>()?[..] {
         [] => None,

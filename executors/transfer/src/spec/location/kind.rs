@@ -12,6 +12,7 @@ use crate::store::postgres::{self, Postgres};
 use crate::store::s3::S3;
 use crate::store::search::{self, Search};
 use crate::store::sftp::Sftp;
+use crate::store::solr::{self, Solr};
 use crate::store::{Sink, Source};
 use crate::table::Table;
 
@@ -42,7 +43,7 @@ pub(super) trait Files: Source + Sink {}
 impl<T: Source + Sink> Files for T {}
 
 /// All supported store kinds. The first entry is the default for connections without a `kind`.
-pub(super) static KINDS: [Kind; 10] = [
+pub(super) static KINDS: [Kind; 11] = [
     Kind {
         scheme: "az",
         syntax: "CONNECTION/CONTAINER/PATH",
@@ -100,6 +101,7 @@ pub(super) static KINDS: [Kind; 10] = [
         check: AzTable::check,
     },
     Kind { scheme: search::SCHEME, syntax: "CONNECTION/INDEX", open: Open::Index, check: Search::check },
+    Kind { scheme: solr::SCHEME, syntax: "CONNECTION/COLLECTION", open: Open::Index, check: Solr::check },
     Kind {
         scheme: "mongodb",
         syntax: "CONNECTION/COLLECTION",

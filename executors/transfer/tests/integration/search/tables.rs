@@ -10,28 +10,27 @@ use super::server::SearchServer;
 use crate::databases::servers::start_postgres;
 use crate::support::{Server, Workspace, env_or_skip, stdout_of, wait_for};
 
-struct Postgres {
+pub(super) struct Postgres {
     psql: PathBuf,
     server: Server,
 }
 
 impl Postgres {
-    fn sql(&self, text: &str) -> Result<String> {
+    pub(super) fn sql(&self, text: &str) -> Result<String> {
         let url = format!("postgresql://postgres@127.0.0.1:{}", self.server.port);
         stdout_of(Command::new(&self.psql).args(["--no-psqlrc", "--command", text, &url]))
     }
 }
 
 /// A database, and a workspace in which it is the connection `crm`.
-struct Source {
-    workspace: Workspace,
-    database: Postgres,
+pub(super) struct Source {
+    pub(super) workspace: Workspace,
+    pub(super) database: Postgres,
 }
 
 impl Source {
-    fn start(server: &SearchServer, sql: &str) -> Result<Source> {
+    pub(super) fn start(workspace: Workspace, sql: &str) -> Result<Source> {
         let programs = env_or_skip("BERTH_TEST_POSTGRES")?.context("PostgreSQL is not installed")?;
-        let workspace = server.workspace()?;
         let database =
             Postgres { psql: programs.join("psql"), server: start_postgres(&programs, workspace.dir())? };
         wait_for("PostgreSQL", || database.sql("SELECT 1").ok())?;
@@ -45,7 +44,7 @@ impl Source {
 
 pub(super) fn mapping_follows_column_types(server: &SearchServer) -> Result<()> {
     let Source { workspace, database } = Source::start(
-        server,
+        server.workspace()?,
         r#"CREATE TABLE goods (id bigint PRIMARY KEY, price numeric, code text, sold boolean, at timestamptz, born date,
                data bytea, tags int[], extra json, token uuid);
            INSERT INTO goods VALUES (9007199254740993, 10, '12', true, '2026-01-31 23:59:59.999999+00', '1901-02-03',
@@ -83,7 +82,7 @@ pub(super) fn mapping_follows_column_types(server: &SearchServer) -> Result<()> 
 
 pub(super) fn composite_keys_stay_distinct(server: &SearchServer) -> Result<()> {
     let Source { workspace, database: _database } = Source::start(
-        server,
+        server.workspace()?,
         r#"CREATE TABLE pairs (a text, b text, PRIMARY KEY (a, b));
            INSERT INTO pairs VALUES ('x,y', 'z'), ('x', 'y,z'), ('x","y', 'z'), ('x', 'y","z'), ('', ''), (repeat('l', 600), '')"#,
     )?;
@@ -102,7 +101,7 @@ pub(super) fn composite_keys_stay_distinct(server: &SearchServer) -> Result<()> 
 
 pub(super) fn incremental_load_has_a_watermark_per_source(server: &SearchServer) -> Result<()> {
     let Source { workspace, database } = Source::start(
-        server,
+        server.workspace()?,
         "CREATE TABLE east (id int PRIMARY KEY, at timestamptz); CREATE TABLE west (LIKE east INCLUDING ALL);
          INSERT INTO east VALUES (1, '2001-01-01'), (2, '2062-01-01'); INSERT INTO west VALUES (10, '2000-01-01')",
     )?;

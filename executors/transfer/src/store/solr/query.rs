@@ -1,0 +1,127 @@
+//! Reads documents by ID with real-time get, and in bulk with a [cursor].
+//!
+//! [cursor]: https://solr.apache.org/guide/solr/latest/query-guide/pagination-of-results.html
+
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde_json::Value;
+use ureq::http::Method;
+
+use super::{Schema, Solr};
+use crate::error::{Error, Kind};
+use crate::format::json::Object;
+use crate::http::Response;
+use crate::http::pager::Pager;
+
+const FORM: &str = "application/x-www-form-urlencoded; charset=utf-8";
+const ALL_DOCUMENTS: &str = "*:*";
+/// Number of IDs per real-time get, which keeps a request below the server's limit of 2 MiB for forms.
+const IDS_PER_REQUEST: usize = 500;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct SelectResponse {
+    response_header: Value,
+    response: Page,
+    #[serde(default)]
+    next_cursor_mark: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Page {
+    num_found: u64,
+    docs: Vec<Object>,
+}
+
+/// The response has `doc` if one ID was requested, and `response` otherwise.
+#[derive(Deserialize)]
+struct GetResponse {
+    doc: Option<Object>,
+    response: Option<Page>,
+}
+
+impl Solr {
+    /// Counts the documents as of the last commit.
+    pub(crate) fn count(&self) -> Result<u64, Error> {
+        let response =
+            self.post_form("/select", &[("q", ALL_DOCUMENTS), ("defType", "lucene"), ("rows", "0")])?;
+        Ok(self.parse_complete(&response)?.response.num_found)
+    }
+
+    /// Returns the latest versions of the documents with these IDs, in any order.
+    pub(crate) fn find(&self, ids: &[&str]) -> Result<Vec<Object>, Error> {
+        let mut found = Vec::new();
+        for ids in ids.chunks(IDS_PER_REQUEST) {
+            let parameters: Vec<_> = ids.iter().map(|id| ("id", *id)).collect();
+            let GetResponse { doc, response } = self.parse("read", &self.post_form("/get", &parameters)?)?;
+            found.extend(doc.into_iter().chain(response.into_iter().flat_map(|page| page.docs)));
+        }
+        Ok(found)
+    }
+
+    /// Calls `visit` with the ID of each document.
+    pub(crate) fn scan_ids(
+        &self,
+        schema: &Schema,
+        mut visit: impl FnMut(String) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let visit = |document: Object| {
+            let id = document.members.first().map(|(_, id)| id.get());
+            let cause = "its unique key cannot be retrieved; make that field stored";
+            let id = id.ok_or_else(|| self.error(Kind::Invalid, "read", cause))?;
+            visit(serde_json::from_str(id).unwrap_or_else(|_| id.to_owned()))
+        };
+        self.scan(schema, &[("q", ALL_DOCUMENTS), ("fl", &schema.unique_key)], visit).map(drop)
+    }
+
+    /// Calls `visit` with each selected document in the order of the unique key. A cursor has no snapshot, so
+    /// this returns whether the number of matches was the same throughout.
+    fn scan(
+        &self,
+        schema: &Schema,
+        selection: &[(&str, &str)],
+        mut visit: impl FnMut(Object) -> Result<(), Error>,
+    ) -> Result<bool, Error> {
+        let sort = format!("{} asc", schema.unique_key);
+        let (mut pager, mut cursor) = (Pager::new(&self.service), "*".to_owned());
+        let (mut expected, mut visited, mut is_stable) = (None, 0, true);
+        loop {
+            let body = |rows: usize| {
+                let rows = rows.to_string();
+                let paging =
+                    [("defType", "lucene"), ("sort", &sort), ("rows", &rows), ("cursorMark", &cursor)];
+                form(&[selection, &paging].concat())
+            };
+            let response = pager.fetch(body, |body| self.prepare(Method::POST, "/select", FORM, body))?;
+            let SelectResponse { response: page, next_cursor_mark, .. } = self.parse_complete(&response)?;
+            is_stable &= *expected.get_or_insert(page.num_found) == page.num_found;
+            visited += page.docs.len() as u64;
+            page.docs.into_iter().try_for_each(&mut visit)?;
+            if next_cursor_mark == cursor {
+                return Ok(is_stable && visited == page.num_found);
+            }
+            cursor = next_cursor_mark;
+        }
+    }
+
+    fn post_form(&self, path: &str, parameters: &[(&str, &str)]) -> Result<Response, Error> {
+        let body = form(parameters);
+        self.service.request(|| self.prepare(Method::POST, path, FORM, &body))
+    }
+
+    fn parse_complete(&self, response: &Response) -> Result<SelectResponse, Error> {
+        let parsed: SelectResponse = self.parse("read", response)?;
+        if parsed.response_header.get("partialResults").is_some_and(|partial| *partial != false) {
+            let cause = "the results are partial, because a shard is down or the search timed out; try again";
+            return Err(self.error(Kind::Unavailable, "read", cause));
+        }
+        Ok(parsed)
+    }
+}
+
+fn form(parameters: &[(&str, &str)]) -> String {
+    let encode =
+        |(name, value): &(&str, &str)| format!("{name}={}", utf8_percent_encode(value, NON_ALPHANUMERIC));
+    parameters.iter().map(encode).collect::<Vec<_>>().join("&")
+}

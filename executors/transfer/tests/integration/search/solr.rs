@@ -1,0 +1,188 @@
+//! Transfers with Solr, checked with `curl`. `BERTH_TEST_SOLR` is a directory with Solr's JAR files.
+
+use std::process::Stdio;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::tables::Source;
+use super::{Case, run_cases};
+use crate::support::wait_for;
+use server::SolrServer;
+
+mod server;
+
+const CASES: &[(&str, Case<SolrServer>)] = cases![
+    fields_hold_all_values,
+    fields_follow_column_types,
+    replace_deletes_and_merge_keeps_other_documents,
+    values_never_change_silently,
+    rejected_batches_are_bisected,
+    unique_key_is_never_overwritten,
+    killed_loads_leave_nothing_missing_or_duplicated,
+    errors_name_a_remedy,
+];
+
+#[test]
+fn transfers_with_solr() -> Result<()> {
+    SolrServer::start()?.map_or(Ok(()), |server| run_cases(&server, CASES))
+}
+
+/// Returns a CSV file with these IDs, all of which have the value `version`.
+fn numbered(ids: std::ops::Range<u32>, version: u32) -> String {
+    ids.fold("id,version\n".to_owned(), |text, id| text + &format!("{id},{version}\n"))
+}
+
+fn fields_hold_all_values(server: &SolrServer) -> Result<()> {
+    let workspace = server.workspace(&["shapes"])?;
+    let first = json!({ "id": 1, "price": 10, "user": { "name": "Ann Lee", "set": 1 }, "tags": "a" });
+    let second =
+        json!({ "id": "a,b &c", "price": 10.5, "at": "2026-01-31T02:00:00+02:00", "tags": ["b", "c"] });
+    workspace.write("a.ndjson", format!("{first}\n{second}\n"))?;
+    let spec = "from a.ndjson\nto solr://solr/shapes\ntypes tags=string\nexact true\nverify read_back\n";
+    workspace.run(spec)?.expect(0, "2 rows")?;
+    let expected = json!([
+        { "id": "1", "price": 10.0, "user.name": "Ann Lee", "user.set": 1, "tags": ["a"] },
+        { "id": "a,b &c", "price": 10.5, "at": "2026-01-31T00:00:00Z", "tags": ["b", "c"] },
+    ]);
+    assert_eq!(server.documents("shapes")?, expected);
+    ensure!(
+        server.count("shapes", "price:{10 TO 11}")? == 1 && server.count("shapes", "user.name:lee")? == 1
+    );
+    workspace.run("from a.ndjson\nto solr://solr/shapes\ntypes price=plong\n")?.expect(64, "`pdouble`")?;
+    workspace
+        .run("from a.ndjson\nto solr://solr/shapes\ntypes prize=plong\n")?
+        .expect(64, "no such field")?;
+    Ok(())
+}
+
+fn fields_follow_column_types(server: &SolrServer) -> Result<()> {
+    let Source { workspace, database: _database } = Source::start(
+        server.workspace(&["columns"])?,
+        r#"CREATE TABLE t (sku int PRIMARY KEY, price numeric, zip text, ok bool, at timestamptz, data bytea,
+                           sizes int[], extra jsonb, unset date);
+           INSERT INTO t VALUES (7, 10, '123', true, '2026-01-31 01:00+01', 'ab', '{1,2}', '{"a":1.5}', NULL)"#,
+    )?;
+    workspace
+        .run("from pg://crm/t\nto solr://solr/columns\nexact true\nverify read_back\n")?
+        .expect(0, "1 row")?;
+    let expected = json!([{
+        "id": "7", "sku": 7, "price": 10.0, "zip": "123", "ok": true, "at": "2026-01-31T00:00:00Z",
+        "data": "YWI=", "sizes": [1, 2], "extra.a": 1.5,
+    }]);
+    assert_eq!(server.documents("columns")?, expected);
+    ensure!(server.get("/columns/schema/fields/unset")?["field"]["type"] == "pdate");
+    Ok(())
+}
+
+fn replace_deletes_and_merge_keeps_other_documents(server: &SolrServer) -> Result<()> {
+    let workspace = server.workspace(&["modes"])?;
+    let load = |content: &str, options: &str| {
+        workspace.write("a.csv", content)?;
+        workspace.run(&format!("from a.csv\nto solr://solr/modes\n{options}"))
+    };
+    load(&numbered(0..4500, 1), "")?.expect(0, "")?;
+    load(&numbered(4490..4510, 2), "rows merge\n")?.expect(0, "20 rows")?;
+    ensure!(server.count("modes", "version:1")? == 4490 && server.count("modes", "version:2")? == 20);
+    server.post("/modes/update", &json!([{ "id": "uncommitted" }]))?;
+    load(&numbered(0..3, 3), "")?.expect(0, "3 rows")?;
+    ensure!(server.count("modes", "*:*")? == 3 && server.count("modes", "version:3")? == 3);
+    load("id,version\n", "")?.expect(79, "allow_empty")?;
+    ensure!(server.count("modes", "*:*")? == 3);
+    load("version\n4\n4\n", "")?.expect(0, "2 rows")?;
+    ensure!(server.count("modes", "version:4")? == 2, "identical rows without a key stay apart");
+    load("id,version\n", "allow_empty true\n")?.expect(0, "")?;
+    ensure!(server.count("modes", "*:*")? == 0);
+    Ok(())
+}
+
+fn values_never_change_silently(server: &SolrServer) -> Result<()> {
+    let workspace = server.workspace(&["values"])?;
+    let load = |document: &str, options: &str| {
+        workspace.write("a.ndjson", format!("{{\"id\":0}}\n{{\"id\":1,{document}}}\n"))?;
+        workspace.run(&format!("from a.ndjson\nto solr://solr/values\n{options}"))
+    };
+    for (document, message) in [
+        (r#""n_i":10.5"#, "it has a fraction"),
+        (r#""n_i":[1,2]"#, "multiValued"),
+        (r#""first name":"Ann""#, "use `rename`"),
+        (r#""_version_":-1"#, "reserved"),
+    ] {
+        load(document, "")?.expect(79, message)?;
+    }
+    let lossy =
+        [r#""a_s":"""#, r#""ignored_a":1"#, r#""at":"2026-01-31T00:00:00.0001Z""#, r#""a":[{"b":1}]"#];
+    for document in lossy {
+        load(document, "exact true\n")?.expect(79, "cannot make an exact copy")?;
+    }
+    server.post("/values/update", &json!({ "commit": {} }))?;
+    ensure!(server.count("values", "*:*")? == 0, "nothing is written before all rows are checked");
+    load(&lossy.join(","), "verify read_back\n")?.expect(0, "")?.expect_output("altered", lossy.len())?;
+    load(r#""trimmed":" a ""#, "verify read_back\n")?.expect(79, "the document `1` differs")?;
+    Ok(())
+}
+
+fn rejected_batches_are_bisected(server: &SolrServer) -> Result<()> {
+    let workspace = server.workspace(&["bisected"])?;
+    // Only the server knows that a term cannot be this long.
+    let value = |id: u32| if id % 20 == 7 { "x".repeat(40_000) } else { "fine".to_owned() };
+    workspace.write(
+        "a.csv",
+        (0..40).fold("id,a_s\n".to_owned(), |text, id| text + &format!("{id},{}\n", value(id))),
+    )?;
+    let spec = "from a.csv\nto solr://solr/bisected\nverify read_back\n";
+    workspace.run(spec)?.expect(79, "a.csv, line 9")?;
+    workspace.run(&format!("{spec}bad_rows 2\n"))?.expect(0, "38 rows")?.expect_output("bad", 2)?;
+    ensure!(server.count("bisected", "*:*")? == 38 && server.count("bisected", "id:(7 27)")? == 0);
+    ensure!(String::from_utf8(workspace.read("bad-rows.csv")?)?.contains("a.csv, line 29"));
+    Ok(())
+}
+
+fn unique_key_is_never_overwritten(server: &SolrServer) -> Result<()> {
+    let workspace = server.workspace(&["keys"])?;
+    workspace.write("a.csv", "id,sku\n1,a\n1,b\n")?;
+    let spec = "from a.csv\nto solr://solr/keys\n";
+    workspace.run(spec)?.expect(79, "the same document ID `1`")?;
+    workspace.run(&format!("{spec}id sku\n"))?.expect(79, "the collection's unique key")?;
+    workspace.run(&format!("{spec}id sku\nrename id=n_i\n"))?.expect(0, "2 rows")?;
+    let expected = json!([{ "id": "a", "n_i": 1, "sku": "a" }, { "id": "b", "n_i": 1, "sku": "b" }]);
+    assert_eq!(server.documents("keys")?, expected);
+    Ok(())
+}
+
+fn killed_loads_leave_nothing_missing_or_duplicated(server: &SolrServer) -> Result<()> {
+    const ROWS: u32 = 2_100;
+    let workspace = server.workspace(&["killed"])?;
+    let spec = "from a.csv\nto solr://solr/killed\nat_once 1\n";
+    // Each attempt has some IDs that no later one has.
+    for version in 0..20 {
+        workspace.write("a.csv", numbered(version..version + ROWS, version))?;
+        let mut child = workspace.command(spec)?.stderr(Stdio::null()).spawn()?;
+        let started = wait_for("the first batch", || {
+            (server.get(&format!("/killed/get?id={version}")).ok()?["doc"]["version"] == version)
+                .then_some(())
+        });
+        child.kill()?;
+        child.wait()?;
+        started?;
+    }
+    workspace.write("a.csv", numbered(20..20 + ROWS, 20))?;
+    workspace.run(spec)?.expect(0, "")?;
+    ensure!(
+        server.count("killed", "*:*")? == u64::from(ROWS)
+            && server.count("killed", "version:20")? == u64::from(ROWS)
+    );
+    Ok(())
+}
+
+fn errors_name_a_remedy(server: &SolrServer) -> Result<()> {
+    let workspace = server.workspace(&["errors"])?;
+    workspace.test_connection("solr")?.expect(0, "")?;
+    workspace.write("a.csv", "id,a\n1,2\n")?;
+    workspace.run("from a.csv\nto solr://solr/missing\n")?.expect(66, "solr create -c")?;
+    workspace.run("from a.csv\nto solr://solr/a/b\n")?.expect(64, "solr://CONNECTION/COLLECTION")?;
+    workspace
+        .run("from a.csv\nto solr://solr/errors\ntypes a=nothing\n")?
+        .expect(64, "'nothing' not found")?;
+    Ok(())
+}
