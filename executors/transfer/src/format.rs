@@ -18,6 +18,7 @@ mod encoding;
 mod export;
 mod exported_rows;
 mod file_rows;
+pub(crate) mod html;
 pub(crate) mod json;
 mod records;
 

@@ -5,6 +5,7 @@ pub mod archive;
 pub mod backup;
 pub mod search_index;
 pub(crate) mod compression;
+mod documents;
 pub(crate) mod pipe;
 pub(crate) mod table_copy;
 
@@ -56,8 +57,10 @@ fn dispatch(spec: &TransferSpec) -> Result<Outcome, Error> {
         return restore(spec, selector);
     }
     let command = pipe::command(&spec.from).or(pipe::command(&spec.to));
-    let is_file_transfer =
-        !search_index::applies_to(spec) && !table_copy::applies_to(spec) && command.is_none();
+    let is_file_transfer = !search_index::applies_to(spec)
+        && !table_copy::applies_to(spec)
+        && !documents::applies_to(spec)
+        && command.is_none();
     let has_rows = table_copy::applies_to(spec) && command.is_none();
     if task::mount_of(&spec.to).as_deref() == Some("/tmp") {
         let why = "is in the task's private /tmp, which is deleted when the task ends; write to ${run.dir}, a \
@@ -93,6 +96,8 @@ fn dispatch(spec: &TransferSpec) -> Result<Outcome, Error> {
     let counts = Counts::default();
     let summary = if let Some(command) = pipe::command(&spec.from) {
         return pipe::from(spec, command, dispatch);
+    } else if documents::applies_to(spec) {
+        return documents::stage(spec, dispatch);
     } else if let Some(command) = pipe::command(&spec.to) {
         pipe::to(spec, command)?
     } else if search_index::applies_to(spec) {

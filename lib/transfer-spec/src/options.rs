@@ -24,6 +24,8 @@ pub struct Options {
     pub mirror: Option<u64>,
     /// Set if the source or the destination is an archive.
     pub archive: Option<Archive>,
+    /// Set if each source file is a page that becomes one document.
+    pub extract: Option<Extract>,
     /// The field that contains the document ID, for search indexes.
     pub id: Option<String>,
     pub rows: RowsMode,
@@ -161,6 +163,7 @@ impl Default for Options {
             verify: Verify::default(),
             mirror: None,
             archive: None,
+            extract: None,
             id: None,
             rows: RowsMode::default(),
             query: None,
@@ -225,6 +228,7 @@ impl Options {
             "id" => self.id = Some(text()),
             "data_stream" => self.data_stream = setting.flag()?,
             "archive" => self.archive = Some(setting.choice(&ARCHIVE)?),
+            "extract" => self.extract = Some(setting.choice(&[("html", Extract::Html)])?),
             "rows" => self.rows = setting.choice(&ROWS)?,
             "query" => self.query = Some(text()),
             "newer_by" => self.newer_by = Some(text()),
@@ -355,6 +359,12 @@ pub enum Archive {
     Pack,
 }
 
+/// The format of files whose text is extracted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Extract {
+    Html,
+}
+
 /// Size and age limits for files.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Limits {
@@ -406,6 +416,12 @@ pub struct Transforms {
 impl Transforms {
     pub fn is_empty(&self) -> bool {
         *self == Transforms::default()
+    }
+
+    /// Returns the name that a source column has afterwards, or `None` if it is dropped.
+    pub fn name_after<'a>(&'a self, name: &'a str) -> Option<&'a str> {
+        let renamed = self.rename.iter().find(|(old, _)| old == name).map_or(name, |(_, new)| new);
+        self.drop.iter().all(|dropped| dropped != name).then_some(renamed)
     }
 }
 

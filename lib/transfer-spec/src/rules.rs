@@ -24,9 +24,14 @@ impl Transfer<'_> {
         self.to.is_table() || self.to.is_index()
     }
 
+    /// The source consists of documents: it is a search index, or pages whose text is extracted.
+    fn has_documents(&self) -> bool {
+        self.from.is_index() || self.options.extract.is_some()
+    }
+
     /// Files are copied as they are, to a store of files.
     fn copies_files(&self) -> bool {
-        !self.from.is_table() && self.to.has_files()
+        !self.from.is_table() && !self.has_documents() && self.to.has_files()
     }
 
     /// Files are copied one by one, without an archive or a backup in between.
@@ -46,7 +51,8 @@ impl Transfer<'_> {
     /// Both sides can be read again for a comparison.
     fn is_repeatable(&self) -> bool {
         let stores = [self.from, self.to];
-        !stores.contains(&Store::Pipe) && !self.to.is_index() && self.options.archive.is_none()
+        let is_staged = self.from.is_index() || (self.has_documents() && !self.loads_rows());
+        !stores.contains(&Store::Pipe) && !is_staged && !self.to.is_index() && self.options.archive.is_none()
     }
 }
 
@@ -73,7 +79,7 @@ const FILES: &str = "a source that has files to select";
 const ROWS: &str = "a table as the source, or a table or search index as the destination";
 const LOAD: &str = "a table or search index as the destination";
 const SQL_DESTINATION: &str = "a PostgreSQL or MySQL table as the destination";
-const REPEATABLE: &str = "a transfer without an archive, a command or a search index";
+const REPEATABLE: &str = "a transfer without an archive, a command, a search index or `extract` to a file";
 
 #[rustfmt::skip]
 const RULES: &[Rule] = &[
@@ -105,11 +111,12 @@ const RULES: &[Rule] = &[
 
     // Rows.
     rule("rows", |o| o.rows != RowsMode::Replace, |t| t.loads_rows(), LOAD),
-    rule("query", |o| o.query.is_some(), |t| t.from.is_table(), "a table as the source"),
+    rule("query", |o| o.query.is_some(), |t| t.from.is_table() || t.from.is_index(), "a table or search index as the source"),
     rule("newer_by", |o| o.newer_by.is_some(), |t| t.from.is_table() && t.loads_rows() && t.options.rows == RowsMode::Merge,
         "a table as the source, a table or search index as the destination, and `rows: merge`"),
     rule("lookback", |o| o.lookback.is_some(), |t| t.options.newer_by.is_some(), "`newer_by`"),
-    rule("bad_rows", |o| o.bad_rows > 0, |t| t.loads_rows() || t.writes_parquet, LOAD),
+    rule("bad_rows", |o| o.bad_rows > 0, |t| t.loads_rows() || t.writes_parquet || t.options.extract.is_some(),
+        "a table, a search index or a Parquet file as the destination, or `extract`"),
     rule("lookup", |o| !o.transforms.lookups.is_empty(), |t| t.has_rows(), ROWS),
     rule("mask", |o| !o.transforms.mask.is_empty(), |t| t.has_rows(), ROWS),
     rule("mask", |o| !o.transforms.mask.is_empty(), |t| t.options.mask_key.is_some(),
@@ -126,6 +133,8 @@ const RULES: &[Rule] = &[
     rule("row_security", |o| o.row_security, |t| t.from == Store::Postgres, "PostgreSQL as the source"),
 
     // File formats.
+    rule("extract", |o| o.extract.is_some(), |t| t.from.has_files() || t.from == Store::Http, "files as the source"),
+    rule("csv", |o| o.csv != Csv::default(), |t| !t.has_documents(), "a source other than a search index, and no `extract`"),
     rule("csv", |o| o.csv != Csv::default(), |t| !t.reads_parquet && !t.writes_parquet, "CSV files rather than Parquet"),
     rule("csv", |o| o.csv != Csv::default(), |t| t.from.is_table() != (t.loads_rows() || t.to == Store::Pipe),
         "CSV files on one side, and a table, a search index or a destination command on the other"),
@@ -154,7 +163,7 @@ const RULES: &[Rule] = &[
         "a destination other than Solr, which cannot store a watermark with the documents (select recent rows with `query`)"),
 
     // Verification.
-    rule("verify: read_back", |o| o.verify == Verify::ReadBack, |t| t.is_repeatable() || t.to.is_index(),
+    rule("verify: read_back", |o| o.verify == Verify::ReadBack, |t| t.is_repeatable() || t.to.is_index() || (t.has_documents() && t.to != Store::Pipe),
         "a transfer without an archive or a command"),
     rule("only verify", |o| o.mode == Mode::Verify, |t| t.is_repeatable(), REPEATABLE),
     rule("only verify", |o| o.mode == Mode::Verify, |t| !t.from.is_table() || t.to.is_table(),
@@ -178,9 +187,6 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
         reads_parquet: reads_parquet && !from.is_table(),
         writes_parquet: writes_parquet && from.is_table() && to.has_files(),
     };
-    if transfer.from.is_index() {
-        return Err(Error::new("from", "a search index can only be a destination"));
-    }
     if transfer.to == Store::Http {
         return Err(Error::new("to", "an HTTP URL can only be a source"));
     }
@@ -241,6 +247,10 @@ mod tests {
             ("pg://a/t", "mongodb://b/t", "rows", "append"),
             ("pg://a/t", "connector://b/t", "new_columns", "add"),
             ("/in.csv", "solr://b/c", "rows", "append"),
+            ("pg://a/t", "solr://b/c", "extract", "html"),
+            ("es://a/i", "/out/", "generations", "3"),
+            ("solr://a/c", "/out.ndjson", "drop", "a"),
+            ("solr://a/c", "pg://b/t", "include", "*.csv"),
         ] {
             assert_eq!(rejected(from, to, &[]), None, "{from} {to}");
             assert_eq!(rejected(from, to, &[(name, value)]).as_deref(), Some(name), "{from} {to}");

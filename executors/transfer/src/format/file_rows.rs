@@ -10,9 +10,8 @@ use berth_transfer_spec::Store;
 use super::csv::MAX_FIELDS;
 use super::edm::{self, EdmType};
 use super::json::{self, Object};
-use super::{Format, ReadOptions, Record, RecordReader};
+use super::{Format, ReadOptions, Record, RecordReader, html};
 use crate::error::Error;
-use crate::modes::table_copy::reader;
 use crate::spec::TransferSpec;
 use crate::store::{Entry, Source};
 use crate::table::column::{Column, Generated, Kind};
@@ -127,13 +126,17 @@ impl<'a> FileRows<'a> {
     }
 
     fn open_file(&self, entry: &Entry) -> Result<Option<RecordReader<'a>>, Error> {
-        let mut file = RecordReader::open(&entry.path, reader(self.source, entry.clone()), &self.options)?;
+        let mut file = RecordReader::open_entry(self.source, entry, &self.options)?;
         file.iter_mut().for_each(|file| file.set_default_names(self.default_names.iter().cloned()));
         Ok(file)
     }
 
     /// Adds a file's columns to the layout.
     fn find_columns(&mut self, entry: &Entry) -> Result<(), Error> {
+        if self.options.extract.is_some() {
+            html::FIELDS.iter().for_each(|name| self.layout.add_json(name));
+            return Ok(());
+        }
         if !self.csv_names.is_empty() && Format::of(&entry.path).is_some_and(|format| !format.is_json()) {
             return Ok(());
         }

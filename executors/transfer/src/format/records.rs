@@ -6,14 +6,17 @@ use std::io::{self, BufRead};
 
 use berth_transfer_spec::csv::Csv;
 
-use super::Format;
 use super::csv::{Defect, Dialect, Parser};
 use super::encoding::Charset;
 use super::json::{Object, Splitter};
+use super::{Format, html};
 use crate::error::{Error, Kind};
 use crate::modes::compression;
+use crate::modes::table_copy::reader;
 use crate::report::Report;
 use crate::spec::TransferSpec;
+use crate::spec::options::Extract;
+use crate::store::{Entry, Source};
 use crate::table::rows::Row;
 
 /// A record may take this fraction of the task's memory, because several copies of it exist at once.
@@ -25,6 +28,7 @@ const SNIFF_BYTES: usize = 256;
 #[derive(Debug, Clone)]
 pub(crate) struct ReadOptions {
     pub(crate) csv: Csv,
+    pub(crate) extract: Option<Extract>,
     pub(crate) max_record_bytes: usize,
     /// Receives the files and lines that hold no rows.
     pub(crate) report: Report,
@@ -34,7 +38,12 @@ impl ReadOptions {
     pub(crate) fn new(spec: &TransferSpec) -> ReadOptions {
         let max_record_bytes =
             usize::try_from(spec.options.memory / RECORDS_PER_MEMORY).unwrap_or(usize::MAX);
-        ReadOptions { csv: spec.options.csv.clone(), max_record_bytes, report: spec.report.clone() }
+        ReadOptions {
+            csv: spec.options.csv.clone(),
+            extract: spec.options.extract,
+            max_record_bytes,
+            report: spec.report.clone(),
+        }
     }
 }
 
@@ -65,9 +74,27 @@ pub(crate) struct RecordReader<'a> {
 enum Content<'a> {
     Csv(Parser<Box<dyn BufRead + 'a>>),
     Json(Splitter<Box<dyn BufRead + 'a>>),
+    /// The only record of a web page, until it has been read.
+    Page(Option<Record>),
 }
 
 impl<'a> RecordReader<'a> {
+    /// Like [`RecordReader::open`], for a file of a store. With `extract`, the file is a web page.
+    pub(crate) fn open_entry(
+        source: &'a dyn Source,
+        entry: &Entry,
+        options: &ReadOptions,
+    ) -> Result<Option<RecordReader<'a>>, Error> {
+        let path = entry.path.clone();
+        let Some(Extract::Html) = options.extract else {
+            return RecordReader::open(&path, reader(source, entry.clone()), options);
+        };
+        let malformed = |error| Record::Malformed { text: path.clone(), error };
+        let content =
+            Content::Page(Some(html::read(source, entry, options)?.map_or_else(malformed, Record::Object)));
+        Ok(Some(RecordReader { path, options: options.clone(), content, names: Vec::new(), blank_lines: 0 }))
+    }
+
     /// Opens the file `path`, whose bytes are `from`, and reads its header. Returns `None` for a file that is
     /// empty or is a marker such as `_SUCCESS`, and reports it as skipped.
     ///
@@ -131,7 +158,7 @@ impl<'a> RecordReader<'a> {
     }
 
     pub(crate) fn is_json(&self) -> bool {
-        matches!(self.content, Content::Json(_))
+        !matches!(self.content, Content::Csv(_))
     }
 
     /// Returns the number of the line on which the last record starts, from 1.
@@ -139,6 +166,7 @@ impl<'a> RecordReader<'a> {
         match &self.content {
             Content::Csv(parser) => parser.line(),
             Content::Json(splitter) => splitter.line(),
+            Content::Page(_) => 1,
         }
     }
 
@@ -147,6 +175,9 @@ impl<'a> RecordReader<'a> {
     /// # Errors
     /// Returns an error if the file cannot be read, or is malformed so that the next record cannot be found.
     pub(crate) fn next(&mut self) -> Result<Option<Record>, Error> {
+        if let Content::Page(record) = &mut self.content {
+            return Ok(record.take());
+        }
         if !self.advance()? {
             let lines = if self.blank_lines == 1 { "line" } else { "lines" };
             let subject = format!("{} {lines} of {}", self.blank_lines, self.path);
@@ -154,6 +185,7 @@ impl<'a> RecordReader<'a> {
             return Ok(None);
         }
         let (raw, reason) = match &self.content {
+            Content::Page(_) => return Ok(None),
             Content::Json(splitter) => match Object::parse(splitter.raw()) {
                 Ok(object) => return Ok(Some(Record::Object(object))),
                 Err(reason) => (splitter.raw(), reason),
@@ -192,6 +224,7 @@ impl<'a> RecordReader<'a> {
             let (advanced, is_blank) = match &mut self.content {
                 Content::Csv(parser) => (parser.advance(), parser.is_blank() && !blank_is_null),
                 Content::Json(splitter) => (splitter.advance(), splitter.raw().trim_ascii().is_empty()),
+                Content::Page(record) => (Ok(record.is_some()), false),
             };
             match advanced {
                 Ok(true) if is_blank => self.blank_lines += 1,

@@ -1,4 +1,5 @@
-//! A client for Elasticsearch and OpenSearch. It uses only the parts of the REST API that both have.
+//! A client for Elasticsearch and OpenSearch. Except for exports, it uses only the parts of the REST API that
+//! both have.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -18,11 +19,14 @@ pub(crate) use index::{Index, State, Target};
 pub(crate) use replacement::Replacement;
 
 mod bulk;
+mod export;
 mod index;
 mod replacement;
 
 /// The URL scheme.
 pub(crate) const SCHEME: &str = "es";
+/// The name under which exported documents carry their ID. The server does not accept it as a field.
+pub(crate) const ID_FIELD: &str = "_id";
 /// Maximum length of the server's explanation in a message, in characters.
 const MAX_REASON_CHARS: usize = 500;
 
@@ -60,7 +64,7 @@ impl Search {
         if name.trim_matches('.').is_empty() || name.starts_with(['_', '-', '+']) || name.contains(is_special)
         {
             let cause = "the location must be es://CONNECTION/INDEX, with one index name in lowercase";
-            return Err(self.error(Kind::Invalid, "write to", cause));
+            return Err(self.error(Kind::Invalid, "use", cause));
         }
         Ok(())
     }
@@ -88,12 +92,22 @@ impl Search {
         content_type: &str,
         body: &str,
     ) -> Result<Response, Error> {
-        self.service.request(|| PreparedRequest {
+        self.service.request(|| self.prepare(method, path, content_type, body))
+    }
+
+    fn prepare<'a>(
+        &self,
+        method: &Method,
+        path: &str,
+        content_type: &str,
+        body: &'a str,
+    ) -> PreparedRequest<'a> {
+        PreparedRequest {
             method: method.clone(),
             url: format!("{}{path}", self.endpoint),
             headers: vec![("content-type", content_type.to_owned())],
             body: body.as_bytes(),
-        })
+        }
     }
 
     /// Returns the body of a successful response, or the server's explanation as an error.

@@ -12,6 +12,7 @@ mod files;
 mod final_status;
 mod http_sources;
 mod objects;
+mod pages;
 mod remote;
 mod round_trip_files;
 mod round_trip_tables;

@@ -12,6 +12,7 @@ macro_rules! cases {
     ($($case:path),* $(,)?) => { &[$((stringify!($case), $case)),*] };
 }
 
+mod exports;
 mod faults;
 mod files;
 mod server;
@@ -36,6 +37,9 @@ const CASES: &[(&str, Case<SearchServer>)] = cases![
     tables::mapping_follows_column_types,
     tables::composite_keys_stay_distinct,
     tables::incremental_load_has_a_watermark_per_source,
+    exports::all_shards_are_read_from_one_snapshot,
+    exports::documents_keep_their_ids_and_digits,
+    exports::incomplete_exports_are_never_silent,
     faults::throttling_and_lost_responses_are_retried,
     faults::oversized_requests_are_split,
     faults::killed_replace_leaves_the_index_unchanged,

@@ -7,8 +7,8 @@ use crate::shape::builtin::{ConditionShape, Location};
 use crate::shape::collection::{OneOrMore, Pairs};
 use crate::shape::template::TemplateText;
 use crate::shape::text::{
-    ArchiveWord, Flag, FreeText, NewColumnsWord, OnTimeoutWord, OverwriteWord, RemoteKindWord, RowsWord,
-    ServerSideWord, VerifyWord,
+    ArchiveWord, ExtractWord, Flag, FreeText, NewColumnsWord, OnTimeoutWord, OverwriteWord, RemoteKindWord,
+    RowsWord, ServerSideWord, VerifyWord,
 };
 use crate::shape::{integer, millis};
 
@@ -39,7 +39,9 @@ object! {
         optional overwrite: OverwriteWord = "changed", aka "if_exists";
         /// Archive handling. `unpack` extracts the archive in `from`. `pack` writes `to` as an archive, in
         /// the format given by its extension: .zip, .tar, .tar.gz, .tar.bz2 or .tar.zst.
-        optional archive: ArchiveWord, aka "compress", aka "zip", aka "extract";
+        optional archive: ArchiveWord, aka "compress", aka "zip", aka "unpack";
+        /// Turns each file into one document. `html` gives it the fields `path`, `title`, `text` and `language`.
+        optional extract: ExtractWord;
         /// Field to use as the document ID when writing to a search index. Defaults to the source's primary
         /// key.
         optional id: FreeText, aka "key", aka "document_id", aka "primary_key";
@@ -48,7 +50,8 @@ object! {
         /// Write mode for a table or search index. `replace` replaces the existing rows. `append` adds the rows,
         /// once per run. `merge` upserts them by primary key.
         optional rows: RowsWord = "replace", aka "write_disposition", aka "mode";
-        /// SQL query to read rows from, instead of the table in `from`.
+        /// SQL query to read rows from, instead of the table in `from`. For a search index, a query that selects
+        /// documents.
         optional query: TemplateText, aka "sql", aka "select";
         /// Watermark column for incremental loads. Copies only rows whose value in this column is newer than
         /// the watermark that the previous load stored at the destination. Requires `rows: merge`.

@@ -110,6 +110,7 @@ fn transfer(fields: &TransferFields) -> Option<Transfer> {
     let template = |slot: &Slot<TemplateText>| slot.value().map(|text| text.0.clone());
     for (name, value) in [
         ("archive", fields.archive.value().map(|archive| Template::literal(archive.0))),
+        ("extract", fields.extract.value().map(|format| Template::literal(format.0))),
         ("id", literal(&fields.id)),
         ("query", template(&fields.query)),
         ("newer_by", literal(&fields.newer_by)),

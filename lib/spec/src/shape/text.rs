@@ -132,6 +132,7 @@ word!(VerifyWord(&'static str), ["listed", "read_back", "none"], identity);
 word!(RowsWord(&'static str), ["replace", "append", "merge"], identity);
 word!(NewColumnsWord(&'static str), ["fail", "add", "ignore"], identity);
 word!(ServerSideWord(&'static str), ["auto", "never"], identity);
+word!(ExtractWord(&'static str), ["html"], identity);
 word!(ArchiveWord(&'static str), ["unpack", "pack"], identity);
 
 /// Returns the keyword for a trigger rule. `None` is written as `always`, meaning that the task does not wait

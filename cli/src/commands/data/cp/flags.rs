@@ -113,6 +113,9 @@ pub(super) struct RowFlags {
     /// Rename a column (repeatable)
     #[arg(long, value_name = "OLD=NEW", help_heading = ROWS)]
     rename: Vec<String>,
+    /// Turn each file into a document with its path, title, main text and language
+    #[arg(long, value_name = "FORMAT", value_parser = ["html"], help_heading = ROWS)]
+    extract: Option<String>,
     /// Field that holds the document ID in a search index [default: the primary key]
     #[arg(long, value_name = "FIELD", help_heading = ROWS)]
     id: Option<String>,
@@ -138,6 +141,7 @@ impl RowFlags {
         spec.add("mask_key", self.mask_key_file.as_ref().map(|path| path.display()));
         spec.add("drop", &self.drop);
         spec.add("rename", &self.rename);
+        spec.add("extract", &self.extract);
         spec.add("id", &self.id);
         spec.add("data_stream", self.data_stream.then_some(true));
     }

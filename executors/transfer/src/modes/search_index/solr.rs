@@ -78,7 +78,7 @@ impl Load<'_> {
             // The commit has revealed documents that an interrupted transfer left behind.
             count = self.delete_stale_and_commit()?;
         }
-        if count != written {
+        if count != written && self.spec.options.verify != Verify::None {
             let cause = format!(
                 "{written} documents were written, but it has {count}; check for other writers, and for update \
                  processors that drop documents or ignore commits"

@@ -12,20 +12,18 @@ use super::shape::Shape;
 use super::spool::{Header, Record, Spool, SpoolWriter};
 use super::transform::FieldTransformer;
 use crate::error::Error;
-use crate::format::{self, ObjectWriter, ReadOptions, RecordReader};
-use crate::modes::table_copy::reader;
+use crate::format::{self, ObjectWriter, ReadOptions, RecordReader, html};
 use crate::modes::table_copy::source::{self, TableSource};
 use crate::spec::TransferSpec;
 use crate::spec::location;
-use crate::spec::options::RowsMode;
+use crate::spec::options::{Options, RowsMode};
+use crate::store::search::ID_FIELD;
 use crate::table::column::{self, Column, Kind};
 use crate::table::rows;
 use crate::task::shutdown;
 
 /// The server's limit for a document ID.
 const MAX_ID_BYTES: usize = 512;
-/// The name under which exported documents carry their ID. The server does not accept it as a field.
-const ID_FIELD: &str = "_id";
 
 /// What the source contained.
 #[derive(Debug, Default)]
@@ -116,15 +114,15 @@ impl Collector<'_, '_> {
     }
 
     fn read_files(&mut self) -> Result<(), Error> {
-        self.set_key(&[])?;
+        let Options { extract, transforms, .. } = &self.spec.options;
+        self.set_key(extract.and_then(|_| transforms.name_after(html::KEY)).as_slice())?;
         let mut transformer = FieldTransformer::new(self.spec)?;
         let (source, options) = (location::source(self.spec)?, ReadOptions::new(self.spec));
         for entry in source::list_files(self.spec, &*source)? {
             self.contents.files += 1;
-            let path = entry.path.clone();
             self.contents.bytes += entry.size;
-            if let Some(mut file) = RecordReader::open(&path, reader(&*source, entry), &options)? {
-                self.read_file(&path, &mut file, &mut transformer)?;
+            if let Some(mut file) = RecordReader::open_entry(&*source, &entry, &options)? {
+                self.read_file(&entry.path, &mut file, &mut transformer)?;
             }
         }
         transformer.report(&self.spec.report);

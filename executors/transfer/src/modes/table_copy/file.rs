@@ -19,7 +19,8 @@ pub(crate) fn reader(source: &dyn Source, entry: Entry) -> Box<dyn BufRead + '_>
     Box::new(BufReader::new(GeneratedReader::new(move |part: &mut Vec<u8>| {
         part.resize(usize::try_from(entry.size - offset).unwrap_or(READ_SIZE).min(READ_SIZE), 0);
         let read = source.read(&entry, offset, part).map_err(io::Error::other)?;
-        read.ok_or_else(|| io::Error::other("the file changed while being read"))?;
+        let changed = || format!("{} changed while being read; run the transfer again", entry.path);
+        read.ok_or_else(|| io::Error::other(Error::new(Kind::Rejected, changed())))?;
         offset += part.len() as u64;
         Ok(!part.is_empty())
     })))

@@ -140,9 +140,10 @@ fn read(
             },
         );
     }
-    // The `csv` settings and the filters describe the transfer's own files.
+    // The `csv` settings, `extract` and the filters describe the transfer's own files.
     let mut spec = TransferSpec { from: location.to_owned(), to: String::new(), ..spec.clone() };
     spec.options.csv = Csv::default();
+    spec.options.extract = None;
     let source = location::source(&spec)?;
     let entries = filter::all_files(&*source).collect::<Result<_, Error>>()?;
     let mut files = FileRows::open(&spec, &*source, file::without_hidden(&spec, &[], entries), &[])?;

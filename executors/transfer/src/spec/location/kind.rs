@@ -33,7 +33,7 @@ pub(super) enum Open {
     Files(fn(&str, &Connection, &str, &Options) -> Opened<dyn Files>),
     /// Opens a table, or the result of a query.
     Table(fn(&str, &Connection, &str, Option<&str>) -> Opened<dyn Table>),
-    /// A search index, which is write-only.
+    /// A search index, which has its own modes.
     Index,
 }
 

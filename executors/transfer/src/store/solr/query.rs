@@ -12,6 +12,7 @@ use crate::error::{Error, Kind};
 use crate::format::json::Object;
 use crate::http::Response;
 use crate::http::pager::Pager;
+use crate::report::Report;
 
 const FORM: &str = "application/x-www-form-urlencoded; charset=utf-8";
 const ALL_DOCUMENTS: &str = "*:*";
@@ -58,6 +59,40 @@ impl Solr {
             found.extend(doc.into_iter().chain(response.into_iter().flat_map(|page| page.docs)));
         }
         Ok(found)
+    }
+
+    /// Calls `visit` with the retrievable fields of each document that matches `query`, in the standard syntax.
+    ///
+    /// # Errors
+    /// Returns an error if documents were noticeably added or deleted meanwhile.
+    pub(crate) fn export(
+        &self,
+        schema: &Schema,
+        query: Option<&str>,
+        report: &Report,
+        mut visit: impl FnMut(Object) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        for name in schema.unretrievable_fields() {
+            report.warn(format!(
+                "the field `{name}` of {} is not stored, so it is not copied",
+                self.service.name
+            ));
+        }
+        let visit = |mut document: Object| {
+            let id = document.members.iter().find(|(name, _)| *name == schema.unique_key);
+            let id = id.map(|(_, id)| id.get().to_owned()).unwrap_or_default();
+            // `_root_` says something only about a child document.
+            document
+                .members
+                .retain(|(name, value)| name != "_version_" && (name != "_root_" || value.get() != id));
+            visit(document)
+        };
+        if self.scan(schema, &[("q", query.unwrap_or(ALL_DOCUMENTS)), ("fl", "*")], visit)? {
+            return Ok(());
+        }
+        let cause = "documents were added or deleted meanwhile; run the transfer again, or use a `query` for \
+                     documents that do not change";
+        Err(self.error(Kind::Unavailable, "read", cause))
     }
 
     /// Calls `visit` with the ID of each document.

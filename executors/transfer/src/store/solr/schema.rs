@@ -57,6 +57,8 @@ pub(crate) struct Field {
     pub(crate) is_indexed: bool,
     pub(crate) is_stored: bool,
     pub(crate) has_doc_values: bool,
+    /// Searches return its doc values as if they were stored.
+    returns_doc_values: bool,
 }
 
 /// A field to add to a schema.
@@ -84,6 +86,19 @@ impl Schema {
     pub(crate) fn field(&self, name: &str) -> Option<&Field> {
         let dynamic = || self.dynamic_fields.iter().find(|(pattern, _)| matches(pattern, name));
         self.fields.get(name).or_else(|| dynamic().map(|(_, field)| field))
+    }
+
+    /// Returns the fields that take values from clients, but that searches do not return. Dynamic fields are not
+    /// included, because the schema does not tell whether any document has them.
+    pub(super) fn unretrievable_fields(&self) -> impl Iterator<Item = &str> {
+        let is_internal = |name: &str| name.starts_with('_') && name.ends_with('_');
+        let unretrievable = self.fields.iter().filter(|(_, field)| {
+            let is_returned = field.is_stored || (field.has_doc_values && field.returns_doc_values);
+            !is_returned && (field.is_indexed || field.has_doc_values)
+        });
+        unretrievable
+            .map(|(name, _)| name.as_str())
+            .filter(move |name| !is_internal(name) && !self.is_copy_target(name))
     }
 
     /// Returns `true` if a `copyField` rule reads this field.
@@ -133,6 +148,7 @@ struct Definition {
     indexed: Option<bool>,
     stored: Option<bool>,
     doc_values: Option<bool>,
+    use_doc_values_as_stored: Option<bool>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -155,6 +171,10 @@ impl Definitions {
             is_indexed: field.indexed.or(of_type.indexed).unwrap_or(true),
             is_stored: field.stored.or(of_type.stored).unwrap_or(true),
             has_doc_values: field.doc_values.or(of_type.doc_values).unwrap_or(has_default_doc_values),
+            returns_doc_values: field
+                .use_doc_values_as_stored
+                .or(of_type.use_doc_values_as_stored)
+                .unwrap_or(true),
         };
         Some((field.name.clone(), resolved))
     }

@@ -12,7 +12,7 @@ use super::server::SearchServer;
 use crate::support::{Run, Workspace, wait_for};
 
 /// What the proxy does with a request.
-enum Action {
+pub(super) enum Action {
     Forward,
     /// Forwards the request, and closes the connection instead of responding.
     LoseResponse,
@@ -27,7 +27,7 @@ fn reply_to_each(operation: &str, documents: usize, status: u16) -> Action {
 }
 
 /// Runs `client` while the connection `proxy` leads to the server through `decide`, which receives the path.
-fn with_proxy<T: Send>(
+pub(super) fn with_proxy<T: Send>(
     server: &SearchServer,
     workspace: &Workspace,
     mut decide: impl FnMut(&str) -> Result<Action>,

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::tables::Source;
 use super::{Case, run_cases};
+use crate::pages::write_site;
 use crate::support::wait_for;
 use server::SolrServer;
 
@@ -21,6 +22,8 @@ const CASES: &[(&str, Case<SolrServer>)] = cases![
     unique_key_is_never_overwritten,
     killed_loads_leave_nothing_missing_or_duplicated,
     errors_name_a_remedy,
+    pages_are_joined_and_searchable,
+    collections_are_read_completely,
 ];
 
 #[test]
@@ -184,5 +187,59 @@ fn errors_name_a_remedy(server: &SolrServer) -> Result<()> {
     workspace
         .run("from a.csv\nto solr://solr/errors\ntypes a=nothing\n")?
         .expect(64, "'nothing' not found")?;
+    Ok(())
+}
+
+fn pages_are_joined_and_searchable(server: &SolrServer) -> Result<()> {
+    let Source { workspace, database } = Source::start(
+        server.workspace(&["pages"])?,
+        "CREATE TABLE pages (path text PRIMARY KEY, title text, text text, language char(2))",
+    )?;
+    write_site(&workspace)?;
+    workspace.write("authors.csv", "path,author\nnews/ferry.html,Ann\n")?;
+    let spec = "from site/\nextract html\nbad_rows 1\nverify read_back\n";
+    let steps = "lookup authors.csv\nby path\ntake author\nrename path=url\n";
+    workspace
+        .run(&format!("{spec}to solr://solr/pages\n{steps}"))?
+        .expect(0, "2 rows")?
+        .expect_output("bad", 1)?;
+    ensure!(server.count("pages", r#"+id:"news/ferry.html" +text:harbor +author:ann +language:en"#)? == 1);
+    ensure!(
+        server.count("pages", "title:café")? == 1 && server.count("pages", "text:(homepage imprint)")? == 0
+    );
+    workspace.run(&format!("{spec}to pg://crm/pages\n"))?.expect(0, "2 rows")?.expect_output("bad", 1)?;
+    ensure!(database.sql("SELECT title FROM pages WHERE language = 'fr'")?.contains("Café"));
+    Ok(())
+}
+
+fn collections_are_read_completely(server: &SolrServer) -> Result<()> {
+    let workspace = server.workspace(&["origin", "copy"])?;
+    workspace.write("a.csv", numbered(0..2500, 1))?;
+    workspace.run("from a.csv\nto solr://solr/origin\n")?.expect(0, "")?;
+    workspace.run("from solr://solr/origin\nto solr://solr/copy\nexact true\n")?.expect(0, "")?;
+    ensure!(
+        server.count("copy", "version:1")? == 2500
+            && server.documents("copy")? == server.documents("origin")?
+    );
+
+    let nothing = "from solr://solr/origin\nto solr://solr/copy\nquery version:2\nexact true\n";
+    workspace.run(&format!("{nothing}rows merge\n"))?.expect(0, "0 rows")?;
+    workspace.run(nothing)?.expect(79, "allow_empty")?;
+
+    let spec = "from solr://solr/origin\nto out.ndjson\n";
+    workspace.run(&format!("{spec}query id:42\n"))?.expect(0, "1 row")?;
+    ensure!(workspace.read("out.ndjson")? == b"{\"id\":\"42\",\"version\":1}\n");
+    workspace.run(&format!("{spec}query nothing:1\n"))?.expect(64, "undefined field")?;
+    let unstored = json!({ "name": "body", "type": "text_general", "stored": false });
+    server.post("/origin/schema", &json!({ "add-field": unstored }))?;
+    workspace
+        .run(&format!("{spec}exact true\n"))?
+        .expect(79, "`body` of solr://solr/origin is not stored")?;
+
+    // Together, these documents exceed the size of a page.
+    let large = format!("{}\n", json!({ "blob": "-".repeat(1 << 20) }));
+    workspace.write("large.ndjson", large.repeat(34))?;
+    workspace.run("from large.ndjson\nto solr://solr/copy\n")?.expect(0, "34 rows")?;
+    workspace.run("from solr://solr/copy\nto out.ndjson\n")?.expect(0, "34 rows")?;
     Ok(())
 }

@@ -1,0 +1,177 @@
+//! `extract: html`: makes one record of a web page, with its main text as found by Mozilla's Readability
+//! algorithm (`dom_smoothie`).
+
+use std::io::Read;
+
+use dom_query::{Document, NodeRef};
+use dom_smoothie::{Config, Readability, ReadabilityError, TextMode};
+use serde_json::value::to_raw_value;
+
+use super::ReadOptions;
+use super::json::Object;
+use crate::error::{Error, Kind};
+use crate::modes::compression;
+use crate::modes::table_copy::reader;
+use crate::report::Report;
+use crate::store::{Entry, Source};
+
+mod charset;
+
+/// The field that identifies a page.
+pub(crate) const KEY: &str = "path";
+/// The fields of every page.
+pub(super) const FIELDS: [&str; 4] = [KEY, "title", "text", "language"];
+/// A page may take this fraction of the limit for a record, because its tree is much larger than its text.
+const PAGES_PER_RECORD: usize = 8;
+/// Bounds the size of the tree, and the time to build it, which is quadratic in its depth.
+const MAX_TAGS: usize = 100_000;
+/// Bounds the recursion over the tree. Chromium has the same limit.
+const MAX_DEPTH: usize = 512;
+
+/// What is extracted from a page.
+#[derive(Debug, PartialEq, Eq)]
+struct Page {
+    title: Option<String>,
+    text: Option<String>,
+    /// An ISO 639 code, with two letters if the language has such a code.
+    language: Option<String>,
+}
+
+/// Reads a page, which may be compressed. The inner error is for an invalid page, which `bad_rows` may skip.
+///
+/// # Errors
+/// Returns an error if the store cannot be read.
+pub(crate) fn read(
+    source: &dyn Source,
+    entry: &Entry,
+    options: &ReadOptions,
+) -> Result<Result<Object, Error>, Error> {
+    let (path, max_bytes) = (&entry.path, options.max_record_bytes / PAGES_PER_RECORD);
+    let mut bytes = Vec::new();
+    let content = compression::decompress(path, reader(source, entry.clone()));
+    let page = match content.and_then(|content| content.take(max_bytes as u64 + 1).read_to_end(&mut bytes)) {
+        Err(error) => match error.downcast::<Error>() {
+            Ok(of_store) => return Err(of_store),
+            Err(of_decompressor) => Err(of_decompressor.to_string()),
+        },
+        Ok(size) if size > max_bytes => {
+            Err(format!("it exceeds {max_bytes} bytes; give the task more memory"))
+        }
+        Ok(_) => decode_and_extract(entry, &bytes, &options.report),
+    };
+    let invalid = |cause| Error::new(Kind::Rejected, format!("cannot extract text from {path}: {cause}"));
+    Ok(page.map(|page| page.into_object(path)).map_err(invalid))
+}
+
+fn decode_and_extract(entry: &Entry, bytes: &[u8], report: &Report) -> Result<Page, String> {
+    let decoded = charset::decode(bytes, entry.properties.content_type.as_deref())?;
+    let page = extract(&decoded.text)?;
+    if decoded.is_guessed {
+        report
+            .altered(&entry.path, "it declares no encoding and is not UTF-8, so it was read as Windows-1252");
+    }
+    Ok(page)
+}
+
+impl Page {
+    fn into_object(self, path: &str) -> Object {
+        let values = [Some(path.to_owned()), self.title, self.text, self.language];
+        let values = values.map(|value| to_raw_value(&value).expect("a string can be serialized"));
+        Object { members: FIELDS.map(str::to_owned).into_iter().zip(values).collect() }
+    }
+}
+
+/// Returns the content of a page, or the reason why it is invalid.
+fn extract(html: &str) -> Result<Page, String> {
+    let document = parse(html)?;
+    let declared = document.select("html").attr("lang").and_then(|tag| primary_language(&tag));
+    let config = Config { text_mode: TextMode::Formatted, ..Config::default() };
+    let mut page =
+        Readability::with_document(document, None, Some(config)).map_err(|error| error.to_string())?;
+    let fallback_title = page.get_article_title();
+    let (title, text) = match page.parse() {
+        Ok(article) => (non_blank(&article.title), non_blank(&article.text_content)),
+        Err(ReadabilityError::GrabFailed) => (non_blank(&fallback_title), None),
+        Err(error) => return Err(error.to_string()),
+    };
+    if title.is_none() && text.is_none() {
+        return Err("it has neither a title nor text".to_owned());
+    }
+    let language = declared.or_else(|| detect_language(text.as_deref()?));
+    Ok(Page { title, text, language })
+}
+
+/// Builds the tree of a page. The HTML parser accepts any input, so this rejects what is not a page.
+fn parse(html: &str) -> Result<Document, String> {
+    let tags = html.matches('<').count();
+    if tags == 0 || html.contains('\0') {
+        return Err("it is not HTML; select the pages with `include`".to_owned());
+    }
+    if tags > MAX_TAGS {
+        return Err(format!("it has more than {MAX_TAGS} tags"));
+    }
+    let document = Document::from(html);
+    let mut level = vec![document.root()];
+    for _ in 0..MAX_DEPTH {
+        level = level.iter().flat_map(NodeRef::element_children).collect();
+    }
+    if !level.is_empty() {
+        return Err(format!("its elements are nested {MAX_DEPTH} levels deep"));
+    }
+    Ok(document)
+}
+
+fn non_blank(text: &str) -> Option<String> {
+    Some(text.trim()).filter(|text| !text.is_empty()).map(str::to_owned)
+}
+
+/// Returns the language of a BCP 47 tag such as `en-GB`.
+fn primary_language(tag: &str) -> Option<String> {
+    let code = tag.trim().split(['-', '_']).next()?.to_ascii_lowercase();
+    let is_code = matches!(code.len(), 2 | 3) && code.bytes().all(|byte| byte.is_ascii_lowercase());
+    (is_code && code != "und").then_some(code)
+}
+
+/// Returns the language of a text, unless the text is too short or too mixed to tell.
+fn detect_language(text: &str) -> Option<String> {
+    let code = whatlang::detect(text).filter(whatlang::Info::is_reliable)?.lang().code();
+    let short = match code {
+        // Only the macrolanguages of Mandarin and Iranian Persian have two-letter codes.
+        "cmn" => Some("zh"),
+        "pes" => Some("fa"),
+        _ => isolang::Language::from_639_3(code).and_then(|language| language.to_639_1()),
+    };
+    Some(short.unwrap_or(code).to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const GERMAN: &str = "Die Fähre verlässt den Hafen jeden Morgen um sieben Uhr und erreicht die Insel, wenn \
+                          das Wetter es erlaubt, noch vor dem Mittagessen.";
+
+    #[test]
+    fn prefers_the_declared_language_and_never_guesses() {
+        let language = |html: &str| extract(html).unwrap().language;
+        assert_eq!(language(&format!("<html lang=EN-gb><p>{GERMAN}")).as_deref(), Some("en"));
+        assert_eq!(language(&format!("<html lang='{{lang}}'><p>{GERMAN}")).as_deref(), Some("de"));
+        assert_eq!(language("<p>ok"), None);
+    }
+
+    #[test]
+    fn keeps_pages_with_little_content() {
+        let page = extract("<title>Only a title</title>").unwrap();
+        assert_eq!(page, Page { title: Some("Only a title".to_owned()), text: None, language: None });
+        let text = extract("<p>one</p><p>two &amp; three</p><script>four()</script>").unwrap().text.unwrap();
+        assert_eq!(text.split_whitespace().collect::<Vec<_>>(), ["one", "two", "&", "three"]);
+    }
+
+    #[test]
+    fn rejects_what_is_not_a_page() {
+        let (deep, large) = ("<div>".repeat(MAX_DEPTH) + "a", "<br>a".repeat(MAX_TAGS + 1));
+        for html in ["", "plain text", "<a\0", "<html><body> </body></html>", &deep, &large] {
+            assert!(extract(html).is_err(), "{html:.40}");
+        }
+    }
+}

@@ -1,0 +1,85 @@
+//! Elasticsearch and OpenSearch as sources.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+
+use super::faults::{Action, with_proxy};
+use super::server::SearchServer;
+use super::tables::Source;
+
+/// Adds the documents `0..count`, each with its number in `n`.
+fn fill(server: &SearchServer, index: &str, count: u32) -> Result<()> {
+    let body: String =
+        (0..count).map(|n| format!("{{\"index\":{{\"_id\":\"{n}\"}}}}\n{{\"n\":{n}}}\n")).collect();
+    let (status, text) = server.request("POST", &format!("/{index}/_bulk?refresh"), body.as_bytes())?;
+    ensure!(status == 200 && text.contains("\"errors\":false"), "{text:.200}");
+    Ok(())
+}
+
+pub(super) fn all_shards_are_read_from_one_snapshot(server: &SearchServer) -> Result<()> {
+    let workspace = server.workspace()?;
+    for (index, shards, count) in [("part-a", 2, 4500), ("part-b", 1, 2100)] {
+        let definition = json!({ "settings": { "number_of_shards": shards }, "aliases": { "parts": {} } });
+        server.put(&format!("/{index}"), &definition)?;
+        fill(server, index, count)?;
+    }
+    let mut pages = 0;
+    let decide = |path: &str| {
+        pages += u32::from(path == "/_search");
+        if path != "/_search" || pages != 2 {
+            return Ok(Action::Forward);
+        }
+        server.call("DELETE", "/part-a/_doc/4499?refresh", &Value::Null)?;
+        Ok(Action::LoseResponse)
+    };
+    let export = || workspace.run("from es://proxy/parts\nto out.ndjson.gz\nverify read_back\n");
+    with_proxy(server, &workspace, decide, export)?.expect(0, "")?.expect_output("rows", 6600)?;
+    let text = workspace.sh("gunzip < out.ndjson.gz")?;
+    ensure!(text.lines().count() == 6600 && text.lines().collect::<BTreeSet<_>>().len() == 4500);
+    Ok(())
+}
+
+pub(super) fn documents_keep_their_ids_and_digits(server: &SearchServer) -> Result<()> {
+    let Source { workspace, database } =
+        Source::start(server.workspace()?, "CREATE TABLE t (id text PRIMARY KEY, n numeric)")?;
+    fill(server, "origin", 3)?;
+    server.request("PUT", "/origin/_doc/x?refresh", b"{\n\"n\": 9007199254740993\n}")?;
+    workspace.run("from es://search/origin\nto es://search/origin-copy\n")?.expect(0, "4 rows")?;
+    ensure!(server.source("origin-copy", "x")? == r#"{"n":9007199254740993}"#);
+    workspace
+        .run("from es://search/origin\nto pg://crm/t\nquery n:>1\nrename _id=id\n")?
+        .expect(0, "2 rows")?;
+    ensure!(
+        database
+            .sql("SELECT string_agg(id || '=' || n, ' ' ORDER BY n) FROM t")?
+            .contains("2=2 x=9007199254740993")
+    );
+    workspace.run("from es://search/origin\nto out/\nquery {\"term\":{\"n\":1}}\n")?.expect(0, "1 row")?;
+    ensure!(workspace.read("out/documents.ndjson")? == b"{\"_id\":\"1\",\"n\":1}\n");
+    Ok(())
+}
+
+pub(super) fn incomplete_exports_are_never_silent(server: &SearchServer) -> Result<()> {
+    let workspace = server.workspace()?;
+    let export =
+        |index: &str, options: &str| workspace.run(&format!("from es://{index}\nto out.ndjson\n{options}"));
+    for (index, source) in
+        [("unstored", json!({ "enabled": false })), ("partial", json!({ "excludes": ["n"] }))]
+    {
+        server.put(&format!("/{index}"), &json!({ "mappings": { "_source": source } }))?;
+        fill(server, index, 1)?;
+    }
+    export("search/unstored", "")?.expect(64, "disables `_source`")?;
+    export("search/partial", "exact true\n")?.expect(79, "does not store whole documents")?;
+    export("search/partial", "query n:7\n")?.expect(66, "allow_empty")?;
+    export("search/absent", "")?.expect(66, "no such index")?;
+    let page = json!({ "timed_out": false, "_shards": { "failed": 1 }, "hits": { "hits": [] } }).to_string();
+    let decide =
+        |path: &str| Ok(if path == "/_search" { Action::Reply(200, page.clone()) } else { Action::Forward });
+    with_proxy(server, &workspace, decide, || export("proxy/partial", ""))?
+        .expect(69, "shards did not answer")?;
+    ensure!(!workspace.path("out.ndjson").exists());
+    Ok(())
+}
