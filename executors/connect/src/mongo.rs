@@ -6,7 +6,7 @@ mod load;
 mod schema;
 mod value;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use berth_connector::{Capability, Column, Error, ErrorKind, Hello, Mode, Selection, Since, Type};
 use bson::{Bson, Document, RawDocument, RawDocumentBuf, doc};
@@ -88,7 +88,7 @@ impl Connector for Mongo {
         Ok(count.unsigned_abs())
     }
 
-    fn read(&self, Selection { columns, since, mapped }: &Selection, emit: &mut Emit<'_>) -> Result<()> {
+    fn read(&self, Selection { columns, since, mapped, .. }: &Selection, emit: &mut Emit<'_>) -> Result<()> {
         let indexes: HashMap<&str, usize> =
             columns.iter().map(|column| column.name.as_str()).zip(0..).collect();
         self.scan(since.as_ref().map(|since| since_stage(columns, since)).transpose()?, |document| {
@@ -110,8 +110,8 @@ impl Connector for Mongo {
         })
     }
 
-    fn map(&self, column: Column) -> Column {
-        schema::map(column)
+    fn map(&self, columns: Vec<Column>, _: &BTreeMap<String, String>) -> Result<Vec<Column>> {
+        Ok(columns.into_iter().map(schema::map).collect())
     }
 
     fn write(&self, columns: Vec<Column>, mode: Mode) -> Result<Box<dyn Load>> {

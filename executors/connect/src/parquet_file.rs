@@ -5,6 +5,7 @@
 mod decode;
 mod encode;
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::io;
@@ -87,8 +88,8 @@ impl Connector for Parquet {
         })
     }
 
-    fn map(&self, column: Column) -> Column {
-        encode::map(column)
+    fn map(&self, columns: Vec<Column>, _: &BTreeMap<String, String>) -> Result<Vec<Column>> {
+        Ok(columns.into_iter().map(encode::map).collect())
     }
 
     fn write(&self, columns: Vec<Column>, _: Mode) -> Result<Box<dyn Load>> {

@@ -1,11 +1,12 @@
 //! The connector's side of the protocol: decodes requests, calls a [`Connector`], and sends the replies.
 
+use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::mem;
 
 use berth_connector::{
-    Capability, Column, Error, ErrorKind, Frame, Hello, Mode, Rejection, Reply, Request, Row, Selection,
-    VERSION,
+    Capability, Checkpoints, Column, Commit, Error, ErrorKind, Frame, Hello, Mode, Rejection, Reply, Request,
+    Row, Selection, VERSION,
 };
 
 /// A frame of rows is sent once it takes about this many bytes.
@@ -29,10 +30,20 @@ pub(crate) trait Connector {
 
     fn count(&self) -> Result<u64>;
 
+    /// Only for [`Capability::Splits`].
+    fn plan(&self, _count: u32) -> Result<Vec<String>> {
+        Err(unsupported("plan"))
+    }
+
     fn read(&self, selection: &Selection, emit: &mut Emit<'_>) -> Result<()>;
 
-    /// Returns the column as the store would keep it.
-    fn map(&self, column: Column) -> Column;
+    /// Returns the columns as the store would keep them. `types` is empty without [`Capability::Schema`].
+    fn map(&self, columns: Vec<Column>, types: &BTreeMap<String, String>) -> Result<Vec<Column>>;
+
+    /// Only for [`Capability::Checkpoints`].
+    fn checkpoints(&self) -> Result<Checkpoints> {
+        Err(unsupported("checkpoints"))
+    }
 
     fn write(&self, columns: Vec<Column>, mode: Mode) -> Result<Box<dyn Load>>;
 }
@@ -42,8 +53,12 @@ pub(crate) trait Load {
     /// Adds the rows that the store can hold exactly, and returns the others.
     fn add(&mut self, rows: &[Row]) -> Result<Vec<Rejection>>;
 
-    /// Publishes the load if it has this many rows.
-    fn commit(self: Box<Self>, rows: u64) -> Result<()>;
+    fn commit(self: Box<Self>, commit: &Commit) -> Result<()>;
+}
+
+/// Returns the error for a request that needs a capability that the connector has not listed.
+pub(crate) fn unsupported(request: &str) -> Error {
+    Error::invalid(format!("`{request}` is not supported; install the same release of both binaries"))
 }
 
 /// Fails unless a load has as many rows as the transfer expects.
@@ -103,8 +118,12 @@ impl Session {
                 sender.flush()?;
                 Reply::Count { rows: sender.total }
             }
-            Frame::Control(Request::Map { columns }) => {
-                Reply::Columns { columns: Some(columns.into_iter().map(|one| connector.map(one)).collect()) }
+            Frame::Control(Request::Plan { count }) => Reply::Splits { splits: connector.plan(count)? },
+            Frame::Control(Request::Map { columns, types }) => {
+                Reply::Columns { columns: Some(connector.map(columns, &types)?) }
+            }
+            Frame::Control(Request::Checkpoints) => {
+                Reply::Checkpoints { checkpoints: connector.checkpoints()? }
             }
             Frame::Control(Request::Write { columns, mode }) => {
                 *load = Some(connector.write(columns, mode)?);
@@ -113,8 +132,8 @@ impl Session {
             Frame::Rows(rows) => {
                 Reply::Written { rejected: load.as_mut().ok_or_else(misplaced)?.add(&rows)? }
             }
-            Frame::Control(Request::Commit { rows }) => {
-                load.take().ok_or_else(misplaced)?.commit(rows).map(|()| Reply::Done)?
+            Frame::Control(Request::Commit(commit)) => {
+                load.take().ok_or_else(misplaced)?.commit(&commit).map(|()| Reply::Done)?
             }
             Frame::Control(Request::Hello(_)) | Frame::Error(_) => return Err(misplaced()),
         })

@@ -17,21 +17,45 @@ pub enum Request {
     Check,
     Describe,
     Count,
+    /// Divides the rows into about this many splits, which other processes can read at the same time.
+    Plan {
+        count: u32,
+    },
     /// Reads rows. They precede the reply, which counts them.
     Read(Selection),
     /// Asks in which types the store would keep these columns.
     Map {
         columns: Vec<Column>,
+        /// The store's own types for some of the columns, by name.
+        types: BTreeMap<String, String>,
     },
+    /// Asks for the checkpoints that were last committed.
+    Checkpoints,
     /// Starts a load of mapped columns. Each frame of rows that follows gets its own reply.
     Write {
         columns: Vec<Column>,
         mode: Mode,
     },
-    /// Publishes the load, which must have accepted this many rows.
-    Commit {
-        rows: u64,
-    },
+    /// Publishes the load.
+    Commit(Commit),
+}
+
+/// Watermarks, positions and receipts that a destination keeps for its table. Only `berth-transfer` interprets them.
+pub type Checkpoints = BTreeMap<String, String>;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Commit {
+    /// The number of rows that the load must have accepted.
+    pub rows: u64,
+    /// `None` leaves the checkpoints as they are, except that [`Mode::Replace`] deletes them.
+    pub checkpoints: Option<CheckpointUpdate>,
+}
+
+/// A compare-and-set of a table's checkpoints.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CheckpointUpdate {
+    pub previous: Checkpoints,
+    pub next: Checkpoints,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +90,8 @@ impl fmt::Debug for Connection {
 pub struct Selection {
     pub columns: Vec<Column>,
     pub since: Option<Since>,
+    /// Limits the read to one result of `plan`.
+    pub split: Option<String>,
     /// The columns are the result of `map` rather than `describe`, and the read verifies a load. Other columns are
     /// then left out instead of being an error.
     pub mapped: bool,
@@ -86,6 +112,8 @@ pub enum Mode {
     Replace,
     /// Replace those with the key of a new row.
     Merge,
+    /// Keep all of them.
+    Append,
 }
 
 /// An optional feature. A transfer that needs one that its connector lacks is rejected.
@@ -95,8 +123,12 @@ pub enum Capability {
     Read,
     Query,
     Since,
+    Splits,
+    Schema,
     Replace,
     Merge,
+    Append,
+    Checkpoints,
     /// A capability of a later release.
     #[serde(other)]
     Unknown,
@@ -114,6 +146,13 @@ pub enum Reply {
     /// Answers `describe` and `map`. `None` means that the table does not exist.
     Columns {
         columns: Option<Vec<Column>>,
+    },
+    /// Answers `plan`. Only the connector interprets a split.
+    Splits {
+        splits: Vec<String>,
+    },
+    Checkpoints {
+        checkpoints: Checkpoints,
     },
     /// Answers `count`, and ends a `read`.
     Count {

@@ -93,7 +93,8 @@ const AZURE: &[Store] = &[Store::Azure, Store::AzureTable];
 const AWS: &[Store] = &[Store::S3];
 const GOOGLE: &[Store] = &[Store::Gcs];
 const CLOUDS: &[Store] = &[Store::Azure, Store::AzureTable, Store::S3, Store::Gcs];
-const DATABASES: &[Store] = &[Store::Postgres, Store::Mysql, Store::Search, Store::Solr, Store::Mongodb, Store::Connector];
+const DATABASES: &[Store] =
+    &[Store::Postgres, Store::Mysql, Store::Search, Store::Solr, Store::Mongodb, Store::Connector];
 
 #[rustfmt::skip]
 const PROVIDERS: [Provider; 18] = {

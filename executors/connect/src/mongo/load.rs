@@ -3,7 +3,7 @@
 //! The staging collection rejects duplicate keys and invalid documents before the destination changes. A
 //! replacement then renames it, which is atomic. A merge runs `$merge`, which is not, but can be repeated.
 
-use berth_connector::{Column, Error, ErrorKind, Mode, Rejection, Row, Type};
+use berth_connector::{Column, Commit, Error, ErrorKind, Mode, Rejection, Row, Type};
 use bson::oid::ObjectId;
 use bson::{Bson, Document, RawDocumentBuf, Timestamp, doc};
 use mongodb::error::{self, InsertManyError};
@@ -134,8 +134,8 @@ impl Load for Staging {
         Ok(rejected)
     }
 
-    fn commit(self: Box<Self>, rows: u64) -> Result<()> {
-        server::ensure_complete(self.rows, rows)?;
+    fn commit(self: Box<Self>, commit: &Commit) -> Result<()> {
+        server::ensure_complete(self.rows, commit.rows)?;
         self.ensure_intact()?;
         match self.mode {
             Mode::Replace => {
@@ -146,6 +146,7 @@ impl Load for Staging {
                 let rename = doc! { "renameCollection": from.to_string(), "to": to, "dropTarget": true };
                 run(&self.databases.admin, rename)
             }
+            Mode::Append => Err(server::unsupported("append")),
             Mode::Merge => {
                 let merge = doc! { "$merge": { "into": &self.destination, "whenMatched": "replace" } };
                 self.collection.aggregate([merge]).run().map_err(failure)?;

@@ -11,7 +11,7 @@ use arrow_array::{
 };
 use arrow_schema::extension::{EXTENSION_TYPE_METADATA_KEY, EXTENSION_TYPE_NAME_KEY};
 use arrow_schema::{DECIMAL128_MAX_PRECISION, Field, Schema};
-use berth_connector::{Column, Error, Rejection, Row, Type};
+use berth_connector::{Column, Commit, Error, Rejection, Row, Type};
 use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
@@ -74,8 +74,8 @@ impl Load for Writer {
         Ok(rejected.into_iter().map(|(index, reason)| Rejection { index, reason }).collect())
     }
 
-    fn commit(self: Box<Self>, rows: u64) -> Result<()> {
-        server::ensure_complete(self.rows, rows)?;
+    fn commit(self: Box<Self>, commit: &Commit) -> Result<()> {
+        server::ensure_complete(self.rows, commit.rows)?;
         self.file.close().map(drop).map_err(disk_error)
     }
 }

@@ -1,10 +1,10 @@
 //! A table that another process reads and writes (ADR 89). `berth_connector` defines the protocol.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::io::{BufReader, Read, Write};
 use std::path::Path;
 
-use berth_connector::{Capability, Frame, Hello, Mode, Reply, Request, Selection, Since, VERSION};
+use berth_connector::{Capability, Commit, Frame, Hello, Mode, Reply, Request, Selection, Since, VERSION};
 use berth_transfer_spec::Store;
 use berth_transfer_spec::connection::TlsMode;
 use tempfile::TempDir;
@@ -201,7 +201,7 @@ impl Table for Connector {
     fn map_columns(&mut self, source: &[Column]) -> Result<Option<Vec<Column>>, Error> {
         self.request_columns(
             "write to",
-            Request::Map { columns: source.iter().map(columns::to_wire).collect() },
+            Request::Map { columns: source.iter().map(columns::to_wire).collect(), types: BTreeMap::new() },
         )?;
         self.is_mapped = true;
         let names = self.columns.iter().flatten().map(|column| &column.name);
@@ -231,7 +231,12 @@ impl Table for Connector {
         write_text(&[columns.iter().map(|column| Some(column.name.clone())).collect()], to)?;
         self.exchange("read", |process| {
             let (width, mut received) = (columns.len(), 0);
-            process.send(&Frame::Control(Request::Read(Selection { columns, since, mapped })))?;
+            process.send(&Frame::Control(Request::Read(Selection {
+                columns,
+                since,
+                split: None,
+                mapped,
+            })))?;
             loop {
                 match process.receive()? {
                     Frame::Rows(rows) if rows.iter().all(|row| row.len() == width) => {
@@ -268,7 +273,7 @@ impl Table for Connector {
     }
 
     fn publish(&mut self) -> Result<(), Error> {
-        self.run("write to", Request::Commit { rows: self.accepted })
+        self.run("write to", Request::Commit(Commit { rows: self.accepted, checkpoints: None }))
     }
 
     fn count(&mut self) -> Result<u64, Error> {
