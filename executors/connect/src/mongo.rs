@@ -2,18 +2,22 @@
 
 mod client;
 mod json;
+mod ledger;
 mod load;
 mod schema;
 mod value;
 
 use std::collections::{BTreeMap, HashMap};
 
-use berth_connector::{Capability, Column, Error, ErrorKind, Hello, Mode, Selection, Since, Type};
+use berth_connector::{
+    Capability, Checkpoints, Column, Error, ErrorKind, Hello, Mode, Selection, Since, Type,
+};
 use bson::{Bson, Document, RawDocument, RawDocumentBuf, doc};
 use mongodb::sync::Collection;
 
 use crate::server::{Connector, Emit, Load, Result};
 use client::{Databases, failure};
+use ledger::Ledger;
 use schema::Schema;
 
 /// The field that identifies a document.
@@ -58,7 +62,8 @@ impl Mongo {
 
 impl Connector for Mongo {
     fn capabilities(&self) -> Vec<Capability> {
-        vec![Capability::Read, Capability::Query, Capability::Since, Capability::Replace, Capability::Merge]
+        use Capability::*;
+        vec![Read, Query, Since, Replace, Merge, Append, Checkpoints]
     }
 
     fn check(&self) -> Result<()> {
@@ -112,6 +117,10 @@ impl Connector for Mongo {
 
     fn map(&self, columns: Vec<Column>, _: &BTreeMap<String, String>) -> Result<Vec<Column>> {
         Ok(columns.into_iter().map(schema::map).collect())
+    }
+
+    fn checkpoints(&self) -> Result<Checkpoints> {
+        Ledger { database: &self.databases.own, destination: self.collection.name() }.read()
     }
 
     fn write(&self, columns: Vec<Column>, mode: Mode) -> Result<Box<dyn Load>> {

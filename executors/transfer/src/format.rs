@@ -19,6 +19,7 @@ mod export;
 mod exported_rows;
 mod file_rows;
 pub(crate) mod html;
+mod infer;
 pub(crate) mod json;
 mod records;
 

@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 
+use berth_connector::Checkpoints;
 use jiff::Timestamp;
 
 use crate::error::{Error, Kind};
@@ -40,7 +41,17 @@ pub(crate) trait Table: Send {
         false
     }
 
-    /// Returns the columns in which a store without a fixed schema keeps the `source` columns, and uses them
+    /// Returns `true` if the table has a fixed set of typed columns. Valid after [`Table::import_columns`].
+    fn has_schema(&mut self) -> bool {
+        self.as_sql().is_some()
+    }
+
+    /// Describes a column that `types` declares with this type.
+    fn column_of_type(&mut self, name: &str, _type_name: &str) -> Result<Column, Error> {
+        Err(Error::invalid(format!("cannot apply `types` to `{name}`: the destination has no column types")))
+    }
+
+    /// Returns the columns in which a store behind a connector keeps the `source` columns, and uses them
     /// from then on. Returns `None` if the store converts the values itself.
     fn map_columns(&mut self, _source: &[Column]) -> Result<Option<Vec<Column>>, Error> {
         Ok(None)
@@ -58,6 +69,15 @@ pub(crate) trait Table: Send {
     /// Imports rows in the common row format (see [`rows`]), and returns the number of rows that were stored.
     /// An [`SqlTable`] leaves its transaction open, so that the caller can check the result before it commits.
     fn import(&mut self, from: &mut dyn Read, options: &mut Import) -> Result<u64, Error>;
+
+    /// Returns what earlier loads have stored with their rows, in a store that is not an [`SqlTable`].
+    fn checkpoints(&mut self) -> Result<Checkpoints, Error> {
+        Err(Error::invalid("the destination cannot store checkpoints"))
+    }
+
+    /// Makes [`Table::publish`] store these checkpoints. It then fails if the stored ones are no longer those that
+    /// [`Table::checkpoints`] returned last.
+    fn set_checkpoints(&mut self, _next: Checkpoints) {}
 
     /// Makes the imported rows visible, in a store that stages them and is not an [`SqlTable`].
     fn publish(&mut self) -> Result<(), Error> {
@@ -105,9 +125,6 @@ pub(crate) trait BinaryTable: Send {
 pub(crate) trait SqlTable: Table {
     /// Counts the rows that an export with these options would write.
     fn count_exported(&mut self, options: &Export<'_>) -> Result<u64, Error>;
-
-    /// Describes a column that is declared with `sql_type`.
-    fn column_of_type(&mut self, name: &str, sql_type: &str) -> Result<Column, Error>;
 
     /// Adds a column, which is NULL in the existing rows.
     fn add_column(&mut self, column: &Column) -> Result<(), Error>;

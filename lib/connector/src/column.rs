@@ -1,6 +1,7 @@
 //! The typed header of a stream of rows.
 
 use std::fmt;
+use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
@@ -74,5 +75,32 @@ impl fmt::Display for Type {
             Type::TimestampTz { digits } => write!(f, "timestamptz({digits})"),
             plain => f.write_str(&format!("{plain:?}").to_lowercase()),
         }
+    }
+}
+
+/// Parses the form that [`Type`] is displayed in. Without a number of digits, a time has microseconds.
+impl FromStr for Type {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Type, String> {
+        use Type::*;
+        let compact = text.replace(' ', "").to_ascii_lowercase();
+        let (name, arguments) = compact.strip_suffix(')').and_then(|call| call.split_once('(')).unzip();
+        let digits = arguments.unwrap_or("6").parse().ok().filter(|digits| *digits <= 9);
+        let plain = [Bool, Int16, Int32, Int64, Float32, Float64, Numeric, Text, Bytes, Date, Uuid, Json];
+        let parsed = match name.unwrap_or(&compact) {
+            "time" => digits.map(|digits| Time { digits }),
+            "timestamp" => digits.map(|digits| Timestamp { digits }),
+            "timestamptz" => digits.map(|digits| TimestampTz { digits }),
+            "decimal" => arguments.and_then(|both| both.split_once(',')).and_then(|(precision, scale)| {
+                let (precision, scale) = (precision.parse().ok()?, scale.parse().ok()?);
+                (precision > 0 && scale <= precision).then_some(Decimal { precision, scale })
+            }),
+            _ => plain.into_iter().find(|kind| kind.to_string() == compact),
+        };
+        parsed.ok_or_else(|| {
+            let plain = plain.map(|kind| kind.to_string()).join(", ");
+            format!("unknown type `{text}`; use {plain}, decimal(P,S), time, timestamp or timestamptz")
+        })
     }
 }

@@ -4,6 +4,7 @@
 //! work is rejected with the same message wherever it is first seen. This crate does no I/O.
 
 pub mod cast;
+pub mod compression;
 pub mod connection;
 pub mod csv;
 pub mod options;

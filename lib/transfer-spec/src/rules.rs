@@ -11,17 +11,24 @@ struct Transfer<'a> {
     options: &'a Options,
     reads_parquet: bool,
     writes_parquet: bool,
+    /// Files are converted to or from Parquet.
+    converts: bool,
 }
 
 impl Transfer<'_> {
     /// The data is parsed into rows, rather than copied as bytes.
     fn has_rows(&self) -> bool {
-        self.from.is_table() || self.loads_rows()
+        self.from.is_table() || self.loads_rows() || self.converts
     }
 
     /// The destination stores rows or documents.
     fn loads_rows(&self) -> bool {
         self.to.is_table() || self.to.is_index()
+    }
+
+    /// Each value is converted to the type of a column.
+    fn has_typed_destination(&self) -> bool {
+        self.to.is_sql() || self.to.has_connector() || self.writes_parquet
     }
 
     /// The source consists of documents: it is a search index, or pages whose text is extracted.
@@ -31,7 +38,7 @@ impl Transfer<'_> {
 
     /// Files are copied as they are, to a store of files.
     fn copies_files(&self) -> bool {
-        !self.from.is_table() && !self.has_documents() && self.to.has_files()
+        !self.has_rows() && !self.has_documents() && self.to.has_files()
     }
 
     /// Files are copied one by one, without an archive or a backup in between.
@@ -78,7 +85,6 @@ const fn rule(
 const FILES: &str = "a source that has files to select";
 const ROWS: &str = "a table as the source, or a table or search index as the destination";
 const LOAD: &str = "a table or search index as the destination";
-const SQL_DESTINATION: &str = "a PostgreSQL or MySQL table as the destination";
 const REPEATABLE: &str = "a transfer without an archive, a command, a search index or `extract` to a file";
 
 #[rustfmt::skip]
@@ -125,18 +131,18 @@ const RULES: &[Rule] = &[
     rule("drop", |o| !o.transforms.drop.is_empty(), |t| t.has_rows(), ROWS),
     rule("rename", |o| !o.transforms.rename.is_empty(), |t| t.has_rows(), ROWS),
     rule("add", |o| !o.transforms.add.is_empty(), |t| t.has_rows(), ROWS),
-    rule("cast", |o| !o.casts.is_empty(), |t| t.to.is_sql() || t.to.has_connector() || t.writes_parquet,
-        "PostgreSQL, MySQL, MongoDB, a custom connector or a Parquet file as the destination"),
-    rule("types", |o| !o.types.is_empty(), |t| t.to.is_sql() || t.to.is_index(),
-        "a PostgreSQL or MySQL table or a search index as the destination"),
-    rule("new_columns", |o| o.new_columns != NewColumns::Fail, |t| t.to.is_sql(), SQL_DESTINATION),
+    rule("cast", |o| !o.casts.is_empty(), |t| t.has_typed_destination(), "a database or a Parquet file as the destination"),
+    rule("types", |o| !o.types.is_empty(), |t| t.has_typed_destination() || t.to.is_index(),
+        "a database, a Parquet file or a search index as the destination"),
+    rule("new_columns", |o| o.new_columns != NewColumns::Fail, |t| t.to.is_sql() || t.to.has_connector(),
+        "a database as the destination"),
     rule("row_security", |o| o.row_security, |t| t.from == Store::Postgres, "PostgreSQL as the source"),
 
     // File formats.
     rule("extract", |o| o.extract.is_some(), |t| t.from.has_files() || t.from == Store::Http, "files as the source"),
     rule("csv", |o| o.csv != Csv::default(), |t| !t.has_documents(), "a source other than a search index, and no `extract`"),
-    rule("csv", |o| o.csv != Csv::default(), |t| !t.reads_parquet && !t.writes_parquet, "CSV files rather than Parquet"),
-    rule("csv", |o| o.csv != Csv::default(), |t| t.from.is_table() != (t.loads_rows() || t.to == Store::Pipe),
+    rule("csv", |o| o.csv != Csv::default(), |t| t.converts || !t.reads_parquet && !t.writes_parquet, "CSV files rather than Parquet"),
+    rule("csv", |o| o.csv != Csv::default(), |t| t.converts || t.from.is_table() != (t.loads_rows() || t.to == Store::Pipe),
         "CSV files on one side, and a table, a search index or a destination command on the other"),
     rule("csv", |o| o.csv.encoding.is_some() || o.csv.null.is_some() || !o.csv.columns.is_empty(), |t| t.to != Store::Pipe,
         "a destination other than a command for `encoding`, `null` and `columns`, because a command receives the bytes unchanged"),
@@ -146,12 +152,6 @@ const RULES: &[Rule] = &[
         "a destination other than Azure Table Storage, where a row replaces the one with its key (`rows: merge`)"),
     rule("newer_by", |o| o.newer_by.is_some(), |t| t.to != Store::AzureTable,
         "a destination other than Azure Table Storage, which cannot store a watermark with the rows"),
-
-    // Connectors.
-    rule("rows: append", |o| o.rows == RowsMode::Append, |t| !t.to.has_connector(),
-        "a destination that can tell whether an earlier attempt has appended the rows; use `rows: merge`"),
-    rule("newer_by", |o| o.newer_by.is_some(), |t| !t.to.has_connector(),
-        "a destination that can store a watermark with the rows; select the new rows with `query` instead"),
 
     // Search indexes.
     rule("id", |o| o.id.is_some(), |t| t.to.is_index(), "a search index as the destination"),
@@ -166,7 +166,7 @@ const RULES: &[Rule] = &[
     rule("verify: read_back", |o| o.verify == Verify::ReadBack, |t| t.is_repeatable() || t.to.is_index() || (t.has_documents() && t.to != Store::Pipe),
         "a transfer without an archive or a command"),
     rule("only verify", |o| o.mode == Mode::Verify, |t| t.is_repeatable(), REPEATABLE),
-    rule("only verify", |o| o.mode == Mode::Verify, |t| !t.from.is_table() || t.to.is_table(),
+    rule("only verify", |o| o.mode == Mode::Verify, |t| !t.has_rows() || t.to.is_table(),
         "a table as the destination if the source is one; for an export, use `verify: read_back`"),
     rule("only plan", |o| o.mode == Mode::Plan, |t| t.is_repeatable(), REPEATABLE),
 ];
@@ -179,13 +179,15 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
         Store::of(location).ok_or_else(|| Error::new(side, format!("unknown store `{scheme}://`")))
     };
     let (reads_parquet, writes_parquet) = (parquet::is_source(from, &options.include), parquet::is_named(to));
+    let converts = options.extract.is_none() && parquet::converts(from, to, &options.include);
     let (from, to) = (store("from", from)?, store("to", to)?);
     let transfer = Transfer {
         from,
         to,
         options,
         reads_parquet: reads_parquet && !from.is_table(),
-        writes_parquet: writes_parquet && from.is_table() && to.has_files(),
+        writes_parquet: writes_parquet && (from.is_table() || converts) && to.has_files(),
+        converts,
     };
     if transfer.to == Store::Http {
         return Err(Error::new("to", "an HTTP URL can only be a source"));
@@ -244,8 +246,7 @@ mod tests {
             ("/in.csv", "pg://b/t", "query", "SELECT 1"),
             ("/in/", "pipe:cat", "verify", "read_back"),
             ("mysql://a/t", "pg://b/t", "row_security", "true"),
-            ("pg://a/t", "mongodb://b/t", "rows", "append"),
-            ("pg://a/t", "connector://b/t", "new_columns", "add"),
+            ("pg://a/t", "/out.parquet", "new_columns", "add"),
             ("/in.csv", "solr://b/c", "rows", "append"),
             ("pg://a/t", "solr://b/c", "extract", "html"),
             ("es://a/i", "/out/", "generations", "3"),

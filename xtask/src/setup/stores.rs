@@ -59,6 +59,7 @@ pub(super) fn mongodb(host: &Host) -> Result<PathBuf> {
 
 /// Returns a Python interpreter that has the clients.
 pub(super) fn connector_clients(host: &Host) -> Result<PathBuf> {
+    host.require(&[("pgrep", "procps")])?;
     Venv::require(host)?;
     let venv = Venv::named("connectors")?;
     venv.install(&CONNECTOR_CLIENTS)?;

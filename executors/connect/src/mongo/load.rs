@@ -2,6 +2,7 @@
 //!
 //! The staging collection rejects duplicate keys and invalid documents before the destination changes. A
 //! replacement then renames it, which is atomic. A merge runs `$merge`, which is not, but can be repeated.
+//! An append is a merge that the ledger completes after a failure.
 
 use berth_connector::{Column, Commit, Error, ErrorKind, Mode, Rejection, Row, Type};
 use bson::oid::ObjectId;
@@ -10,6 +11,7 @@ use mongodb::error::{self, InsertManyError};
 use mongodb::sync::{Collection, Database};
 
 use super::client::{Databases, failure};
+use super::ledger::{self, Ledger};
 use super::{ID, value};
 use crate::server::{self, Load, Result};
 
@@ -29,6 +31,8 @@ pub(super) struct Staging {
     encoder: Encoder,
     mode: Mode,
     rows: u64,
+    /// The collection does not hold a committed append.
+    is_disposable: bool,
 }
 
 impl Staging {
@@ -46,14 +50,27 @@ impl Staging {
             ensure_writable(database, entry, mode)?;
         }
         let prefix = format!("{PREFIX}{destination}.");
-        for name in database.list_collection_names().run().map_err(failure)? {
+        let staging = format!("{prefix}{}", ObjectId::new());
+        // The list comes first, so that it has no collection of a load that takes over later.
+        let names = database.list_collection_names().run().map_err(failure)?;
+        Ledger { database, destination }.take_over(&staging, mode == Mode::Append)?;
+        for name in names {
             if name.strip_prefix(&prefix).is_some_and(|id| ObjectId::parse_str(id).is_ok()) {
                 database.collection::<Document>(&name).drop().run().map_err(failure)?;
             }
         }
         let (databases, destination) = (databases.clone(), destination.to_owned());
-        let collection = database.collection(&format!("{prefix}{}", ObjectId::new()));
-        let mut staging = Staging { databases, collection, entry: None, destination, encoder, mode, rows: 0 };
+        let collection = database.collection(&staging);
+        let mut staging = Staging {
+            databases,
+            collection,
+            entry: None,
+            destination,
+            encoder,
+            mode,
+            rows: 0,
+            is_disposable: true,
+        };
         staging.define(existing.as_ref())?;
         Ok(staging)
     }
@@ -71,6 +88,12 @@ impl Staging {
             indexes.retain(|index| {
                 index.get_str("name").ok() != Some("_id_") && !index.contains_key("clustered")
             });
+            // A committed append must not fail on a key that the destination already has.
+            if self.mode == Mode::Append
+                && indexes.iter().any(|index| index.get_bool("unique").unwrap_or(false))
+            {
+                return Err(Error::invalid("it has a unique index besides `_id`; use `rows: merge`"));
+            }
             if !indexes.is_empty() {
                 run(&self.databases.own, doc! { "createIndexes": name, "indexes": indexes })?;
             }
@@ -84,8 +107,29 @@ impl Staging {
         if self.entry.is_some() && catalog_entry(&self.databases.own, self.collection.name())? == self.entry {
             return Ok(());
         }
-        let message = "another transfer has started to load the collection; run them one after the other";
-        Err(Error::new(ErrorKind::Conflict, message))
+        Err(ledger::conflict())
+    }
+
+    /// Fails if the destination has the ID of a staged document.
+    fn ensure_new_ids(&self) -> Result<()> {
+        if self.encoder.key.is_empty() {
+            return Ok(());
+        }
+        let pipeline = [
+            doc! { "$project": { ID: 1 } },
+            doc! { "$lookup": { "from": &self.destination, "localField": ID, "foreignField": ID, "as": "old" } },
+            doc! { "$match": { "old": { "$ne": [] } } },
+            doc! { "$project": { ID: 1 } },
+            doc! { "$limit": 1 },
+        ];
+        let found =
+            self.collection.aggregate(pipeline).run().and_then(|mut cursor| cursor.next().transpose());
+        found.map_err(failure)?.map_or(Ok(()), |id| {
+            Err(Error::new(
+                ErrorKind::Rejected,
+                format!("it already has the document {id}; use `rows: merge`"),
+            ))
+        })
     }
 
     /// Inserts documents, and returns those that the server rejects, by their index in `documents`.
@@ -134,24 +178,37 @@ impl Load for Staging {
         Ok(rejected)
     }
 
-    fn commit(self: Box<Self>, commit: &Commit) -> Result<()> {
+    fn commit(mut self: Box<Self>, commit: &Commit) -> Result<()> {
         server::ensure_complete(self.rows, commit.rows)?;
         self.ensure_intact()?;
+        let (database, destination) = (&self.databases.own, self.destination.as_str());
+        let (ledger, staging) = (Ledger { database, destination }, self.collection.name());
+        let filter = ledger.expect(commit.checkpoints.as_ref())?;
+        let next = commit.checkpoints.as_ref().map(|update| &update.next);
+        if self.mode != Mode::Replace && catalog_entry(database, destination)?.is_none() {
+            run(database, doc! { "create": destination })?;
+        }
         match self.mode {
             Mode::Replace => {
-                let (from, to) = (
-                    self.collection.namespace(),
-                    format!("{}.{}", self.databases.own.name(), self.destination),
-                );
+                // The collection keeps its UUID, so its checkpoints take effect with the rename.
+                next.map_or(Ok(()), |next| ledger.store(filter, staging, next))?;
+                let (from, to) = (self.collection.namespace(), format!("{}.{destination}", database.name()));
                 let rename = doc! { "renameCollection": from.to_string(), "to": to, "dropTarget": true };
                 run(&self.databases.admin, rename)
             }
-            Mode::Append => Err(server::unsupported("append")),
             Mode::Merge => {
-                let merge = doc! { "$merge": { "into": &self.destination, "whenMatched": "replace" } };
+                let merge = doc! { "$merge": { "into": destination, "whenMatched": "replace" } };
                 self.collection.aggregate([merge]).run().map_err(failure)?;
                 // A collection that was dropped just before is merged as an empty one.
-                self.ensure_intact()
+                self.ensure_intact()?;
+                next.map_or(Ok(()), |next| ledger.store(filter, destination, next))
+            }
+            Mode::Append => {
+                self.ensure_new_ids()?;
+                // An update whose reply is lost may have been applied.
+                self.is_disposable = false;
+                ledger.commit_append(filter, staging, next)?;
+                ledger.read().map(drop)
             }
         }
     }
@@ -159,8 +216,10 @@ impl Load for Staging {
 
 impl Drop for Staging {
     fn drop(&mut self) {
-        // If this fails, the next load drops the collection.
-        let _ = self.collection.drop().run();
+        if self.is_disposable {
+            // If this fails, the next load drops the collection.
+            let _ = self.collection.drop().run();
+        }
     }
 }
 
@@ -180,7 +239,7 @@ fn ensure_writable(database: &Database, entry: &Document, mode: Mode) -> Result<
     Ok(())
 }
 
-fn catalog_entry(database: &Database, name: &str) -> Result<Option<Document>> {
+pub(super) fn catalog_entry(database: &Database, name: &str) -> Result<Option<Document>> {
     Ok(list(database, doc! { "listCollections": 1, "filter": { "name": name } })?.pop())
 }
 

@@ -9,6 +9,7 @@ use berth_transfer_spec::Store;
 
 use super::csv::MAX_FIELDS;
 use super::edm::{self, EdmType};
+use super::infer::Inference;
 use super::json::{self, Object};
 use super::{Format, ReadOptions, Record, RecordReader, html};
 use crate::error::Error;
@@ -48,8 +49,6 @@ impl<'a> FileRows<'a> {
         entries: Vec<Entry>,
         expected: &[Column],
     ) -> Result<FileRows<'a>, Error> {
-        // A connector's types follow from the source's, and not from the rows that it already has.
-        let expected = if has_connector(spec) { &[] } else { expected };
         let writable = expected.iter().filter(|column| column.generated != Some(Generated::Computed));
         let mut files = FileRows {
             source,
@@ -84,10 +83,47 @@ impl<'a> FileRows<'a> {
     /// Returns the columns. They are untyped text, except for the JSON fields that a connector receives.
     pub(crate) fn columns(&self) -> Vec<Column> {
         let column = |slot: &Slot| {
-            let kind = if self.layout.keeps_json { slot.column.kind } else { Kind::Text(None) };
+            let is_json = self.layout.keeps_json && self.layout.has_json && slot.column.kind == Kind::Json;
+            let kind = if is_json { Kind::Json } else { Kind::Text(None) };
             Some(Column { kind, ..Column::text(slot.output.as_ref()?) })
         };
         self.layout.slots.iter().filter_map(column).collect()
+    }
+
+    /// Reads all files, and returns the columns with the narrowest types that hold their values.
+    pub(crate) fn infer_columns(mut self) -> Result<Vec<Column>, Error> {
+        let mut fields = vec![Inference::default(); self.layout.slots.len()];
+        while let Some(entry) = self.entries.next() {
+            self.start(&entry)?;
+            while let Some(record) = self.current.as_mut().map(RecordReader::next).transpose()?.flatten() {
+                if shutdown::is_requested() {
+                    return Err(Error::stopped());
+                }
+                match record {
+                    Record::Values(values) => {
+                        for (index, value) in self.csv_indexes.iter().zip(values) {
+                            value.iter().for_each(|text| fields[*index].add_csv(text));
+                        }
+                    }
+                    Record::Object(object) => {
+                        for (name, value) in &object.members {
+                            self.layout
+                                .indexes
+                                .get(name)
+                                .iter()
+                                .for_each(|index| fields[**index].add_json(value));
+                        }
+                    }
+                    Record::Malformed { .. } => {}
+                }
+            }
+        }
+        let column = |(slot, field): (&Slot, Inference)| {
+            // An annotation says that the JSON type is not the value's type.
+            let kind = if slot.annotation.is_some() { Kind::Text(None) } else { field.kind() };
+            Some(Column { kind, ..Column::text(slot.output.as_ref()?) })
+        };
+        Ok(self.layout.slots.iter().zip(fields).filter_map(column).collect())
     }
 
     /// Reads the next row, or `None` at the end. A malformed record is passed to `reject`, as a row whose first

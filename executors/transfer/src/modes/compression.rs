@@ -2,26 +2,18 @@
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
+pub(crate) use berth_transfer_spec::compression::inner_name;
 use bzip2::bufread::MultiBzDecoder;
 use flate2::Compression;
 use flate2::bufread::MultiGzDecoder;
 use flate2::read::GzEncoder;
 use lzma_rust2::XzReader;
 
-const EXTENSIONS: [&str; 4] = [".gz", ".zst", ".bz2", ".xz"];
 /// Length of the longest signature of a compression format.
 const SIGNATURE_BYTES: usize = 10;
 /// An xz header can ask for 4 GiB. `xz -9` needs 65 MiB.
 const MAX_XZ_MEMORY_KIB: u32 = 128 << 10;
 const BUFFER_SIZE: usize = 64 << 10;
-
-/// Returns the name without its compression extension, or `None` for an uncompressed file or an archive.
-pub(crate) fn inner_name(name: &str) -> Option<&str> {
-    EXTENSIONS
-        .iter()
-        .find_map(|extension| name.strip_suffix(extension))
-        .filter(|inner| !inner.ends_with(".tar"))
-}
 
 /// Returns up to `count` bytes from the start of a stream, and the whole stream.
 pub(crate) fn peek<'a>(

@@ -26,6 +26,7 @@ use source::RowSource;
 pub(crate) use verify::verify;
 
 pub(crate) mod source;
+mod checkpoints;
 mod export;
 mod file;
 mod incremental;
@@ -40,9 +41,10 @@ mod verify;
 /// Retry interval while another transfer holds the table's lock.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns `true` if the source or the destination is a table.
+/// Returns `true` if the source or the destination is a table, or files are converted to or from Parquet.
 pub(crate) fn applies_to(spec: &TransferSpec) -> bool {
-    location::is_table(&spec.from) || location::is_table(&spec.to)
+    let converts = berth_transfer_spec::parquet::converts(&spec.from, &spec.to, &spec.options.include);
+    location::is_table(&spec.from) || location::is_table(&spec.to) || converts
 }
 
 /// Returns the columns of a table, failing if it does not exist.
@@ -90,11 +92,22 @@ fn is_row_format(location: &str) -> bool {
 /// Returns an error if the source does not exist, or lacks a column that the spec names.
 pub(crate) fn plan(spec: &TransferSpec) -> Result<u64, Error> {
     let files = source::file_source(spec)?;
-    let expected = match location::table(&spec.dir, &spec.to, None)? {
-        Some(mut table) if files.is_some() => table.columns()?.unwrap_or_default(),
-        _ => Vec::new(),
+    let Some(mut table) = location::table(&spec.dir, &spec.to, None)? else {
+        return RowSource::open(spec, files.as_deref(), &[])?.count();
     };
-    RowSource::open(spec, files.as_deref(), &expected)?.count()
+    let existing = table.import_columns()?;
+    let (mut source, definitions) =
+        mapping::open_source(spec, files.as_deref(), &mut *table, existing.as_deref())?;
+    if existing.is_none() && table.has_schema() {
+        let describe = |column: &Column| format!("{} {}", column.name, column.type_name());
+        let columns: Vec<String> = definitions.iter().map(describe).collect();
+        spec.report.warn(format_args!(
+            "{} does not exist, and would be created from: {}",
+            spec.to,
+            columns.join(", ")
+        ));
+    }
+    source.count()
 }
 
 /// Calls `visit` for each selected source file. A table is presented as one NDJSON file.

@@ -4,7 +4,10 @@ use std::collections::{BTreeMap, HashSet};
 use std::io::{BufReader, Read, Write};
 use std::path::Path;
 
-use berth_connector::{Capability, Commit, Frame, Hello, Mode, Reply, Request, Selection, Since, VERSION};
+use berth_connector::{
+    Capability, CheckpointUpdate, Checkpoints, Commit, Frame, Hello, Mode, Reply, Request, Selection, Since,
+    VERSION,
+};
 use berth_transfer_spec::Store;
 use berth_transfer_spec::connection::TlsMode;
 use tempfile::TempDir;
@@ -37,6 +40,13 @@ pub(crate) struct Connector {
     /// The columns that are read and written: the result of `map`, or else of `describe`.
     columns: Option<Vec<berth_connector::Column>>,
     is_mapped: bool,
+    /// The table is a file that a load creates.
+    is_new_file: bool,
+    /// The store's own types that the spec declares, by column.
+    types: BTreeMap<String, String>,
+    /// The checkpoints that were read last, and those that the next commit stores.
+    stored_checkpoints: Checkpoints,
+    next_checkpoints: Option<Checkpoints>,
     /// Number of rows that the open load has accepted.
     accepted: u64,
     /// The temporary files that the connector reads.
@@ -78,13 +88,14 @@ impl Connector {
     /// Opens a local Parquet file for writing. `location` names it in messages.
     pub(crate) fn parquet_file(path: &Path, location: &str) -> Connector {
         let hello = Hello { table: path.display().to_string(), ..Hello::default() };
-        Connector::new(Program::Bundled("parquet".to_owned()), hello, location.to_owned())
+        let connector = Connector::new(Program::Bundled("parquet".to_owned()), hello, location.to_owned());
+        Connector { is_new_file: true, ..connector }
     }
 
     /// Opens all Parquet files in a directory as one table. `location` names them in messages.
     pub(crate) fn parquet_files(dir: TempDir, location: &str) -> Connector {
         let connector = Connector::parquet_file(dir.path(), location);
-        Connector { _files: Some(dir), ..connector }
+        Connector { _files: Some(dir), is_new_file: false, ..connector }
     }
 
     fn new(program: Program, hello: Hello, display_name: String) -> Connector {
@@ -96,6 +107,10 @@ impl Connector {
             capabilities: Vec::new(),
             columns: None,
             is_mapped: false,
+            is_new_file: false,
+            types: BTreeMap::new(),
+            stored_checkpoints: Checkpoints::new(),
+            next_checkpoints: None,
             accepted: 0,
             _files: None,
         }
@@ -125,13 +140,24 @@ impl Connector {
         Ok(self.process.insert(process))
     }
 
+    fn supports(&mut self, capability: Capability) -> Result<bool, Error> {
+        self.exchange("open", |_| Ok(()))?;
+        Ok(self.capabilities.contains(&capability))
+    }
+
     /// Fails unless the connector has a capability, which a spec knows as `feature`.
     fn require(&mut self, capability: Capability, feature: &str) -> Result<(), Error> {
-        self.exchange("open", |_| Ok(()))?;
-        if self.capabilities.contains(&capability) {
+        if self.supports(capability)? {
             return Ok(());
         }
-        let cause = format!("{} does not support {feature}; change the transfer", self.program);
+        let modes =
+            [(Capability::Replace, "replace"), (Capability::Merge, "merge"), (Capability::Append, "append")];
+        let other_mode = modes.iter().find(|(mode, _)| self.capabilities.contains(mode));
+        let remedy = match other_mode.filter(|_| modes.iter().any(|(mode, _)| *mode == capability)) {
+            Some((_, name)) => format!("use `rows: {name}`"),
+            None => "change the transfer".to_owned(),
+        };
+        let cause = format!("{} does not support {feature}; {remedy}", self.program);
         Err(Error::invalid(format!("cannot use {}: {cause}", self.display_name)))
     }
 
@@ -156,6 +182,17 @@ impl Connector {
             _ => Err(process.unexpected()),
         })?;
         Ok(())
+    }
+
+    /// Asks in which types the store would keep the `source` columns. Returns one column for each.
+    fn map(&mut self, source: &[Column], types: BTreeMap<String, String>) -> Result<Vec<Column>, Error> {
+        let columns = source.iter().map(columns::to_wire).collect();
+        self.request_columns("write to", Request::Map { columns, types })?;
+        let names = self.columns.iter().flatten().map(|column| &column.name);
+        if !names.eq(source.iter().map(|column| &column.name)) {
+            return self.exchange("write to", |process| Err(process.violation("`map` changes the names")));
+        }
+        Ok(self.known_columns().unwrap_or_default())
     }
 
     fn known_columns(&self) -> Option<Vec<Column>> {
@@ -193,22 +230,38 @@ impl Table for Connector {
         Ok(self.known_columns())
     }
 
-    /// Returns no columns: they follow from the source's, in [`Table::map_columns`].
+    /// Returns no columns for a store without a schema: they follow from the source's, in [`Table::map_columns`].
     fn import_columns(&mut self) -> Result<Option<Vec<Column>>, Error> {
-        Ok(Some(Vec::new()))
+        if self.is_new_file {
+            return Ok(None);
+        }
+        if self.supports(Capability::Schema)? { self.columns() } else { Ok(Some(Vec::new())) }
+    }
+
+    /// Stores differ in how they fold names, so the nearest existing column is used.
+    fn ignores_case(&self) -> bool {
+        self.capabilities.contains(&Capability::Schema)
+    }
+
+    fn has_schema(&mut self) -> bool {
+        self.is_new_file || self.capabilities.contains(&Capability::Schema)
+    }
+
+    /// A store with a schema has its own type names, and the others use those of the protocol.
+    fn column_of_type(&mut self, name: &str, type_name: &str) -> Result<Column, Error> {
+        if !self.supports(Capability::Schema)? {
+            let invalid = |cause| Error::invalid(format!("cannot apply `types` to `{name}`: {cause}"));
+            let column = berth_connector::Column::new(name, type_name.parse().map_err(invalid)?);
+            return Ok(columns::from_wire(&column));
+        }
+        let types = BTreeMap::from([(name.to_owned(), type_name.to_owned())]);
+        self.types.extend(types.clone());
+        Ok(self.map(&[Column::text(name)], types)?.swap_remove(0))
     }
 
     fn map_columns(&mut self, source: &[Column]) -> Result<Option<Vec<Column>>, Error> {
-        self.request_columns(
-            "write to",
-            Request::Map { columns: source.iter().map(columns::to_wire).collect(), types: BTreeMap::new() },
-        )?;
         self.is_mapped = true;
-        let names = self.columns.iter().flatten().map(|column| &column.name);
-        if !names.eq(source.iter().map(|column| &column.name)) {
-            return self.exchange("write to", |process| Err(process.violation("`map` changes the names")));
-        }
-        Ok(self.known_columns())
+        if source.is_empty() { Ok(Some(Vec::new())) } else { self.map(source, self.types.clone()).map(Some) }
     }
 
     fn keep_native_types(&mut self) {
@@ -258,8 +311,9 @@ impl Table for Connector {
         let mode = match options.rows {
             RowsMode::Replace => self.require(Capability::Replace, "`rows: replace`").map(|()| Mode::Replace),
             RowsMode::Merge => self.require(Capability::Merge, "`rows: merge`").map(|()| Mode::Merge),
-            RowsMode::Append => Err(Error::invalid("a connector cannot append rows; use `rows: merge`")),
+            RowsMode::Append => self.require(Capability::Append, "`rows: append`").map(|()| Mode::Append),
         }?;
+        self.accepted = 0;
         self.run("write to", Request::Write { columns: self.columns.clone().unwrap_or_default(), mode })?;
         let mut from = Reader::new(BufReader::with_capacity(BUFFER_SIZE, from));
         from.read_header().map_err(Error::from_read)?;
@@ -272,8 +326,24 @@ impl Table for Connector {
         }
     }
 
+    fn checkpoints(&mut self) -> Result<Checkpoints, Error> {
+        self.require(Capability::Checkpoints, "incremental loads or `rows: append`")?;
+        self.stored_checkpoints =
+            self.exchange("read", |process| match process.call(Request::Checkpoints)? {
+                Reply::Checkpoints { checkpoints } => Ok(checkpoints),
+                _ => Err(process.unexpected()),
+            })?;
+        Ok(self.stored_checkpoints.clone())
+    }
+
+    fn set_checkpoints(&mut self, next: Checkpoints) {
+        self.next_checkpoints = Some(next);
+    }
+
     fn publish(&mut self) -> Result<(), Error> {
-        self.run("write to", Request::Commit(Commit { rows: self.accepted, checkpoints: None }))
+        let previous = self.stored_checkpoints.clone();
+        let checkpoints = self.next_checkpoints.take().map(|next| CheckpointUpdate { previous, next });
+        self.run("write to", Request::Commit(Commit { rows: self.accepted, checkpoints }))
     }
 
     fn count(&mut self) -> Result<u64, Error> {

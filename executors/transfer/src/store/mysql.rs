@@ -252,6 +252,10 @@ impl Table for Mysql {
         Ok((!columns.is_empty()).then_some(columns))
     }
 
+    fn column_of_type(&mut self, name: &str, sql_type: &str) -> Result<Column, Error> {
+        Ok(types::column(name, &sql_type.to_ascii_lowercase()))
+    }
+
     fn create(&mut self, columns: &[Column]) -> Result<(), Error> {
         let declared = column::table_definition(columns, quoted, |column| self.column_definition(column));
         self.execute(&format!("CREATE TABLE {} ({declared}) {}", self.name(), self.table_options()))
@@ -326,10 +330,6 @@ impl SqlTable for Mysql {
     fn count_exported(&mut self, options: &Export<'_>) -> Result<u64, Error> {
         let found = self.conn.query_first(format!("SELECT count(*) FROM {}", self.selection(options)));
         found.map(Option::unwrap_or_default).map_err(|error| self.failed(&error))
-    }
-
-    fn column_of_type(&mut self, name: &str, sql_type: &str) -> Result<Column, Error> {
-        Ok(types::column(name, &sql_type.to_ascii_lowercase()))
     }
 
     fn add_column(&mut self, column: &Column) -> Result<(), Error> {

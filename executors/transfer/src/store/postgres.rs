@@ -180,6 +180,13 @@ impl Table for Postgres {
         Ok(description.map(|description| description.columns))
     }
 
+    fn column_of_type(&mut self, name: &str, sql_type: &str) -> Result<Column, Error> {
+        let described = catalog::describe_query(&mut self.client, &format!("SELECT NULL::{sql_type}"));
+        let column = described.map_err(|error| self.failed(&error))?.columns.pop();
+        let native_type = Some((SCHEME, sql_type.to_owned()));
+        Ok(Column { name: name.to_owned(), native_type, ..column.unwrap_or_else(|| Column::text(name)) })
+    }
+
     fn create(&mut self, columns: &[Column]) -> Result<(), Error> {
         let declared = column::table_definition(columns, quoted, |column| {
             types::to_sql(column) + if column.is_required { " NOT NULL" } else { "" }
@@ -241,13 +248,6 @@ impl BinaryTable for Postgres {
 impl SqlTable for Postgres {
     fn count_exported(&mut self, options: &Export<'_>) -> Result<u64, Error> {
         self.query_count(&format!("SELECT count(*) FROM {}", self.selection(options)))
-    }
-
-    fn column_of_type(&mut self, name: &str, sql_type: &str) -> Result<Column, Error> {
-        let described = catalog::describe_query(&mut self.client, &format!("SELECT NULL::{sql_type}"));
-        let column = described.map_err(|error| self.failed(&error))?.columns.pop();
-        let native_type = Some((SCHEME, sql_type.to_owned()));
-        Ok(Column { name: name.to_owned(), native_type, ..column.unwrap_or_else(|| Column::text(name)) })
     }
 
     fn add_column(&mut self, column: &Column) -> Result<(), Error> {

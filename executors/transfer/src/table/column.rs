@@ -89,6 +89,10 @@ impl Column {
     /// Returns the name of the type for messages.
     pub(crate) fn type_name(&self) -> &str {
         let generic = match self.kind {
+            Kind::Bool => "boolean",
+            Kind::Int(_) => "integer",
+            Kind::Date => "date",
+            Kind::Json => "json",
             kind if kind.is_number() => "number",
             kind if kind.is_time() => "timestamp",
             _ => "text",

@@ -9,14 +9,26 @@ mod parquet;
 mod protocol;
 
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Child, Command};
 use std::{env, fs};
 
 use anyhow::{Context as _, Result, ensure};
-use nix::sys::signal::Signal;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::databases::servers::start_postgres;
 use crate::support::{Run, Server, Workspace, env_or_skip, free_port, stdout_of, wait_for};
+
+/// Kills a transfer and its connectors, as the loss of its node would.
+fn kill_with_connectors(mut transfer: Child) -> Result<()> {
+    let connectors = Command::new("pgrep").args(["-P", &transfer.id().to_string()]).output()?.stdout;
+    transfer.kill()?;
+    for pid in String::from_utf8(connectors)?.split_whitespace() {
+        // It may have exited at the end of its input.
+        let _ = kill(Pid::from_raw(pid.parse()?), Signal::SIGKILL);
+    }
+    Ok(transfer.wait().map(drop)?)
+}
 
 /// A workspace with the connection `crm` to PostgreSQL, and optionally `docs` to MongoDB.
 struct Fixture {

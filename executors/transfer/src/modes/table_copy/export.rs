@@ -12,8 +12,8 @@ use crate::copy::Summary;
 use crate::error::Error;
 use crate::format::{self, ExportedRows, Format};
 use crate::modes::compression;
-use crate::spec::TransferSpec;
-use crate::spec::options::{Options, Transforms, Verify};
+use crate::spec::options::{Limits, Options, Transforms, Verify};
+use crate::spec::{TransferSpec, location};
 use crate::table::BUFFER_SIZE;
 
 /// Exports all rows to a temporary file, and calls `next` with a spec whose source is that file. The extension
@@ -64,13 +64,22 @@ pub(super) fn to_parquet(
 
 /// Returns the name under which the table is copied into a directory.
 fn file_name(spec: &TransferSpec, extension: &str) -> String {
-    let table = spec.from.trim_end_matches('/').rsplit(['/', '.']).next().unwrap_or("table");
+    let mut parts = spec.from.trim_end_matches('/').rsplit('/').next().unwrap_or_default().split('.');
+    // A table's name follows its schema, and a file's name precedes its extensions.
+    let table = if location::is_table(&spec.from) { parts.next_back() } else { parts.next() };
+    let table = table.filter(|name| !name.is_empty()).unwrap_or("table");
     format!("{table}.{extension}")
 }
 
 /// Returns the spec that copies the exported file to the destination.
 fn with_source(spec: &TransferSpec, path: &Path) -> TransferSpec {
-    let options = Options { transforms: Transforms::default(), ..spec.options.clone() };
+    let options = Options {
+        transforms: Transforms::default(),
+        include: Vec::new(),
+        exclude: Vec::new(),
+        limits: Limits::default(),
+        ..spec.options.clone()
+    };
     TransferSpec { from: path.display().to_string(), options, ..spec.clone() }
 }
 

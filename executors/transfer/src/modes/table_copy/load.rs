@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use super::checkpoints::{self, Increment};
 use super::columns_of;
 use super::incremental::Checkpoint;
 use super::mapping::{self, Mapping};
@@ -19,17 +20,10 @@ use crate::task::{self, progress};
 /// Loads the source into a table, which the caller has locked.
 pub(super) fn run(spec: &TransferSpec, table: &mut dyn Table) -> Result<Summary, Error> {
     let (files, existing) = (source::file_source(spec)?, table.import_columns()?);
+    let (source, definitions) = mapping::open_source(spec, files.as_deref(), table, existing.as_deref())?;
     let Some(table) = table.as_sql() else {
-        let existing = existing.unwrap_or_default();
-        return load_schemaless(spec, RowSource::open(spec, files.as_deref(), &existing)?, table, &existing);
+        return load_without_transaction(spec, source, table, &definitions, &existing.unwrap_or_default());
     };
-    if existing.is_none() && files.is_some() && spec.options.types.is_empty() {
-        let cause = "and column types cannot be inferred from a file; create the table first, or set `types`";
-        return Err(Error::new(Kind::NotFound, format!("{} does not exist, {cause}", spec.to)));
-    }
-    let declared = mapping::declared_columns(spec, table, existing.as_deref().unwrap_or_default())?;
-    let source = RowSource::open(spec, files.as_deref(), &declared)?;
-    let definitions = mapping::definitions(spec, source.columns(), &declared)?;
     let Some(existing) = existing else {
         table.create(&definitions)?;
         // An empty table would keep a corrected `types` from taking effect. If the connection is lost, it stays.
@@ -48,22 +42,23 @@ fn drop_if_empty(table: &mut dyn SqlTable) -> Result<(), Error> {
     if table.count()? == 0 { table.drop_table() } else { Ok(()) }
 }
 
-/// Loads a store without transactions. The values can be compared only after they were published.
-fn load_schemaless(
+/// Loads a store that is not an SQL table. The values can be compared only after they were published.
+fn load_without_transaction(
     spec: &TransferSpec,
     source: RowSource<'_>,
     table: &mut dyn Table,
+    definitions: &[Column],
     existing: &[Column],
 ) -> Result<Summary, Error> {
-    let negotiated = Mapping::negotiate(spec, table, source.columns())?;
+    let negotiated = Mapping::negotiate(spec, table, source.columns(), definitions, existing)?;
     let is_negotiated = negotiated.is_some();
     let mapping = negotiated.unwrap_or_else(|| Mapping::schemaless(source.columns(), &[], |_| true));
+    if !checkpoints::add_receipt(spec, table)? {
+        return Ok(Summary { rows: Some(0), is_repeated: true, ..Summary::default() });
+    }
     let mut load = Load { spec, source, mapping };
     let columns = if load.source.as_table().is_some() { load.source.columns() } else { existing }.to_vec();
-    let mut summary = load.write(table, columns)?;
-    load.report(&summary);
-    spec.report.ensure_exact()?;
-    table.publish()?;
+    let mut summary = load.publish(table, columns)?;
     if spec.options.verify == Verify::ReadBack {
         if !is_negotiated {
             load.mapping = verify::schemaless_mapping(load.source.columns(), &columns_of(table, &spec.to)?);
@@ -108,6 +103,24 @@ struct Load<'a> {
 }
 
 impl Load<'_> {
+    /// Writes and publishes the rows, with their watermark if the load is incremental.
+    fn publish(&mut self, table: &mut dyn Table, columns: Vec<Column>) -> Result<Summary, Error> {
+        let incremental = self.source.as_table().filter(|source| source.window.is_some());
+        let increment = incremental.map(|source| Increment::resume(self.spec, source, table)).transpose()?;
+        if self.spec.options.verify == Verify::ReadBack {
+            // Nothing can be rolled back if the comparison finds a late change to an old row.
+            self.source.as_table().into_iter().for_each(|source| source.resume(None));
+        }
+        let summary = self.write(table, columns)?;
+        self.report(&summary);
+        if let Some((increment, source)) = increment.zip(self.source.as_table()) {
+            increment.record(source, table, &summary)?;
+            source.resume(None);
+        }
+        self.spec.report.ensure_exact()?;
+        table.publish().map(|()| summary)
+    }
+
     /// Writes all rows and, if the spec asks for it, reads them back.
     fn write_all(&mut self, table: &mut dyn SqlTable) -> Result<Summary, Error> {
         let mut summary = self.write(table, self.mapping.written_columns())?;

@@ -2,24 +2,52 @@
 
 use berth_transfer_spec::cast::Cast;
 
+use super::source::{self, RowSource};
 use super::transform;
 use crate::error::Error;
 use crate::format::edm;
 use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::options::NewColumns;
-use crate::table::column::Column;
+use crate::store::Source;
+use crate::table::Table;
+use crate::table::column::{Column, Kind};
 use crate::table::rows::Row;
 use crate::table::value::Converter;
-use crate::table::{SqlTable, Table};
+
+/// Opens the source of a load, and returns it with the definitions under which the table gets its columns.
+/// `files` is the result of [`source::file_source`], and `existing` that of [`Table::import_columns`].
+pub(super) fn open_source<'a>(
+    spec: &'a TransferSpec,
+    files: Option<&'a dyn Source>,
+    table: &mut dyn Table,
+    existing: Option<&[Column]>,
+) -> Result<(RowSource<'a>, Vec<Column>), Error> {
+    let declared = declared_columns(spec, table, existing.unwrap_or_default())?;
+    let mut inferred = match files.filter(|_| existing.is_none() && table.has_schema()) {
+        Some(files) => source::infer_columns(spec, files, &declared)?,
+        None => Vec::new(),
+    };
+    inferred.retain(|column| declared.iter().all(|other| other.name != column.name));
+    if table.as_sql().is_some() {
+        // Later files may have more digits.
+        let decimals = inferred.iter_mut().filter(|column| matches!(column.kind, Kind::Decimal(_)));
+        decimals.for_each(|column| column.kind = Kind::Decimal(None));
+    }
+    let source = RowSource::open(spec, files, &[&declared[..], &inferred[..]].concat())?;
+    let typed =
+        |column: &Column| inferred.iter().find(|other| other.name == column.name).unwrap_or(column).clone();
+    let columns: Vec<Column> = source.columns().iter().map(typed).collect();
+    Ok((source, definitions(spec, table, &columns, &declared)?))
+}
 
 /// Returns the destination's `existing` columns, followed by the others that `types` declares.
 ///
 /// # Errors
 /// Returns an error if a type is unknown, or contradicts an existing column.
-pub(super) fn declared_columns(
+fn declared_columns(
     spec: &TransferSpec,
-    table: &mut dyn SqlTable,
+    table: &mut dyn Table,
     existing: &[Column],
 ) -> Result<Vec<Column>, Error> {
     let mut columns = existing.to_vec();
@@ -45,8 +73,9 @@ pub(super) fn declared_columns(
 ///
 /// # Errors
 /// Returns an error if `types` names a column that the source lacks.
-pub(super) fn definitions(
+fn definitions(
     spec: &TransferSpec,
+    table: &dyn Table,
     source: &[Column],
     declared: &[Column],
 ) -> Result<Vec<Column>, Error> {
@@ -57,8 +86,9 @@ pub(super) fn definitions(
                 "cannot apply `types` to `{name}`: the source has no such column"
             )));
         };
-        if let Some(typed) = declared.iter().find(|typed| typed.name == *name) {
+        if let Some(typed) = find(table, declared, name) {
             *column = Column {
+                name: name.clone(),
                 is_required: column.is_required,
                 key_position: column.key_position,
                 ..typed.clone()
@@ -73,10 +103,9 @@ pub(super) fn definitions(
 
 /// Returns the column that the table knows by this name.
 pub(super) fn find<'c>(table: &dyn Table, columns: &'c [Column], name: &str) -> Option<&'c Column> {
-    let is_match = |column: &&Column| {
-        column.name == name || table.ignores_case() && column.name.to_lowercase() == name.to_lowercase()
-    };
-    columns.iter().find(is_match)
+    let is_similar =
+        |column: &&Column| table.ignores_case() && column.name.to_lowercase() == name.to_lowercase();
+    columns.iter().find(|column| column.name == name).or_else(|| columns.iter().find(is_similar))
 }
 
 fn cast_of<'s>(spec: &'s TransferSpec, name: &str) -> Option<&'s Cast> {
@@ -152,13 +181,26 @@ impl Mapping {
         Ok(Mapping { pairs })
     }
 
-    /// Maps the `source` columns to the types that a store chooses for them, if it does.
+    /// Maps the `source` columns to the types that a store chooses for their `definitions`, if it does.
     pub(super) fn negotiate(
         spec: &TransferSpec,
         table: &mut dyn Table,
         source: &[Column],
+        definitions: &[Column],
+        existing: &[Column],
     ) -> Result<Option<Mapping>, Error> {
-        table.map_columns(source)?.map(|stored| Mapping::new(spec, table, source, &stored)).transpose()
+        if spec.options.new_columns == NewColumns::Ignore && !table.has_schema() {
+            let cause = "it has no fixed columns; use `drop` instead";
+            return Err(Error::invalid(format!("cannot ignore new columns in {}: {cause}", spec.to)));
+        }
+        let may_add = existing.is_empty() || spec.options.new_columns == NewColumns::Add;
+        let stored = |column: &Column| match find(table, existing, &column.name) {
+            Some(known) => Some(Column { name: known.name.clone(), ..column.clone() }),
+            None => may_add.then(|| column.clone()),
+        };
+        let wanted: Vec<Column> = definitions.iter().filter_map(stored).collect();
+        transform::ensure_distinct(wanted.iter().map(|column| column.name.as_str()))?;
+        table.map_columns(&wanted)?.map(|stored| Mapping::new(spec, table, source, &stored)).transpose()
     }
 
     /// Maps the `selected` ones of the `source` columns to a store without a schema, in which some of them have

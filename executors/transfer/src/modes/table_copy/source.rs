@@ -30,6 +30,18 @@ pub(super) fn file_source(spec: &TransferSpec) -> Result<Option<Box<dyn Source>>
     (!location::is_table(&spec.from) && !parquet::is_source(spec)).then(|| location::source(spec)).transpose()
 }
 
+/// Returns the columns of files after the transformations, with types that hold all their values. `declared` are
+/// the columns that `types` names.
+pub(super) fn infer_columns(
+    spec: &TransferSpec,
+    files: &dyn Source,
+    declared: &[Column],
+) -> Result<Vec<Column>, Error> {
+    let expected = transform::source_columns(&spec.options.transforms, declared);
+    let columns = FileRows::open(spec, files, list_files(spec, files)?, &expected)?.infer_columns()?;
+    Ok(Transformer::new(spec, &columns)?.columns().to_vec())
+}
+
 /// A source of rows that can be read more than once.
 pub(super) enum RowSource<'a> {
     Table(Box<TableSource<'a>>),
@@ -175,13 +187,7 @@ impl<'a> TableSource<'a> {
         watermarks: &BTreeMap<String, String>,
         mut visit: impl FnMut(Row) -> Result<(), Error>,
     ) -> Result<TableRead, Error> {
-        let load_id = incremental::load_id(self.spec, self.columns())?;
-        if let Some((value, older)) = watermarks.get(&load_id).and_then(|entry| entry.split_once(';')) {
-            self.resume(Some(value));
-            if self.count_older()? > older.parse().unwrap_or_default() {
-                self.resume(None);
-            }
-        }
+        let load_id = self.resume_from(watermarks)?;
         self.with_rows(|next| std::iter::from_fn(|| next().transpose()).try_for_each(|row| visit(row?)))?;
         let watermark = self.next_entry()?.map(|entry| (load_id, entry));
         let bytes = self.bytes;
@@ -189,8 +195,20 @@ impl<'a> TableSource<'a> {
         Ok(TableRead { bytes, watermark })
     }
 
+    /// Makes the next read start at this load's entry in `watermarks`, and returns the key of that entry.
+    pub(super) fn resume_from(&mut self, watermarks: &BTreeMap<String, String>) -> Result<String, Error> {
+        let load_id = incremental::load_id(self.spec, self.columns())?;
+        if let Some((value, older)) = watermarks.get(&load_id).and_then(|entry| entry.split_once(';')) {
+            self.resume(Some(value));
+            if self.count_older()? > older.parse().unwrap_or_default() {
+                self.resume(None);
+            }
+        }
+        Ok(load_id)
+    }
+
     /// Returns the entry for the next [`TableSource::read`], if the load is incremental.
-    fn next_entry(&mut self) -> Result<Option<String>, Error> {
+    pub(super) fn next_entry(&mut self) -> Result<Option<String>, Error> {
         let Some(window) = &self.window else { return Ok(None) };
         if window.has_regressed() {
             self.spec

@@ -68,9 +68,10 @@ pub(crate) fn verify(spec: &TransferSpec) -> Result<u64, Error> {
     let mut table =
         table.ok_or_else(|| Error::invalid("cannot verify the destination: it is not a table"))?;
     let (files, existing) = (source::file_source(spec)?, columns_of(&mut *table, &spec.to)?);
-    let mut source = RowSource::open(spec, files.as_deref(), &existing)?;
+    let fixed = table.import_columns()?.unwrap_or_default();
+    let (mut source, definitions) = mapping::open_source(spec, files.as_deref(), &mut *table, Some(&fixed))?;
     let mut mapping = match table.as_sql() {
-        None => Mapping::negotiate(spec, &mut *table, source.columns())?
+        None => Mapping::negotiate(spec, &mut *table, source.columns(), &definitions, &fixed)?
             .unwrap_or_else(|| schemaless_mapping(source.columns(), &existing)),
         Some(table) => {
             let absent = source

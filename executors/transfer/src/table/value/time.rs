@@ -61,6 +61,10 @@ impl Moment {
         }
     }
 
+    pub(crate) fn has_offset(self) -> bool {
+        self.offset.is_some()
+    }
+
     /// Returns nanoseconds since 1970 in UTC. A time without an offset counts as UTC.
     pub(crate) fn utc(self) -> i128 {
         self.local - i128::from(self.offset.unwrap_or_default()) * SECOND

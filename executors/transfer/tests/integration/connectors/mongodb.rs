@@ -4,8 +4,8 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 
-use super::Fixture;
-use crate::support::{PrivateCa, wait_for};
+use super::{Fixture, kill_with_connectors};
+use crate::support::{PrivateCa, Run, wait_for};
 
 #[test]
 fn copy_between_collections_keeps_all_types_and_missing_fields() -> Result<()> {
@@ -121,6 +121,71 @@ fn killed_or_overtaken_load_publishes_nothing_and_the_next_one_cleans_up() -> Re
     fixture.copy("pg://crm", "mongodb://docs/t", "query SELECT 'new' AS _id")?.expect(0, "")?;
     ensure!(overtaken.wait()?.code() == Some(73));
     fixture.python("assert db.t.distinct('_id') == ['new'] and db.list_collection_names() == ['t']").map(drop)
+}
+
+#[test]
+fn incremental_load_keeps_its_watermark_only_as_long_as_the_documents() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.sql("CREATE TABLE t AS SELECT n AS _id, n AS version FROM generate_series(1, 100) n")?;
+    let load = |rows: u64| {
+        let run =
+            fixture.copy("pg://crm/t", "mongodb://docs/t", "rows merge\nnewer_by version\nlookback 0")?;
+        run.expect(0, "")?.expect_output("rows", rows).map(drop)
+    };
+    load(100)?;
+    fixture.sql("UPDATE t SET version = 101 WHERE _id = 1")?;
+    load(2)?;
+    fixture.python("assert db.t.find_one(1)['version'] == 101; db.t.delete_one({'_id': 2})")?;
+    load(100)?;
+    load(1)?;
+    fixture.python("db.t.drop(); db.t.insert_many([{} for _ in range(200)])")?;
+    load(100)
+}
+
+#[test]
+fn declared_types_apply_to_csv_values() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.workspace.write("a.csv", "_id,zip,at\n1,007,2026-01-31T02:00:00Z\n")?;
+    let copy = |options: &str| fixture.copy("$DIR/a.csv", "mongodb://docs/a", options);
+    copy("types _id=int32\ntypes at=timestamptz\nverify read_back")?.expect(0, "")?;
+    fixture
+        .python("assert list(db.a.find()) == [{'_id': 1, 'zip': '007', 'at': datetime(2026, 1, 31, 2)}]")?;
+    copy("types _id=long")?.expect(64, "unknown type `long`; use bool")?;
+    copy("new_columns ignore")?.expect(64, "no fixed columns").map(drop)
+}
+
+#[test]
+fn twenty_killed_appends_add_each_run_once() -> Result<()> {
+    const ROWS: u32 = 2_000;
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.sql(&format!("CREATE TABLE t AS SELECT n FROM generate_series(1, {ROWS}) n"))?;
+    // The commands at which an attempt is held, and how many of them pass first. They cover each step of a load.
+    let stops = [("insert", 0), ("update", 0), ("aggregate", 0), ("update", 1), ("drop", 0)];
+    for (run, (name, skip)) in stops.iter().cycle().take(20).enumerate() {
+        let spec = format!("from pg://crm/t\nto mongodb://docs/t\nrows append\nadd run={run}\n");
+        let attempt = || {
+            let mut command = fixture.workspace.command(&spec)?;
+            command.env("BERTH_RUN_ID", run.to_string());
+            anyhow::Ok(command)
+        };
+        let entered = fixture.python(&format!(
+            "fault = {{'failCommands': ['{name}'], 'appName': 'berth', 'blockConnection': True, 'blockTimeMS': 1000}}
+        print(db.client.admin.command('configureFailPoint', 'failCommand', mode={{'skip': {skip}}}, data=fault)['count'])"
+        ))?;
+        let child = attempt()?.stderr(Stdio::null()).spawn()?;
+        fixture.python(&format!(
+            "db.client.admin.command('waitForFailPoint', 'failCommand', timesEntered={} + 1, maxTimeMS=60000)",
+            entered.trim()
+        ))?;
+        kill_with_connectors(child)?;
+        fixture.python("db.client.admin.command('configureFailPoint', 'failCommand', mode='off')")?;
+        Run::of(&mut attempt()?)?.expect(0, "")?;
+    }
+    fixture.python(&format!(
+        "rows = sorted((int(d['run']), d['n']) for d in db.t.find())
+        assert rows == [(run, n + 1) for run in range(20) for n in range({ROWS})], len(rows)"
+    ))?;
+    Ok(())
 }
 
 #[test]

@@ -95,3 +95,22 @@ fn collection_passes_through_a_file_and_a_file_can_be_looked_up() -> Result<()> 
     ensure!(fixture.workspace.read("c.csv")? == b"_id,n\n1,2\n");
     Ok(())
 }
+
+#[test]
+fn text_files_are_converted_in_both_directions() -> Result<()> {
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    let csv = "id;zip;price;day\n1;007;1.50;2026-01-31\n2;123;;\n";
+    fixture.workspace.write("in/a.csv", csv)?;
+    let options = "include *.csv\ncsv.delimiter ;\ntypes id=int32\nverify read_back";
+    fixture.copy("$DIR/in/", "$DIR/a.parquet", options)?.expect(0, "")?.expect_output("rows", 2)?;
+    fixture.python(
+        "table = pq.read_table('a.parquet')
+        assert table.schema.types == [pa.int32(), pa.string(), pa.decimal128(38, 2), pa.date32()], table.schema
+        assert table.to_pylist()[0] == {'id': 1, 'zip': '007', 'price': Decimal('1.50'), 'day': date(2026, 1, 31)}",
+    )?;
+    fixture.copy("$DIR/a.parquet", "$DIR/b.csv", "csv.delimiter ;\nverify read_back")?.expect(0, "")?;
+    ensure!(fixture.workspace.read("b.csv")? == csv.as_bytes());
+    fixture.copy("$DIR/a.parquet", "$DIR/b.parquet", "")?.expect(0, "")?;
+    ensure!(fixture.workspace.read("b.parquet")? == fixture.workspace.read("a.parquet")?);
+    Ok(())
+}

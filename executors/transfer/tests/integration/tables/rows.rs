@@ -18,6 +18,7 @@ fn rows_are_neither_hidden_nor_collapsed() -> Result<()> {
         column_privileges_do_not_hide_columns,
         replace_cannot_reach_other_tables,
         hidden_files_are_skipped,
+        missing_table_gets_types_that_hold_the_values_of_files,
     ])
 }
 
@@ -59,6 +60,30 @@ fn replace_cannot_reach_other_tables(servers: &Servers) -> Result<()> {
         servers.expect(connection, "SELECT id FROM child", "1")?;
     }
     Ok(())
+}
+
+fn missing_table_gets_types_that_hold_the_values_of_files(servers: &Servers) -> Result<()> {
+    let late = "9,x,0.125,2026-01-31 02:00:00+01,true\n";
+    servers.write("typed.csv", &format!("n,zip,price,at,ok\n{}{late}", "1,5,2,,false\n".repeat(5_000)))?;
+    servers.write(
+        "typed.ndjson",
+        "{\"n\": 1, \"s\": \"1\", \"mixed\": 1}\n{\"n\": 1e-05, \"mixed\": \"1\"}\n",
+    )?;
+    let columns = "n integer, zip text, price number, at timestamp, ok boolean";
+    servers.copy("typed.csv -> pg://b/from_csv", "only plan", 0, columns)?;
+    for to in ["pg://b", "mysql://shop"] {
+        servers.copy(
+            &format!("typed.csv -> {to}/from_csv"),
+            "rename n=m; verify read_back",
+            0,
+            "5001 rows",
+        )?;
+        servers.copy(&format!("typed.ndjson -> {to}/from_json"), "verify read_back", 0, "2 rows")?;
+    }
+    let types = "SELECT udt_name FROM information_schema.columns WHERE table_name LIKE 'from\\_%' \
+                 ORDER BY table_name, ordinal_position";
+    servers.expect("b", types, "int8;text;numeric;timestamptz;bool;numeric;text;jsonb")?;
+    servers.expect("b", "TABLE from_json", "1|1|1;0.00001|NULL|\"1\"")
 }
 
 fn hidden_files_are_skipped(servers: &Servers) -> Result<()> {
