@@ -1,5 +1,6 @@
 //! Which transfers read or write Parquet. It follows from names alone, so that a spec can be checked in advance.
 
+use crate::options::Options;
 use crate::{Store, compression};
 
 const TEXT_FORMATS: [&str; 5] = ["csv", "tsv", "json", "ndjson", "jsonl"];
@@ -14,8 +15,12 @@ pub fn is_source(location: &str, include: &[String]) -> bool {
     selects(location, include, is_named)
 }
 
-/// Returns `true` if a transfer between files converts CSV or JSON to Parquet, or Parquet to one of them.
-pub fn converts(from: &str, to: &str, include: &[String]) -> bool {
+/// Returns `true` if a transfer to files converts CSV, JSON or documents to Parquet, or Parquet to CSV or JSON.
+pub fn converts(from: &str, to: &str, options: &Options) -> bool {
+    let include = &options.include;
+    if options.extract.is_some() || Store::of(from).is_some_and(Store::is_index) {
+        return is_named(to) && Store::of(to).is_some_and(Store::has_files);
+    }
     let has_files =
         |location| Store::of(location).is_some_and(|store| store.has_files() || store == Store::Http);
     let is_converted =

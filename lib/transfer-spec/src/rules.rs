@@ -179,7 +179,7 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
         Store::of(location).ok_or_else(|| Error::new(side, format!("unknown store `{scheme}://`")))
     };
     let (reads_parquet, writes_parquet) = (parquet::is_source(from, &options.include), parquet::is_named(to));
-    let converts = options.extract.is_none() && parquet::converts(from, to, &options.include);
+    let converts = parquet::converts(from, to, options);
     let (from, to) = (store("from", from)?, store("to", to)?);
     let transfer = Transfer {
         from,

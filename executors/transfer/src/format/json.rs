@@ -12,7 +12,7 @@ mod splitter;
 mod writer;
 
 pub(super) use splitter::Splitter;
-pub(crate) use writer::ObjectWriter;
+pub(crate) use writer::{ObjectWriter, write_value};
 
 /// A JSON object whose members have distinct names.
 #[derive(Debug)]

@@ -7,7 +7,7 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
 use std::path::Path;
 
-use berth_transfer_spec::Store;
+use berth_transfer_spec::{Store, parquet};
 
 use super::table_copy::source::list_files;
 use super::{Outcome, compression};
@@ -35,6 +35,7 @@ pub(super) fn applies_to(spec: &TransferSpec) -> bool {
 
 fn loads_rows(spec: &TransferSpec) -> bool {
     Store::of(&spec.to).is_some_and(|to| to.is_table() || to.is_index())
+        || parquet::converts(&spec.from, &spec.to, &spec.options)
 }
 
 /// Stages the documents, and calls `next` with a spec whose source is the staged file.
@@ -70,12 +71,12 @@ pub(super) fn stage(
 
 /// Returns the name of the staged file, which determines its compression.
 fn file_name(spec: &TransferSpec) -> Result<String, Error> {
-    let has_files = Store::of(&spec.to).is_some_and(Store::has_files);
+    let has_files = Store::of(&spec.to).is_some_and(Store::has_files) && !loads_rows(spec);
     match location::name_of(&spec.to).filter(|_| has_files) {
         None => Ok(DEFAULT_NAME.to_owned()),
         Some(name) if Format::of(&name) == Some(Format::Ndjson) => Ok(name),
         Some(_) => Err(Error::invalid(format!(
-            "documents can only be exported as NDJSON, so {} must end in .ndjson or .jsonl, or be a directory",
+            "documents can only be exported as NDJSON or Parquet, so {} must end in .ndjson, .jsonl or .parquet, or be a directory",
             spec.to
         ))),
     }

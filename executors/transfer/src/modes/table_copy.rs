@@ -43,7 +43,7 @@ const LOCK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns `true` if the source or the destination is a table, or files are converted to or from Parquet.
 pub(crate) fn applies_to(spec: &TransferSpec) -> bool {
-    let converts = berth_transfer_spec::parquet::converts(&spec.from, &spec.to, &spec.options.include);
+    let converts = berth_transfer_spec::parquet::converts(&spec.from, &spec.to, &spec.options);
     location::is_table(&spec.from) || location::is_table(&spec.to) || converts
 }
 

@@ -44,10 +44,7 @@ impl ObjectWriter {
                 continue;
             };
             *reformatted += u64::from(column.kind == Kind::Json && value.contains(['\n', '\r']));
-            match column.element.and_then(|element| array_to_json(value, element)) {
-                Some(json) => into.extend_from_slice(json.as_bytes()),
-                None => column.kind.to_json(value, into),
-            }
+            write_value(column, value, into);
         }
         into.push(b'}');
     }
@@ -58,5 +55,13 @@ impl ObjectWriter {
             let subject = format!("{reformatted} values of `{}`", column.name);
             report.altered_many(*reformatted, subject, "line breaks between JSON tokens became spaces");
         }
+    }
+}
+
+/// Appends a value of the common row format as JSON.
+pub(crate) fn write_value(column: &Column, value: &str, into: &mut Vec<u8>) {
+    match column.element.and_then(|element| array_to_json(value, element)) {
+        Some(json) => into.extend_from_slice(json.as_bytes()),
+        None => column.kind.to_json(value, into),
     }
 }

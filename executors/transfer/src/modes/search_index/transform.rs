@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 
 use super::json::{Json, Members};
 use crate::error::Error;
+use crate::format::json::write_value;
 use crate::modes::table_copy::source::Resources;
 use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::options::Transforms;
+use crate::table::column::Column;
 
 pub(super) struct FieldTransformer<'a> {
     steps: &'a Transforms,
@@ -48,9 +50,9 @@ impl<'a> FieldTransformer<'a> {
                 self.unseen.remove(lookup.by.as_str());
             }
             let row = key.and_then(|(_, key)| table.get(&key.to_cell()?));
-            for (at, name) in lookup.take.iter().enumerate() {
-                let value = row.and_then(|row| row[at].clone());
-                members.push((name.clone(), value.map_or(Json::Null, Json::String)));
+            for (at, column) in table.columns.iter().enumerate() {
+                let value = row.and_then(|row| row[at].as_deref());
+                members.push((column.name.clone(), value.map_or(Json::Null, |text| typed(column, text))));
             }
         }
         for name in &steps.mask {
@@ -102,6 +104,13 @@ impl<'a> FieldTransformer<'a> {
         self.unseen.remove(name);
         Some(at)
     }
+}
+
+/// Returns a looked-up value as the JSON that its column has in a table source.
+fn typed(column: &Column, text: &str) -> Json {
+    let mut json = Vec::new();
+    write_value(column, text, &mut json);
+    Json::parse(&String::from_utf8_lossy(&json)).unwrap_or_else(|_| Json::String(text.to_owned()))
 }
 
 /// Returns `true` if a name such as `user.mail` also denotes a nested field, as it does to the server.

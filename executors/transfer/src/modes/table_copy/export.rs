@@ -78,6 +78,7 @@ fn with_source(spec: &TransferSpec, path: &Path) -> TransferSpec {
         include: Vec::new(),
         exclude: Vec::new(),
         limits: Limits::default(),
+        extract: None,
         ..spec.options.clone()
     };
     TransferSpec { from: path.display().to_string(), options, ..spec.clone() }

@@ -25,7 +25,7 @@ const VALUE_OVERHEAD: usize = 24;
 pub(crate) struct LookupTable {
     lookup: Lookup,
     /// The columns that are taken.
-    pub(super) columns: Vec<Column>,
+    pub(crate) columns: Vec<Column>,
     /// The type under which the keys of both sides are compared.
     key: Column,
     rows: HashMap<String, Row>,

@@ -24,7 +24,8 @@ pub(super) fn open_source<'a>(
     existing: Option<&[Column]>,
 ) -> Result<(RowSource<'a>, Vec<Column>), Error> {
     let declared = declared_columns(spec, table, existing.unwrap_or_default())?;
-    let mut inferred = match files.filter(|_| existing.is_none() && table.has_schema()) {
+    let is_text = spec.options.extract.is_some();
+    let mut inferred = match files.filter(|_| existing.is_none() && table.has_schema() && !is_text) {
         Some(files) => source::infer_columns(spec, files, &declared)?,
         None => Vec::new(),
     };

@@ -114,3 +114,18 @@ fn text_files_are_converted_in_both_directions() -> Result<()> {
     ensure!(fixture.workspace.read("b.parquet")? == fixture.workspace.read("a.parquet")?);
     Ok(())
 }
+
+#[test]
+fn pages_are_joined_into_a_file() -> Result<()> {
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    fixture.workspace.write("site/a.html", "<html lang=en><title>2026-01-31</title><p>Some text.</p>")?;
+    fixture.sql("CREATE TABLE tags AS SELECT 'a.html' AS path, ARRAY['x'] AS tags, 7 AS rank")?;
+    let options = "extract html\nlookup pg://crm/tags\nby path\ntake tags\ntake rank\nverify read_back";
+    fixture.copy("$DIR/site/", "$DIR/a.parquet", options)?.expect(0, "")?;
+    fixture.python(
+        r#"rows = pq.read_table('a.parquet').to_pylist()
+        assert rows == [{'path': 'a.html', 'title': '2026-01-31', 'text': 'Some text.', 'language': 'en',
+            'tags': '["x"]', 'rank': 7}], rows"#,
+    )?;
+    Ok(())
+}

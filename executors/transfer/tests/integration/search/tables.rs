@@ -65,6 +65,11 @@ pub(super) fn mapping_follows_column_types(server: &SearchServer) -> Result<()> 
         server.count("goods", "tags:2 AND extra.a:1.5 AND at:{\"2026-01-31T23:59:59.999000Z\" TO *}")? == 1
     );
 
+    workspace.write("ids.csv", "id\n9007199254740993\n")?;
+    let lookup = "lookup pg://crm/goods\nby id\ntake sold\ntake tags\n";
+    workspace.run(&format!("from ids.csv\nto es://search/joined\n{lookup}"))?.expect(0, "")?;
+    server.expect_types("joined", &[("sold", "boolean"), ("tags", "long")])?;
+
     database.sql("UPDATE goods SET price = 0.5 WHERE id = 2")?;
     workspace.run(&format!("{spec}rows merge\n"))?.expect(0, "2 rows")?;
     ensure!(server.count("goods", "*")? == 2 && server.sum("goods", "price")? == 10.5);
