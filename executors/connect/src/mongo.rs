@@ -5,6 +5,7 @@ mod json;
 mod ledger;
 mod load;
 mod schema;
+mod split;
 mod value;
 
 use std::collections::{BTreeMap, HashMap};
@@ -13,7 +14,7 @@ use berth_connector::{
     Capability, Checkpoints, Column, Error, ErrorKind, Hello, Mode, Selection, Since, Type,
 };
 use bson::{Bson, Document, RawDocument, RawDocumentBuf, doc};
-use mongodb::sync::Collection;
+use mongodb::sync::{Collection, Cursor};
 
 use crate::server::{Connector, Emit, Load, Result};
 use client::{Databases, failure};
@@ -50,20 +51,24 @@ impl Mongo {
     }
 
     /// Calls `visit` for each result of the query, followed by one more stage.
-    fn scan(&self, stage: Option<Document>, mut visit: impl FnMut(&RawDocument) -> Result<()>) -> Result<()> {
+    fn scan(&self, stage: Option<Document>, visit: impl FnMut(&RawDocument) -> Result<()>) -> Result<()> {
         let pipeline = self.pipeline.iter().cloned().chain(stage);
-        let mut cursor = self.collection.aggregate(pipeline).run().map_err(failure)?;
-        while cursor.advance().map_err(failure)? {
-            visit(cursor.current())?;
-        }
-        Ok(())
+        drain(self.collection.aggregate(pipeline).run().map_err(failure)?, visit)
     }
+}
+
+fn drain<T>(mut cursor: Cursor<T>, mut visit: impl FnMut(&RawDocument) -> Result<()>) -> Result<()> {
+    while cursor.advance().map_err(failure)? {
+        visit(cursor.current())?;
+    }
+    Ok(())
 }
 
 impl Connector for Mongo {
     fn capabilities(&self) -> Vec<Capability> {
         use Capability::*;
-        vec![Read, Query, Since, Replace, Merge, Append, Checkpoints]
+        let splits = self.pipeline.is_empty().then_some(Splits);
+        [Read, Query, Since, Replace, Merge, Append, Checkpoints].into_iter().chain(splits).collect()
     }
 
     fn check(&self) -> Result<()> {
@@ -93,10 +98,19 @@ impl Connector for Mongo {
         Ok(count.unsigned_abs())
     }
 
-    fn read(&self, Selection { columns, since, mapped, .. }: &Selection, emit: &mut Emit<'_>) -> Result<()> {
+    fn plan(&self, count: u32) -> Result<Vec<String>> {
+        split::plan(&self.databases.own, &self.collection, count)
+    }
+
+    fn read(
+        &self,
+        Selection { columns, since, split, mapped }: &Selection,
+        emit: &mut Emit<'_>,
+    ) -> Result<()> {
         let indexes: HashMap<&str, usize> =
             columns.iter().map(|column| column.name.as_str()).zip(0..).collect();
-        self.scan(since.as_ref().map(|since| since_stage(columns, since)).transpose()?, |document| {
+        let filter = since.as_ref().map(|since| since_filter(columns, since)).transpose()?;
+        let visit = |document: &RawDocument| {
             let mut row = vec![None; columns.len()];
             for field in document {
                 let (name, value) = field.map_err(malformed)?;
@@ -112,7 +126,11 @@ impl Connector for Mongo {
                 }
             }
             emit(row)
-        })
+        };
+        match split {
+            Some(split) => drain(split::find(&self.collection, split, filter.unwrap_or_default())?, visit),
+            None => self.scan(filter.map(|filter| doc! { "$match": filter }), visit),
+        }
     }
 
     fn map(&self, columns: Vec<Column>, _: &BTreeMap<String, String>) -> Result<Vec<Column>> {
@@ -148,7 +166,7 @@ fn parse_query(text: &str) -> Result<Vec<Document>> {
     }
 }
 
-fn since_stage(columns: &[Column], Since { column: name, value }: &Since) -> Result<Document> {
+fn since_filter(columns: &[Column], Since { column: name, value }: &Since) -> Result<Document> {
     let bound = match columns.iter().find(|column| column.name == *name).map(|column| column.kind) {
         Some(Type::TimestampTz { .. }) => value::floor_date(value),
         _ => value.parse().ok().map(Bson::Decimal128),
@@ -157,7 +175,7 @@ fn since_stage(columns: &[Column], Since { column: name, value }: &Since) -> Res
     let bound = bound.filter(|_| !name.contains('.')).ok_or_else(|| {
         Error::invalid(format!("cannot compare `{name}` with {value}; use another field for `newer_by`"))
     })?;
-    Ok(doc! { "$match": { "$or": [{ name: { "$gte": bound } }, { name: null }] } })
+    Ok(doc! { "$or": [{ name: { "$gte": bound } }, { name: null }] })
 }
 
 fn changed(field: &str) -> Error {

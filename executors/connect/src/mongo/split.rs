@@ -1,0 +1,70 @@
+//! Divides a collection into ranges of its `_id` index.
+//!
+//! The bounds are given as `min` and `max`, which follow the order of the index across all types. `$gte` and `$lt`
+//! would match only values of the bound's own type.
+
+use berth_connector::Error;
+use bson::{Bson, Document, RawDocumentBuf, doc};
+use mongodb::options::{FindOptions, Hint};
+use mongodb::results::CollectionType;
+use mongodb::sync::{Collection, Cursor, Database};
+
+use super::client::failure;
+use super::{ID, json};
+use crate::server::Result;
+
+/// The number of sampled documents for each split.
+const SAMPLES_PER_SPLIT: u16 = 32;
+
+/// Returns splits in canonical Extended JSON. Each has a `min` and a `max`, except at the two ends.
+pub(super) fn plan(
+    database: &Database,
+    collection: &Collection<RawDocumentBuf>,
+    count: u32,
+) -> Result<Vec<String>> {
+    let ids =
+        if has_id_index(database, collection.name())? { sample(collection, count)? } else { Vec::new() };
+    let step = ids.len().div_ceil(usize::try_from(count).unwrap_or(usize::MAX).max(1)).max(1);
+    let mut splits = Vec::new();
+    let mut split = Document::new();
+    for id in ids.into_iter().step_by(step).skip(1) {
+        split.insert("max", id.clone());
+        splits.push(std::mem::replace(&mut split, doc! { "min": id }));
+    }
+    splits.push(split);
+    Ok(splits.into_iter().map(|split| Bson::Document(split).into_canonical_extjson().to_string()).collect())
+}
+
+/// Views and time series have no such index.
+fn has_id_index(database: &Database, name: &str) -> Result<bool> {
+    let mut found = database.list_collections().filter(doc! { "name": name }).run().map_err(failure)?;
+    let found = found.next().transpose().map_err(failure)?;
+    Ok(found.is_some_and(|found| found.collection_type == CollectionType::Collection))
+}
+
+/// Returns random keys of the index, without repetitions and in its order.
+fn sample(collection: &Collection<RawDocumentBuf>, count: u32) -> Result<Vec<Document>> {
+    let pipeline = [
+        doc! { "$sample": { "size": i64::from(count) * i64::from(SAMPLES_PER_SPLIT) } },
+        doc! { "$group": { ID: "$_id" } },
+        doc! { "$sort": { ID: 1 } },
+    ];
+    let cursor = collection.aggregate(pipeline).allow_disk_use(true).run();
+    cursor.and_then(Iterator::collect).map_err(failure)
+}
+
+/// Finds the documents of a split that match a filter.
+pub(super) fn find(
+    collection: &Collection<RawDocumentBuf>,
+    split: &str,
+    filter: Document,
+) -> Result<Cursor<RawDocumentBuf>> {
+    let Ok(Bson::Document(split)) = json::parse(split) else {
+        return Err(Error::invalid("a split is malformed; use the results of `plan`"));
+    };
+    let mut options = FindOptions::default();
+    options.min = split.get_document("min").ok().cloned();
+    options.max = split.get_document("max").ok().cloned();
+    options.hint = (!split.is_empty()).then(|| Hint::Keys(doc! { ID: 1 }));
+    collection.find(filter).with_options(options).run().map_err(failure)
+}
