@@ -82,13 +82,15 @@ fn dispatch(spec: &TransferSpec) -> Result<Outcome, Error> {
         Mode::Verify => return verify(spec).map(Outcome::Verified),
     }
     if let Some(shard) = options.shard {
-        let is_sharded =
-            is_file_transfer && options.archive != Some(Archive::Pack) && options.generations.is_none();
+        let is_sharded = rules::can_split(&spec.from, &spec.to, options)
+            || is_file_transfer && options.archive != Some(Archive::Pack) && options.generations.is_none();
         if !is_sharded && shard.index > 0 {
             return Ok(Outcome::Copied(Summary::default()));
         }
         if !is_sharded {
-            // This mode cannot be split across the tasks of an array, so the first task does all the work.
+            spec.report.warn(
+                "`count` has no effect: this transfer cannot be split, so the first task does all of it",
+            );
             let options = Options { shard: None, ..options.clone() };
             return dispatch(&TransferSpec { options, ..spec.clone() });
         }

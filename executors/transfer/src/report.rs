@@ -7,6 +7,8 @@ use std::collections::HashSet;
 use std::fmt::Display;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use serde::{Deserialize, Serialize};
+
 use crate::error::{Error, Kind};
 
 /// Maximum number of messages that are kept for the log. Later ones are only counted.
@@ -32,7 +34,7 @@ struct Entries {
 }
 
 /// The content of a report.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Totals {
     /// Number of files or rows that are in the source but not at the destination.
     pub skipped: u64,
@@ -77,6 +79,16 @@ impl Report {
     /// Records a reason to doubt the result that cannot be attributed to particular files or rows.
     pub fn warn(&self, text: impl Display) {
         self.add(&text.to_string(), |_| {});
+    }
+
+    /// Adds the content of another report, with a prefix before each message.
+    pub fn include(&self, prefix: &str, other: &Totals) {
+        let totals = &mut self.entries().totals;
+        let messages = other.messages.iter().take(MAX_MESSAGES - totals.messages.len());
+        totals.messages.extend(messages.map(|message| printable(&format!("{prefix}{message}"))));
+        totals.skipped += other.skipped;
+        totals.altered += other.altered;
+        totals.warnings += other.warnings;
     }
 
     pub fn totals(&self) -> Totals {

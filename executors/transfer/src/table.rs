@@ -10,10 +10,14 @@ use crate::report::Report;
 use crate::spec::options::RowsMode;
 use column::Column;
 use rejected::RejectedRows;
+use schema::Schema;
+use split::{Splittable, Staging};
 
 pub(crate) mod rejected;
 pub(crate) mod column;
 pub(crate) mod rows;
+pub(crate) mod schema;
+pub(crate) mod split;
 pub(crate) mod value;
 
 /// Buffer size for streaming rows.
@@ -24,6 +28,12 @@ pub(crate) const RECEIPTS_TABLE: &str = "berth_receipts";
 pub(crate) const WATERMARKS_TABLE: &str = "berth_watermarks";
 /// The temporary staging table for merges.
 pub(crate) const STAGING_TABLE: &str = "berth_arrived";
+
+/// Returns `true` for the tables in which transfers keep their records and splits.
+pub(crate) fn is_internal(name: &str) -> bool {
+    [RECEIPTS_TABLE, WATERMARKS_TABLE, split::SPLITS_TABLE].contains(&name)
+        || name.starts_with(split::STAGING_PREFIX)
+}
 
 /// A database table with a dedicated connection.
 pub(crate) trait Table: Send {
@@ -89,10 +99,8 @@ pub(crate) trait Table: Send {
         None
     }
 
-    /// Locks the table against other transfers until this one finishes. Returns `false` if it is already
-    /// locked.
-    fn lock(&mut self) -> Result<bool, Error> {
-        Ok(true)
+    fn as_splittable(&mut self) -> Option<&mut dyn Splittable> {
+        None
     }
 
     fn count(&mut self) -> Result<u64, Error>;
@@ -122,7 +130,7 @@ pub(crate) trait BinaryTable: Send {
 }
 
 /// A table with a schema and transactions. Closing its connection rolls back an open transaction.
-pub(crate) trait SqlTable: Table {
+pub(crate) trait SqlTable: Table + Schema + Staging {
     /// Counts the rows that an export with these options would write.
     fn count_exported(&mut self, options: &Export<'_>) -> Result<u64, Error>;
 

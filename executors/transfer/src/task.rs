@@ -12,9 +12,13 @@ const SOCKET_IN_SANDBOX: &str = "/berth/sock";
 
 /// Returns a key that all attempts of this task in this run share, or `None` outside a run.
 pub(crate) fn run_key() -> Option<String> {
+    Some(format!("{}/{}", array_key()?, std::env::var("BERTH_TASK_INDEX").unwrap_or_default()))
+}
+
+/// Like [`run_key`], but shared by all tasks of an array.
+pub(crate) fn array_key() -> Option<String> {
     let variable = |name: &str| std::env::var(name).ok();
-    let (task, index) = (variable("BERTH_TASK"), variable("BERTH_TASK_INDEX"));
-    Some(format!("{}/{}/{}", variable("BERTH_RUN_ID")?, task.unwrap_or_default(), index.unwrap_or_default()))
+    Some(format!("{}/{}", variable("BERTH_RUN_ID")?, variable("BERTH_TASK").unwrap_or_default()))
 }
 
 /// Returns the sandbox mount point that contains a local path. Returns `None` if the process is not in a

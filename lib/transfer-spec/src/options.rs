@@ -10,6 +10,8 @@ use crate::{Error, patterns};
 /// Memory limit if the spec sets none.
 const DEFAULT_MEMORY: u64 = 256 << 20;
 const DEFAULT_RETRY_TIMEOUT: Duration = Duration::from_secs(600);
+/// Maximum number of splits of a table.
+pub const MAX_SPLITS: u32 = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Options {
@@ -35,6 +37,8 @@ pub struct Options {
     pub newer_by: Option<String>,
     /// Maximum number of rejected rows that may be skipped before the transfer fails.
     pub bad_rows: u64,
+    /// If set, the source table is loaded in about this many splits, even by a single task.
+    pub splits: Option<u32>,
     pub transforms: Transforms,
     /// The name of the secret that keys the hashes of masked columns.
     pub mask_key: Option<String>,
@@ -70,6 +74,8 @@ pub struct Options {
     pub rate: u64,
     /// This task's shard of the transfer.
     pub shard: Option<Shard>,
+    /// How often a user has had the task run again from its start, as with `berth run retry --from`.
+    pub rerun: u64,
     /// Memory limit of the process, in bytes.
     pub memory: u64,
     /// Maximum time that a service may be unavailable before the attempt fails.
@@ -169,6 +175,7 @@ impl Default for Options {
             query: None,
             newer_by: None,
             bad_rows: 0,
+            splits: None,
             transforms: Transforms::default(),
             mask_key: None,
             casts: Vec::new(),
@@ -189,6 +196,7 @@ impl Default for Options {
             concurrency: 16,
             rate: 0,
             shard: None,
+            rerun: 0,
             memory: DEFAULT_MEMORY,
             retry_timeout: DEFAULT_RETRY_TIMEOUT,
         }
@@ -237,6 +245,7 @@ impl Options {
                 self.lookback = Some(Lookback::parse(value).ok_or_else(expected)?);
             }
             "bad_rows" => self.bad_rows = setting.number(0..=u64::MAX)?,
+            "splits" => self.splits = u32::try_from(setting.number(1..=MAX_SPLITS.into())?).ok(),
             "row_security" => self.row_security = setting.flag()?,
             "new_columns" => self.new_columns = setting.choice(&NEW_COLUMNS)?,
             "cast" => setting.insert(&mut self.casts, Cast::parse)?,
@@ -257,6 +266,7 @@ impl Options {
             "share" => {
                 self.shard = Some(Shard::parse(value).ok_or_else(|| setting.invalid("a form such as 0/4"))?);
             }
+            "rerun" => self.rerun = setting.number(0..=u64::MAX)?,
             "memory" => self.memory = setting.number(0..=u64::MAX)?,
             _ => match name.strip_prefix("csv.") {
                 Some(name) => self.csv.set(name, value)?,

@@ -13,6 +13,8 @@ struct Transfer<'a> {
     writes_parquet: bool,
     /// Files are converted to or from Parquet.
     converts: bool,
+    copies_schema: bool,
+    can_split: bool,
 }
 
 impl Transfer<'_> {
@@ -55,6 +57,11 @@ impl Transfer<'_> {
         self.from.has_files() || self.options.archive == Some(Archive::Unpack)
     }
 
+    /// The source has several files or tables to choose from by name.
+    fn selects_names(&self) -> bool {
+        self.selects_files() || self.copies_schema
+    }
+
     /// Both sides can be read again for a comparison.
     fn is_repeatable(&self) -> bool {
         let stores = [self.from, self.to];
@@ -83,6 +90,8 @@ const fn rule(
 }
 
 const FILES: &str = "a source that has files to select";
+const NAMES: &str = "a source that has files to select, or a whole schema";
+const ONE_TABLE: &str = "a single table rather than a schema";
 const ROWS: &str = "a table as the source, or a table or search index as the destination";
 const LOAD: &str = "a table or search index as the destination";
 const REPEATABLE: &str = "a transfer without an archive, a command, a search index or `extract` to a file";
@@ -90,8 +99,8 @@ const REPEATABLE: &str = "a transfer without an archive, a command, a search ind
 #[rustfmt::skip]
 const RULES: &[Rule] = &[
     // Files.
-    rule("include", |o| !o.include.is_empty(), |t| t.selects_files(), FILES),
-    rule("exclude", |o| !o.exclude.is_empty(), |t| t.selects_files(), FILES),
+    rule("include", |o| !o.include.is_empty(), |t| t.selects_names(), NAMES),
+    rule("exclude", |o| !o.exclude.is_empty(), |t| t.selects_names(), NAMES),
     rule("min_size", |o| o.limits.min_size > 0, |t| t.selects_files(), FILES),
     rule("max_size", |o| o.limits.max_size.is_some(), |t| t.selects_files(), FILES),
     rule("newer_than", |o| o.limits.newer_than.is_some(), |t| t.selects_files(), FILES),
@@ -138,6 +147,18 @@ const RULES: &[Rule] = &[
         "a database as the destination"),
     rule("row_security", |o| o.row_security, |t| t.from == Store::Postgres, "PostgreSQL as the source"),
 
+    // Splits and schemas.
+    rule("splits", |o| o.splits.is_some(), |t| t.can_split,
+        "one table of a database as the source, PostgreSQL or MySQL as the destination, and no `query`, `newer_by` or `bad_rows`"),
+    rule("rows", |o| o.rows != RowsMode::Replace, |t| !t.copies_schema, ONE_TABLE),
+    rule("query", |o| o.query.is_some(), |t| !t.copies_schema, ONE_TABLE),
+    rule("bad_rows", |o| o.bad_rows > 0, |t| !t.copies_schema, ONE_TABLE),
+    rule("lookup", |o| !o.transforms.lookups.is_empty(), |t| !t.copies_schema, ONE_TABLE),
+    rule("mask", |o| !o.transforms.mask.is_empty(), |t| !t.copies_schema, ONE_TABLE),
+    rule("drop", |o| !o.transforms.drop.is_empty(), |t| !t.copies_schema, ONE_TABLE),
+    rule("rename", |o| !o.transforms.rename.is_empty(), |t| !t.copies_schema, ONE_TABLE),
+    rule("add", |o| !o.transforms.add.is_empty(), |t| !t.copies_schema, ONE_TABLE),
+
     // File formats.
     rule("extract", |o| o.extract.is_some(), |t| t.from.has_files() || t.from == Store::Http, "files as the source"),
     rule("csv", |o| o.csv != Csv::default(), |t| !t.has_documents(), "a source other than a search index, and no `extract`"),
@@ -171,6 +192,21 @@ const RULES: &[Rule] = &[
     rule("only plan", |o| o.mode == Mode::Plan, |t| t.is_repeatable(), REPEATABLE),
 ];
 
+/// Returns whether a location names all tables of a schema, as in `pg://crm/public.*` or `mysql://shop/*`.
+pub fn is_schema(location: &str) -> bool {
+    Store::of(location).is_some_and(Store::is_sql) && (location.ends_with(".*") || location.ends_with("/*"))
+}
+
+/// Returns whether a transfer can load its table in splits.
+pub fn can_split(from: &str, to: &str, options: &Options) -> bool {
+    Store::of(from).is_some_and(|store| store.is_sql() || store.has_connector())
+        && Store::of(to).is_some_and(Store::is_sql)
+        && !is_schema(from)
+        && options.query.is_none()
+        && options.newer_by.is_none()
+        && options.bad_rows == 0
+}
+
 /// Checks that a transfer between two locations is possible, and that each of its options has an effect.
 /// The locations may contain unrendered templates.
 pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
@@ -180,6 +216,14 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
     };
     let (reads_parquet, writes_parquet) = (parquet::is_source(from, &options.include), parquet::is_named(to));
     let converts = parquet::converts(from, to, options);
+    let (copies_schema, can_split) = (is_schema(from), can_split(from, to, options));
+    if copies_schema != is_schema(to) {
+        let remedy = "as in `from: pg://crm/public.*` and `to: mysql://shop/*`";
+        return Err(Error::new(
+            "to",
+            format!("both sides must be schemas of PostgreSQL or MySQL, or neither, {remedy}"),
+        ));
+    }
     let (from, to) = (store("from", from)?, store("to", to)?);
     let transfer = Transfer {
         from,
@@ -188,6 +232,8 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
         reads_parquet: reads_parquet && !from.is_table(),
         writes_parquet: writes_parquet && (from.is_table() || converts) && to.has_files(),
         converts,
+        copies_schema,
+        can_split,
     };
     if transfer.to == Store::Http {
         return Err(Error::new("to", "an HTTP URL can only be a source"));
@@ -240,6 +286,9 @@ mod tests {
             ("pg://a/t", "/out.csv", "rows", "merge"),
             ("pg://a/t", "pg://b/t", "newer_by", "at"),
             ("pg://a/t", "pg://b/t", "mask", "mail"),
+            ("pg://a/t", "/out.csv", "splits", "4"),
+            ("pg://a/public.*", "mysql://b/*", "splits", "4"),
+            ("pg://a/public.*", "mysql://b/*", "rows", "merge"),
             ("/in/", "/out/", "drop", "a"),
             ("/in/", "/out/", "id", "a"),
             ("/in/", "s3://c/b/", "take_over", "true"),

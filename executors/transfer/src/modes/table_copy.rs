@@ -7,7 +7,7 @@
 //! ```
 //! Supporting a database only requires implementing [`Table`].
 
-use std::time::Duration;
+use berth_transfer_spec::rules;
 
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
@@ -16,14 +16,13 @@ use crate::modes::compression;
 use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
 use crate::spec::location;
+use crate::spec::options::Options;
 use crate::store::{Entry, Source};
 use crate::table::Table;
 use crate::table::column::Column;
-use crate::task::progress::{self, Counts};
-use crate::task::shutdown;
+use crate::task::progress::Counts;
 pub(crate) use file::reader;
 use source::RowSource;
-pub(crate) use verify::verify;
 
 pub(crate) mod source;
 mod checkpoints;
@@ -34,12 +33,11 @@ mod load;
 mod lookup;
 mod mapping;
 mod parquet;
+mod schema;
+mod split;
 mod stream;
 mod transform;
 mod verify;
-
-/// Retry interval while another transfer holds the table's lock.
-const LOCK_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns `true` if the source or the destination is a table, or files are converted to or from Parquet.
 pub(crate) fn applies_to(spec: &TransferSpec) -> bool {
@@ -59,11 +57,14 @@ fn columns_of(table: &mut dyn Table, location: &str) -> Result<Vec<Column>, Erro
 pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
     let to = &spec.to;
     if let Some(mut table) = location::table(&spec.dir, to, None)? {
-        // Lock the destination before reading, so that a slow transfer cannot overwrite newer rows with older
-        // ones.
-        while !table.lock()? {
-            progress::note(&format!("waiting for another transfer that is writing to {to}"));
-            shutdown::sleep(LOCK_RETRY_INTERVAL)?;
+        let Options { shard, splits, .. } = spec.options;
+        match table.as_sql() {
+            Some(table) if rules::is_schema(to) => return schema::copy(spec, table),
+            Some(table) if shard.is_some() || splits.is_some() => return split::run(spec, table),
+            // Lock the destination before reading, so that a slow transfer cannot overwrite newer rows with older
+            // ones.
+            Some(table) => split::lock(table)?,
+            None => {}
         }
         return load::run(spec, &mut *table);
     }
@@ -91,6 +92,15 @@ fn is_row_format(location: &str) -> bool {
 /// # Errors
 /// Returns an error if the source does not exist, or lacks a column that the spec names.
 pub(crate) fn plan(spec: &TransferSpec) -> Result<u64, Error> {
+    if rules::is_schema(&spec.from) { schema::sum(spec, count_rows) } else { count_rows(spec) }
+}
+
+/// Verifies an earlier transfer, and returns the number of matching rows.
+pub(crate) fn verify(spec: &TransferSpec) -> Result<u64, Error> {
+    if rules::is_schema(&spec.from) { schema::sum(spec, verify::verify) } else { verify::verify(spec) }
+}
+
+fn count_rows(spec: &TransferSpec) -> Result<u64, Error> {
     let files = source::file_source(spec)?;
     let Some(mut table) = location::table(&spec.dir, &spec.to, None)? else {
         return RowSource::open(spec, files.as_deref(), &[])?.count();

@@ -18,6 +18,7 @@ use crate::spec::options::RowsMode;
 use crate::table::column::Column;
 use crate::table::rejected::RejectedRows;
 use crate::table::rows::{self, Reader, Row};
+use crate::table::split::Splittable;
 use crate::table::{BUFFER_SIZE, Export, Import, Table};
 use process::{Process, Program};
 
@@ -27,6 +28,8 @@ mod process;
 /// A frame of rows ends when it has this many rows, or this many bytes of values.
 const FRAME_ROWS: usize = 2_000;
 const FRAME_BYTES: usize = 1 << 20;
+/// Maximum number of splits that a connector may plan. Each gets a staging table.
+const MAX_PLANNED_SPLITS: usize = 1024;
 
 /// A table behind a connector. Dropping it stops the connector, which discards an unpublished load.
 pub(crate) struct Connector {
@@ -47,6 +50,8 @@ pub(crate) struct Connector {
     /// The checkpoints that were read last, and those that the next commit stores.
     stored_checkpoints: Checkpoints,
     next_checkpoints: Option<Checkpoints>,
+    /// The split that reads are limited to.
+    split: Option<String>,
     /// Number of rows that the open load has accepted.
     accepted: u64,
     /// The temporary files that the connector reads.
@@ -111,6 +116,7 @@ impl Connector {
             types: BTreeMap::new(),
             stored_checkpoints: Checkpoints::new(),
             next_checkpoints: None,
+            split: None,
             accepted: 0,
             _files: None,
         }
@@ -282,14 +288,10 @@ impl Table for Connector {
         self.columns()?;
         let (columns, mapped) = (self.columns.clone().unwrap_or_default(), self.is_mapped);
         write_text(&[columns.iter().map(|column| Some(column.name.clone())).collect()], to)?;
+        let split = self.split.clone();
         self.exchange("read", |process| {
             let (width, mut received) = (columns.len(), 0);
-            process.send(&Frame::Control(Request::Read(Selection {
-                columns,
-                since,
-                split: None,
-                mapped,
-            })))?;
+            process.send(&Frame::Control(Request::Read(Selection { columns, since, split, mapped })))?;
             loop {
                 match process.receive()? {
                     Frame::Rows(rows) if rows.iter().all(|row| row.len() == width) => {
@@ -346,12 +348,49 @@ impl Table for Connector {
         self.run("write to", Request::Commit(Commit { rows: self.accepted, checkpoints }))
     }
 
+    fn as_splittable(&mut self) -> Option<&mut dyn Splittable> {
+        Some(self)
+    }
+
     fn count(&mut self) -> Result<u64, Error> {
         self.require_reading()?;
         self.exchange("read", |process| match process.call(Request::Count)? {
             Reply::Count { rows } => Ok(rows),
             _ => Err(process.unexpected()),
         })
+    }
+}
+
+impl Splittable for Connector {
+    fn plan(&mut self, count: u32) -> Result<Option<Vec<String>>, Error> {
+        self.require_reading()?;
+        if !self.capabilities.contains(&Capability::Splits) {
+            return Ok(None);
+        }
+        self.exchange("split", |process| match process.call(Request::Plan { count })? {
+            Reply::Splits { splits } => {
+                let is_distinct = splits.iter().collect::<HashSet<_>>().len() == splits.len();
+                if is_distinct && (1..=MAX_PLANNED_SPLITS).contains(&splits.len()) {
+                    return Ok(Some(splits));
+                }
+                Err(process.violation(&format!("it does not plan 1 to {MAX_PLANNED_SPLITS} distinct splits")))
+            }
+            _ => Err(process.unexpected()),
+        })
+    }
+
+    fn select_split(&mut self, split: Option<&str>) -> Result<(), Error> {
+        self.split = split.map(str::to_owned);
+        Ok(())
+    }
+
+    /// Returns the columns, because a store without a schema finds them by reading all rows.
+    fn share(&mut self) -> Result<String, Error> {
+        Ok(serde_json::json!(self.columns).to_string())
+    }
+
+    fn join(&mut self, shared: &str) {
+        self.columns = serde_json::from_str::<Vec<_>>(shared).ok().filter(|all| columns::are_valid(all));
     }
 }
 

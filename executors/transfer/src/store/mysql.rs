@@ -10,12 +10,15 @@ use nix::sys::socket::{Shutdown, shutdown};
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
 use crate::table::column::{self, Column, Generated};
+use crate::table::split::Splittable;
 use crate::table::{BUFFER_SIZE, Clock, Export, Import, SqlTable, Table, WATERMARKS_TABLE, Watermark, rows};
 pub(crate) use connect::connect;
 use values::convert_row;
 
 mod connect;
 mod import;
+mod schema;
+mod split;
 mod types;
 mod values;
 
@@ -54,6 +57,10 @@ pub(crate) struct Mysql {
     table: String,
     /// A query to read instead of the table.
     query: Option<String>,
+    /// The condition for the rows of the selected split.
+    split: Option<String>,
+    /// A transaction is open for all tables of the database, and foreign keys are checked only at its end.
+    is_reloading: bool,
     /// Name used in messages: `mysql://shop/orders`.
     display_name: String,
     /// The session's time zone, unless it is UTC.
@@ -104,6 +111,8 @@ impl Mysql {
             schema: schema.map_or(database, str::to_owned),
             table: table.to_owned(),
             query: query.map(|query| query.trim().trim_end_matches(';').to_owned()),
+            split: None,
+            is_reloading: false,
             display_name,
             local_zone,
             is_mariadb,
@@ -118,7 +127,12 @@ impl Mysql {
 
     /// Returns the quoted, qualified table name.
     fn name(&self) -> String {
-        format!("{}.{}", quoted(&self.schema), quoted(&self.table))
+        self.qualified(&self.table)
+    }
+
+    /// Returns the quoted, qualified name of a table in the same database.
+    fn qualified(&self, table: &str) -> String {
+        format!("{}.{}", quoted(&self.schema), quoted(table))
     }
 
     /// Returns the relation for the `FROM` clause.
@@ -126,9 +140,14 @@ impl Mysql {
         self.query.as_ref().map_or_else(|| self.name(), |query| format!("({query}) AS query"))
     }
 
+    /// Returns the relation, followed by the `WHERE` clause of the selected split.
+    fn rows(&self) -> String {
+        self.relation() + &self.split.as_ref().map(|split| format!(" WHERE {split}")).unwrap_or_default()
+    }
+
     /// Returns the relation, followed by the `WHERE` clause of an export.
     fn selection(&self, options: &Export<'_>) -> String {
-        let Some((name, value)) = options.since else { return self.relation() };
+        let Some((name, value)) = options.since else { return self.rows() };
         let mut bound = String::new();
         match value.parse::<i128>() {
             // A quoted number would be compared as a double.
@@ -179,9 +198,10 @@ impl Mysql {
         self.conn.query_drop(statement).map_err(|error| self.failed(&error))
     }
 
-    /// Returns the quoted, qualified name of the table of watermarks in the same database.
-    fn watermarks_table(&self) -> String {
-        format!("{}.{WATERMARKS_TABLE}", quoted(&self.schema))
+    /// Opens a transaction for writing. Repeatable read prevents concurrent transfers from interleaving their rows.
+    fn begin_transaction(&mut self) -> Result<(), Error> {
+        self.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")?;
+        self.execute("START TRANSACTION")
     }
 
     /// Formats a column's type and nullability for a definition.
@@ -300,11 +320,8 @@ impl Table for Mysql {
         import::import(self, from, how)
     }
 
-    fn lock(&mut self) -> Result<bool, Error> {
-        // The lock is released when the connection closes.
-        let name = format!("berth {}", &blake3::hash(self.name().as_bytes()).to_hex()[..32]);
-        let locked = self.conn.exec_first::<Option<u8>, _, _>("SELECT get_lock(?, 0)", (name,));
-        locked.map(|locked| locked.flatten() == Some(1)).map_err(|error| self.failed(&error))
+    fn as_splittable(&mut self) -> Option<&mut dyn Splittable> {
+        Some(self)
     }
 
     fn count(&mut self) -> Result<u64, Error> {
@@ -349,7 +366,7 @@ impl SqlTable for Mysql {
     }
 
     fn watermarks(&mut self) -> Result<Vec<Watermark>, Error> {
-        let table = self.watermarks_table();
+        let table = self.qualified(WATERMARKS_TABLE);
         self.ensure_table(
             &table,
             "destination varchar(64), load_id varchar(64), source text NOT NULL, watermark text NOT NULL, \
@@ -370,14 +387,14 @@ impl SqlTable for Mysql {
 
     fn save_watermark(&mut self, watermark: &Watermark) -> Result<(), Error> {
         let Watermark { load_id, source, value, incarnation, source_rows, destination_rows } = watermark;
-        let (table, columns) = (self.watermarks_table(), Watermark::COLUMNS);
+        let (table, columns) = (self.qualified(WATERMARKS_TABLE), Watermark::COLUMNS);
         let statement = format!("REPLACE INTO {table} (destination, {columns}) VALUES (?, ?, ?, ?, ?, ?, ?)");
         let values = (&self.table, load_id, source, value, incarnation, source_rows, destination_rows);
         self.conn.exec_drop(statement, values).map_err(|error| self.failed(&error))
     }
 
     fn forget_watermarks(&mut self) -> Result<(), Error> {
-        let table = self.watermarks_table();
+        let table = self.qualified(WATERMARKS_TABLE);
         // A plain read takes no gap lock, which would block the loads of other tables until the commit.
         let query = format!("SELECT load_id FROM {table} WHERE destination = ?");
         let found =

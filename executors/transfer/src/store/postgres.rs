@@ -7,6 +7,8 @@ use postgres::Client;
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
 use crate::table::column::{self, Column};
+use crate::table::schema::Schema;
+use crate::table::split::Splittable;
 use crate::table::{
     BUFFER_SIZE, BinaryTable, Clock, Export, Import, SqlTable, Table, WATERMARKS_TABLE, Watermark,
 };
@@ -16,6 +18,8 @@ mod catalog;
 mod connect;
 mod import;
 mod merge;
+mod schema;
+mod split;
 mod types;
 
 /// The URL scheme.
@@ -31,16 +35,22 @@ const SESSION_SETTINGS: &str = "SET tcp_keepalives_idle = 30; SET tcp_keepalives
 /// A table or query with a dedicated connection.
 pub(crate) struct Postgres {
     client: Client,
+    schema: String,
+    table: String,
     /// The quoted, qualified name: `"public"."orders"`.
     name: String,
     /// The name for statements that would otherwise include the tables that inherit from this one.
     own_rows: String,
-    /// The quoted, qualified name of the table of watermarks in the same schema.
-    watermarks: String,
     /// The binary form of each column's values is the same in every database.
     is_portable: bool,
     /// A query to read instead of the table.
     query: Option<String>,
+    /// The condition for the rows of the selected split.
+    split: Option<String>,
+    /// The name of a snapshot that another connection has exported.
+    shared_snapshot: Option<String>,
+    /// While a schema is reloaded, the statements that restore its foreign keys.
+    after_reload: Option<Vec<String>>,
     /// Name used in messages: `pg://crm/public.orders`.
     display_name: String,
 }
@@ -75,20 +85,25 @@ impl Postgres {
         let mut client = connect(connection, &display_name)?;
         client.batch_execute(SESSION_SETTINGS).map_err(|error| convert_error(&display_name, &error))?;
         let query = query.map(|query| query.trim().trim_end_matches(';').to_owned());
-        let name = format!("{}.{}", quoted(schema), quoted(table));
-        // A partitioned table has no rows other than those of its partitions.
-        let is_partitioned = query.is_none()
-            && catalog::is_partitioned(&mut client, &name)
-                .map_err(|error| convert_error(&display_name, &error))?;
-        Ok(Postgres {
+        let mut opened = Postgres {
             client,
-            own_rows: if is_partitioned { name.clone() } else { format!("ONLY {name}") },
-            name,
-            watermarks: format!("{}.{WATERMARKS_TABLE}", quoted(schema)),
+            schema: schema.to_owned(),
+            table: table.to_owned(),
+            name: String::new(),
+            own_rows: String::new(),
             is_portable: false,
             query,
+            split: None,
+            shared_snapshot: None,
+            after_reload: None,
             display_name,
-        })
+        };
+        opened.switch_to(table).map(|()| opened)
+    }
+
+    /// Returns the quoted, qualified name of a table in the same schema.
+    fn qualified(&self, table: &str) -> String {
+        format!("{}.{}", quoted(&self.schema), quoted(table))
     }
 
     /// Returns the relation for the `FROM` clause.
@@ -96,9 +111,14 @@ impl Postgres {
         self.query.as_ref().map_or_else(|| self.own_rows.clone(), |query| format!("({query}) AS query"))
     }
 
+    /// Returns the relation, followed by the `WHERE` clause of the selected split.
+    fn rows(&self) -> String {
+        self.relation() + &self.split.as_ref().map(|split| format!(" WHERE {split}")).unwrap_or_default()
+    }
+
     /// Returns the relation, followed by the `WHERE` clause of an export.
     fn selection(&self, options: &Export<'_>) -> String {
-        let Some((name, value)) = options.since else { return self.relation() };
+        let Some((name, value)) = options.since else { return self.rows() };
         // A quoted number would have to be in the range of the column's type.
         let bound = if value.parse::<i128>().is_ok() { value.to_owned() } else { literal(value) };
         format!("{} WHERE {1} >= {bound} OR {1} IS NULL", self.relation(), quoted(name))
@@ -132,6 +152,21 @@ impl Postgres {
     fn query_count(&mut self, query: &str) -> Result<u64, Error> {
         let row = self.client.query_one(query, &[]).map_err(|error| self.failed(&error))?;
         Ok(row.try_get::<_, i64>(0).map_err(|error| self.failed(&error))?.unsigned_abs())
+    }
+
+    /// Runs a query that returns one text.
+    fn query_text(&mut self, query: &str) -> Result<String, Error> {
+        self.client.query_one(query, &[]).and_then(|row| row.try_get(0)).map_err(|error| self.failed(&error))
+    }
+
+    /// Returns `true` if a table exists, and the account can read and delete its rows.
+    fn can_maintain(&mut self, table: &str) -> Result<bool, Error> {
+        let privilege = |name| format!("has_table_privilege(to_regclass({}), '{name}')", literal(table));
+        Ok(self.query_count(&format!(
+            "SELECT count(*) WHERE {} AND {}",
+            privilege("SELECT"),
+            privilege("DELETE")
+        ))? > 0)
     }
 
     /// Runs a `COPY TO` statement, and returns the number of rows.
@@ -208,11 +243,8 @@ impl Table for Postgres {
         if self.is_portable { Some(self) } else { None }
     }
 
-    fn lock(&mut self) -> Result<bool, Error> {
-        // The advisory lock is released when the connection closes.
-        let query = "SELECT pg_try_advisory_lock(hashtextextended('berth ' || $1, 0))";
-        let locked = self.client.query_one(query, &[&self.name]);
-        locked.map(|row| row.get(0)).map_err(|error| convert_error(&self.display_name, &error))
+    fn as_splittable(&mut self) -> Option<&mut dyn Splittable> {
+        Some(self)
     }
 
     fn count(&mut self) -> Result<u64, Error> {
@@ -224,7 +256,15 @@ impl Table for Postgres {
     }
 
     fn begin_snapshot(&mut self) -> Result<Clock, Error> {
-        self.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")?;
+        let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ";
+        self.execute(begin)?;
+        // The snapshot is gone if the transaction that exported it has ended.
+        if let Some(name) = self.shared_snapshot.take()
+            && self.execute(&format!("SET TRANSACTION SNAPSHOT {}", literal(&name))).is_err()
+        {
+            self.execute("ROLLBACK")?;
+            self.execute(begin)?;
+        }
         let mut micros = |time: &str| {
             let query = format!("SELECT (extract(epoch FROM {time}) * 1000000)::bigint");
             self.query_count(&query).map(u64::cast_signed)
@@ -240,7 +280,7 @@ impl Table for Postgres {
 
 impl BinaryTable for Postgres {
     fn export_binary(&mut self, columns: &[Column], to: &mut dyn Write) -> Result<u64, Error> {
-        let (names, relation) = (name_list(columns), self.relation());
+        let (names, relation) = (name_list(columns), self.rows());
         self.copy_out(&format!("COPY (SELECT {names} FROM {relation}) TO STDOUT (FORMAT binary)"), to)
     }
 }
@@ -265,7 +305,7 @@ impl SqlTable for Postgres {
     }
 
     fn watermarks(&mut self) -> Result<Vec<Watermark>, Error> {
-        let table = self.watermarks.clone();
+        let table = self.qualified(WATERMARKS_TABLE);
         self.ensure_table(
             &table,
             "destination text, load_id text, source text NOT NULL, watermark text NOT NULL, incarnation text NOT NULL, \
@@ -290,7 +330,7 @@ impl SqlTable for Postgres {
         let Watermark { load_id, source, value, incarnation, source_rows, destination_rows } = watermark;
         let [destination, load_id, source, value, incarnation] =
             [&self.name, load_id, source, value, incarnation].map(|text| literal(text));
-        let (table, columns) = (&self.watermarks, Watermark::COLUMNS);
+        let (table, columns) = (self.qualified(WATERMARKS_TABLE), Watermark::COLUMNS);
         self.execute(&format!(
             "DELETE FROM {table} WHERE destination = {destination} AND load_id = {load_id}; \
              INSERT INTO {table} (destination, {columns}) \
@@ -300,15 +340,11 @@ impl SqlTable for Postgres {
 
     fn forget_watermarks(&mut self) -> Result<(), Error> {
         // An account that never loads incrementally may have no access to the table.
-        let table = literal(&self.watermarks);
-        let accessible = format!(
-            "SELECT count(*) WHERE has_table_privilege(to_regclass({table}), 'DELETE') \
-             AND has_table_privilege(to_regclass({table}), 'SELECT')"
-        );
-        if self.query_count(&accessible)? == 0 {
+        let table = self.qualified(WATERMARKS_TABLE);
+        if !self.can_maintain(&table)? {
             return Ok(());
         }
-        self.execute(&format!("DELETE FROM {} WHERE destination = {}", self.watermarks, literal(&self.name)))
+        self.execute(&format!("DELETE FROM {table} WHERE destination = {}", literal(&self.name)))
     }
 
     fn commit(&mut self) -> Result<(), Error> {
@@ -339,6 +375,8 @@ fn convert_error(display_name: &str, error: &postgres::Error) -> Error {
         _ if code == "42P01" => Kind::NotFound,
         // The data violates the table's types or constraints.
         "22" | "23" => Kind::Rejected,
+        // The server has closed a connection that was idle in a transaction.
+        _ if code == "25P03" => Kind::Unavailable,
         "53" | "57" | "40" | "08" | "55" => Kind::Unavailable,
         _ => Kind::Invalid,
     };

@@ -7,6 +7,7 @@ mod conformance;
 mod mongodb;
 mod parquet;
 mod protocol;
+mod splits;
 
 use std::path::PathBuf;
 use std::process::{Child, Command};

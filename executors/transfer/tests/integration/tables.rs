@@ -15,7 +15,9 @@ mod conversions;
 mod exports;
 mod incremental;
 mod rows;
+mod schemas;
 mod settings;
+mod splits;
 
 /// The servers, with the connections `a` and `b` to two PostgreSQL databases, `reader` to `a` as an ordinary
 /// role, and `shop` to MariaDB.

@@ -22,9 +22,9 @@ object! {
         /// Destination, in the same format as `from`.
         required to: Location, aka "destination", aka "dest", aka "dst", aka "target";
         /// Copies only files whose path relative to `from` matches one of these globs: `*.csv` matches names,
-        /// `raw/**/*.csv` matches paths.
+        /// `raw/**/*.csv` matches paths. For a schema, selects tables by name.
         optional include: OneOrMore<FreeText>, aka "only", aka "pattern", aka "patterns", aka "filter";
-        /// Skips files that match one of these globs.
+        /// Skips files or tables that match one of these globs.
         optional exclude: OneOrMore<FreeText>, aka "except", aka "ignore";
         /// Copies only files of at least this size.
         optional min_size: Memory, aka "larger_than";
@@ -73,6 +73,9 @@ object! {
         /// Maximum number of invalid rows to skip. Skipped rows are written to `work/bad-rows.csv` with the
         /// reason.
         optional bad_rows: integer!(BAD_ROWS), aka "max_errors", aka "quarantine", aka "max_bad";
+        /// Number of ranges in which a table is loaded, so that a retry continues with the unfinished ones. An
+        /// array has eight per task by default.
+        optional splits: integer!(SPLITS), aka "partitions", aka "ranges";
         /// Adds columns by joining with another table or a CSV file.
         optional lookup: OneOrMore<LookupFields>, aka "lookups", aka "join", aka "enrich";
         /// Columns whose values are replaced with keyed hashes. Equal values have equal hashes. Requires

@@ -130,6 +130,7 @@ fn transfer(fields: &TransferFields) -> Option<Transfer> {
     for (name, number) in [
         ("mirror", fields.mirror.value().map(|percent| percent.0)),
         ("bad_rows", fields.bad_rows.value().map(|count| count.0)),
+        ("splits", fields.splits.value().map(|count| count.0)),
         ("generations", fields.generations.value().map(|count| count.0)),
         ("max_rate", fields.max_rate.value().map(|rate| rate.0)),
     ] {

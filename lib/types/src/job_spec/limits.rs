@@ -102,5 +102,6 @@ pub const POLL: Bounds = Bounds::duration(SECOND, HOUR);
 pub const MIN_COUNT: Bounds = Bounds::number(1, 1_000_000_000);
 pub const HTTP_STATUS: Bounds = Bounds::number(100, 599);
 pub const BAD_ROWS: Bounds = Bounds::number(0, 1_000_000);
+pub const SPLITS: Bounds = Bounds::number(1, berth_transfer_spec::options::MAX_SPLITS as u64);
 pub const GENERATIONS: Bounds = Bounds::number(1, 10_000);
 pub const PERCENT: Bounds = Bounds::number(0, 100);

@@ -33,6 +33,9 @@ impl LaunchContext<'_> {
         if self.step.size > 1 && transfer.is_sharded(&self.spec.env) {
             spec.push_str(&format_setting("share", &format!("{}/{}", self.task.index, self.step.size)));
         }
+        if let reruns @ 1.. = self.step.previous_tasks().len() {
+            spec.push_str(&format_setting("rerun", &reruns.to_string()));
+        }
         let mut files = transfer_dir("order", spec, transfer.connections());
         let secret = |name| FileSource::SecretText(vec![Part::Secret(name)]);
         files.extend(transfer.mask_key().map(|name| file("mask_key", secret(name))));

@@ -406,6 +406,48 @@ fn table_transfer_is_atomic() {
 }
 
 #[test]
+fn array_loads_a_table_in_splits_and_a_rerun_loads_it_again() {
+    with_cluster(0, async |cluster| {
+        let Some(programs) = path_from_env("BERTH_TEST_POSTGRES")? else { return Ok(()) };
+        let database = StoreServer::postgres(&programs, cluster.path()).await?;
+        let secure = SecureServer::start(cluster).await?;
+        let _node = secure.node("a").await?;
+        let sql = |text: &str| -> Result<String> {
+            let mut psql = Command::new(programs.join("psql"));
+            psql.args([
+                "-h",
+                "127.0.0.1",
+                "-U",
+                "postgres",
+                "-At",
+                "-p",
+                &database.address.port().to_string(),
+            ]);
+            let output = psql.args(["-c", text]).output()?;
+            ensure!(output.status.success(), "{text}: {output:?}");
+            Ok(String::from_utf8(output.stdout)?.trim().to_owned())
+        };
+        until("the database", READY_TIMEOUT, async || Ok(sql("SELECT 1").ok())).await?;
+        sql("CREATE TABLE orders (id int PRIMARY KEY); INSERT INTO orders SELECT generate_series(1, 20000)")?;
+        fs::write(secure.dir.join("key"), "secret")?;
+        let mut connect = secure.command(&secure.socket);
+        connect.args(["connection", "set", "crm", "--kind", "pg", "--account", "postgres", "--endpoint"]);
+        connect.arg(format!("{}/postgres", database.address)).stdin(fs::File::open(secure.dir.join("key"))?);
+        check_output(&connect.output()?, 0, &[])?;
+        let text = spec("split", "pg://crm/orders", "pg://crm/copy")
+            .replace(" }\n", ", splits: 6 }\n    count: 3\n");
+        fs::write(secure.dir.join("split.yaml"), text)?;
+        check_output(&secure.local(&["job", "run", "split.yaml", "--wait"])?, 0, &["succeeded"])?;
+        ensure!(sql("SELECT count(*), (SELECT count(*) FROM berth_splits) FROM copy")? == "20000|1");
+
+        sql("DELETE FROM orders WHERE id > 100")?;
+        check_output(&secure.local(&["run", "retry", "split", "--from", "copy", "--wait"])?, 0, &[])?;
+        ensure!(sql("SELECT count(*) FROM copy")? == "100");
+        Ok(())
+    });
+}
+
+#[test]
 fn search_example_indexes_directory_archive_and_table() {
     with_cluster(0, async |cluster| {
         let Some(azurite) = StoreServer::azurite(cluster.path()).await? else { return Ok(()) };

@@ -19,10 +19,10 @@ impl SpecText {
 
 #[derive(Debug, Args)]
 pub(super) struct FileFlags {
-    /// Only copy files that match this pattern (repeatable)
+    /// Only copy files or tables that match this pattern (repeatable)
     #[arg(long, value_name = "PATTERN", help_heading = FILES)]
     include: Vec<String>,
-    /// Skip files that match this pattern (repeatable)
+    /// Skip files or tables that match this pattern (repeatable)
     #[arg(long, value_name = "PATTERN", help_heading = FILES)]
     exclude: Vec<String>,
     /// Skip files that already exist at the destination
@@ -89,6 +89,9 @@ pub(super) struct RowFlags {
     /// Skip up to N invalid rows and write them to bad-rows.csv
     #[arg(long, value_name = "N", help_heading = ROWS)]
     bad_rows: Option<u64>,
+    /// Load a table in N ranges, so that repeating an interrupted command continues it
+    #[arg(long, value_name = "N", help_heading = ROWS)]
+    splits: Option<u32>,
     /// Permit a conversion that changes values, such as rate=round (repeatable)
     #[arg(long, value_name = "COLUMN=RULE", help_heading = ROWS)]
     cast: Vec<String>,
@@ -133,6 +136,7 @@ impl RowFlags {
         spec.add("newer_by", &self.newer_by);
         spec.add("lookback", &self.lookback);
         spec.add("bad_rows", self.bad_rows);
+        spec.add("splits", self.splits);
         spec.add("cast", &self.cast);
         spec.add("types", &self.types);
         spec.add("new_columns", &self.new_columns);

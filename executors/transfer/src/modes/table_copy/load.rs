@@ -24,20 +24,46 @@ pub(super) fn run(spec: &TransferSpec, table: &mut dyn Table) -> Result<Summary,
     let Some(table) = table.as_sql() else {
         return load_without_transaction(spec, source, table, &definitions, &existing.unwrap_or_default());
     };
-    let Some(existing) = existing else {
-        table.create(&definitions)?;
-        // An empty table would keep a corrected `types` from taking effect. If the connection is lost, it stays.
-        return load_sql(spec, source, table).inspect_err(|_| drop(drop_if_empty(table)));
-    };
+    define(spec, table, existing.as_deref(), &definitions)?;
+    load_sql(spec, source, table).inspect_err(|_| {
+        if existing.is_none() {
+            drop(drop_if_empty(table));
+        }
+    })
+}
+
+/// Makes a table ready for the columns of a `source` table. Returns `true` if it had to be created.
+pub(super) fn prepare(
+    spec: &TransferSpec,
+    table: &mut dyn SqlTable,
+    source: &[Column],
+) -> Result<bool, Error> {
+    let existing = table.columns()?;
+    let declared = mapping::declared_columns(spec, table, existing.as_deref().unwrap_or_default())?;
+    let definitions = mapping::definitions(spec, table, source, &declared)?;
+    define(spec, table, existing.as_deref(), &definitions)?;
+    Ok(existing.is_none())
+}
+
+/// Creates the table or, if the spec permits it, adds the columns that it lacks.
+fn define(
+    spec: &TransferSpec,
+    table: &mut dyn SqlTable,
+    existing: Option<&[Column]>,
+    definitions: &[Column],
+) -> Result<(), Error> {
+    let Some(existing) = existing else { return table.create(definitions) };
     for column in definitions.iter().filter(|_| spec.options.new_columns == NewColumns::Add) {
-        if mapping::find(table, &existing, &column.name).is_none() {
+        if mapping::find(table, existing, &column.name).is_none() {
             table.add_column(column)?;
         }
     }
-    load_sql(spec, source, table)
+    Ok(())
 }
 
-fn drop_if_empty(table: &mut dyn SqlTable) -> Result<(), Error> {
+/// Drops a table that a failed load has created, because it would keep a corrected `types` from taking effect. If the
+/// connection is lost, it stays.
+pub(super) fn drop_if_empty(table: &mut dyn SqlTable) -> Result<(), Error> {
     table.rollback()?;
     if table.count()? == 0 { table.drop_table() } else { Ok(()) }
 }
@@ -69,17 +95,12 @@ fn load_without_transaction(
     Ok(summary)
 }
 
-fn load_sql(
-    spec: &TransferSpec,
-    mut source: RowSource<'_>,
-    table: &mut dyn SqlTable,
-) -> Result<Summary, Error> {
-    let existing = columns_of(table, &spec.to)?;
-    let mapping = Mapping::new(spec, table, source.columns(), &existing)?;
-    let incremental = source.as_table().filter(|source| source.window.is_some());
-    let checkpoint =
-        incremental.map(|source| Checkpoint::resume(spec, source, table, &mapping.columns())).transpose()?;
-    let mut load = Load { spec, source, mapping };
+fn load_sql(spec: &TransferSpec, source: RowSource<'_>, table: &mut dyn SqlTable) -> Result<Summary, Error> {
+    let mut load = Load::new(spec, source, table)?;
+    let incremental = load.source.as_table().filter(|source| source.window.is_some());
+    let checkpoint = incremental
+        .map(|source| Checkpoint::resume(spec, source, table, &load.mapping.columns()))
+        .transpose()?;
     let summary = match checkpoint {
         Some(checkpoint) => load.write_increment(table, checkpoint)?,
         None => load.write_all(table)?,
@@ -96,13 +117,23 @@ fn load_sql(
     Ok(summary)
 }
 
-struct Load<'a> {
-    spec: &'a TransferSpec,
-    source: RowSource<'a>,
-    mapping: Mapping,
+pub(super) struct Load<'a> {
+    pub(super) spec: &'a TransferSpec,
+    pub(super) source: RowSource<'a>,
+    pub(super) mapping: Mapping,
 }
 
-impl Load<'_> {
+impl<'a> Load<'a> {
+    /// Maps the source to the columns of an existing table.
+    pub(super) fn new(
+        spec: &'a TransferSpec,
+        source: RowSource<'a>,
+        table: &mut dyn SqlTable,
+    ) -> Result<Load<'a>, Error> {
+        let existing = columns_of(table, &spec.to)?;
+        Ok(Load { spec, mapping: Mapping::new(spec, table, source.columns(), &existing)?, source })
+    }
+
     /// Writes and publishes the rows, with their watermark if the load is incremental.
     fn publish(&mut self, table: &mut dyn Table, columns: Vec<Column>) -> Result<Summary, Error> {
         let incremental = self.source.as_table().filter(|source| source.window.is_some());
@@ -122,8 +153,31 @@ impl Load<'_> {
     }
 
     /// Writes all rows and, if the spec asks for it, reads them back.
-    fn write_all(&mut self, table: &mut dyn SqlTable) -> Result<Summary, Error> {
-        let mut summary = self.write(table, self.mapping.written_columns())?;
+    pub(super) fn write_all(&mut self, table: &mut dyn SqlTable) -> Result<Summary, Error> {
+        let summary = self.write(table, self.mapping.written_columns())?;
+        self.read_back(table, summary)
+    }
+
+    /// Replaces the rows of a staging table with those of the selected split, which may be empty.
+    pub(super) fn write_split(&mut self, staging: &mut dyn SqlTable) -> Result<Summary, Error> {
+        let import = Import { rows: RowsMode::Replace, ..self.import(self.mapping.written_columns()) };
+        self.write_with(staging, import, true)
+    }
+
+    /// Like [`Load::write_all`], for `rows` rows that are already in staging tables.
+    pub(super) fn write_staged(
+        &mut self,
+        table: &mut dyn SqlTable,
+        staged: &[String],
+        rows: u64,
+    ) -> Result<Summary, Error> {
+        refuse_empty(self.spec, rows)?;
+        let mut import = Import { receipt: None, ..self.import(self.mapping.written_columns()) };
+        ensure_stored(self.spec, table.import_staged(staged, &mut import)?, rows)?;
+        self.read_back(table, Summary { rows: Some(rows), ..Summary::default() })
+    }
+
+    fn read_back(&mut self, table: &mut dyn SqlTable, mut summary: Summary) -> Result<Summary, Error> {
         if self.spec.options.verify == Verify::ReadBack && !summary.is_repeated {
             let difference = self.compare(table)?;
             self.confirm(&difference, &mut summary)?;
@@ -166,10 +220,9 @@ impl Load<'_> {
         window.map_or(Ok(None), |window| checkpoint.record(window, table, summary.rejected_rows))
     }
 
-    /// Imports the rows, and checks that each of them was either stored or rejected.
-    fn write(&mut self, table: &mut dyn Table, columns: Vec<Column>) -> Result<Summary, Error> {
+    fn import(&self, columns: Vec<Column>) -> Import {
         let options = &self.spec.options;
-        let mut import = Import {
+        Import {
             rows: options.rows,
             columns,
             binary: false,
@@ -177,7 +230,22 @@ impl Load<'_> {
             is_repeated: false,
             rejected: RejectedRows::new(options.bad_rows, Path::new("")),
             report: self.spec.report.clone(),
-        };
+        }
+    }
+
+    fn write(&mut self, table: &mut dyn Table, columns: Vec<Column>) -> Result<Summary, Error> {
+        self.write_with(table, self.import(columns), false)
+    }
+
+    /// Imports the rows, and checks that each of them was either stored or rejected.
+    fn write_with(
+        &mut self,
+        table: &mut dyn Table,
+        mut import: Import,
+        is_part: bool,
+    ) -> Result<Summary, Error> {
+        let (spec, options) = (self.spec, &self.spec.options);
+        let check_total = |rows| if is_part { Ok(()) } else { refuse_empty(spec, rows) };
         let is_unparsed = options.bad_rows == 0 && self.mapping.is_identity() && table.as_binary().is_some();
         import.binary = is_unparsed && self.source.as_table().is_some_and(|source| source.has_binary());
         let mut written = 0;
@@ -185,18 +253,13 @@ impl Load<'_> {
             Some(source) => source.with_binary(&import.columns.clone(), |from| {
                 table.import(from, &mut import).map(|count| written = count)
             })?,
-            None => self.write_text(table, &mut import, &mut written)?,
+            None => self.write_text(table, &mut import, &mut written, &check_total)?,
         };
         if import.is_repeated {
             return Ok(Summary { rows: Some(0), is_repeated: true, ..Summary::default() });
         }
-        if written + import.rejected.count != sent {
-            let (to, sent) = (&self.spec.to, sent - import.rejected.count);
-            let cause =
-                format!("it stored {written} of {sent} rows; look for a trigger or rule that drops rows");
-            return Err(Error::new(Kind::Rejected, format!("cannot write to {to}: {cause}")));
-        }
-        refuse_empty(self.spec, written)?;
+        ensure_stored(spec, written, sent - import.rejected.count)?;
+        check_total(written)?;
         Ok(Summary {
             files: self.source.files(),
             bytes: self.source.bytes(),
@@ -213,8 +276,9 @@ impl Load<'_> {
         table: &mut dyn Table,
         import: &mut Import,
         written: &mut u64,
+        check_total: &dyn Fn(u64) -> Result<(), Error>,
     ) -> Result<u64, Error> {
-        let Load { spec, source, mapping } = self;
+        let Load { source, mapping, .. } = self;
         let names = column::names(&mapping.written_columns());
         import.rejected.set_columns(&names);
         let (mut malformed, mut unconvertible) = (import.rejected.clone(), import.rejected.clone());
@@ -236,7 +300,7 @@ impl Load<'_> {
                     }
                 }
                 // A store without transactions must not get as far as deleting its old rows.
-                refuse_empty(spec, sent).map(|()| None)
+                check_total(sent).map(|()| None)
             };
             table.import(&mut rows::encode(&names, convert), import)
         })?;
@@ -254,7 +318,12 @@ impl Load<'_> {
         Ok(())
     }
 
-    fn report(&self, summary: &Summary) {
+    /// Returns what casts and lookups have counted in the rows that were read last.
+    pub(super) fn counters(&mut self) -> impl Iterator<Item = &mut u64> {
+        self.mapping.counters().chain(self.source.transformer().counters())
+    }
+
+    pub(super) fn report(&mut self, summary: &Summary) {
         let count = summary.rejected_rows;
         self.spec.report.skipped_many(count, format_args!("{count} rows"), "see bad-rows.csv");
         self.mapping.report(&self.spec.report);
@@ -262,8 +331,16 @@ impl Load<'_> {
     }
 }
 
+fn ensure_stored(spec: &TransferSpec, stored: u64, sent: u64) -> Result<(), Error> {
+    if stored == sent {
+        return Ok(());
+    }
+    let cause = format!("it stored {stored} of {sent} rows; look for a trigger or rule that drops rows");
+    Err(Error::new(Kind::Rejected, format!("cannot write to {}: {cause}", spec.to)))
+}
+
 /// Keeps a truncated export or a wrong filter from emptying a table.
-fn refuse_empty(spec: &TransferSpec, rows: u64) -> Result<(), Error> {
+pub(super) fn refuse_empty(spec: &TransferSpec, rows: u64) -> Result<(), Error> {
     if rows > 0 || spec.options.rows != RowsMode::Replace || spec.options.allow_empty {
         return Ok(());
     }

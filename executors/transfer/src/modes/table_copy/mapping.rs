@@ -46,7 +46,7 @@ pub(super) fn open_source<'a>(
 ///
 /// # Errors
 /// Returns an error if a type is unknown, or contradicts an existing column.
-fn declared_columns(
+pub(super) fn declared_columns(
     spec: &TransferSpec,
     table: &mut dyn Table,
     existing: &[Column],
@@ -74,7 +74,7 @@ fn declared_columns(
 ///
 /// # Errors
 /// Returns an error if `types` names a column that the source lacks.
-fn definitions(
+pub(super) fn definitions(
     spec: &TransferSpec,
     table: &dyn Table,
     source: &[Column],
@@ -272,7 +272,12 @@ impl Mapping {
 
     /// Forgets the counts, before the source is read again.
     pub(super) fn reset(&mut self) {
-        self.pairs.iter_mut().for_each(|pair| pair.altered = 0);
+        self.counters().for_each(|count| *count = 0);
+    }
+
+    /// Returns the number of altered values of each column.
+    pub(super) fn counters(&mut self) -> impl Iterator<Item = &mut u64> {
+        self.pairs.iter_mut().map(|pair| &mut pair.altered)
     }
 
     /// Reports the values that casts have changed.

@@ -20,6 +20,7 @@ use crate::spec::{TransferSpec, location};
 use crate::store::{Entry, Source};
 use crate::table::column::{self, Column};
 use crate::table::rows::{self, Reader, Row, Rows};
+use crate::table::split::Splittable;
 use crate::table::{Clock, Export, Table};
 
 /// Receives a record that cannot be parsed. The record is skipped if this succeeds.
@@ -75,6 +76,18 @@ impl<'a> RowSource<'a> {
         }
     }
 
+    pub(super) fn require_table(&mut self) -> Result<&mut TableSource<'a>, Error> {
+        self.as_table().ok_or_else(not_a_table)
+    }
+
+    /// Returns the connection to the source, with its snapshot.
+    pub(super) fn into_table(self) -> Result<Box<dyn Table>, Error> {
+        match self {
+            RowSource::Table(source) => Ok(source.table),
+            RowSource::Files(_) => Err(not_a_table()),
+        }
+    }
+
     /// Passes the rows to `consume`.
     pub(super) fn with_rows<T>(
         &mut self,
@@ -114,10 +127,10 @@ impl<'a> RowSource<'a> {
     }
 
     /// Returns the transformer, which has counted what it did to the rows that were read last.
-    pub(super) fn transformer(&self) -> &Transformer<'a> {
+    pub(super) fn transformer(&mut self) -> &mut Transformer<'a> {
         match self {
-            RowSource::Table(table) => &table.transformer,
-            RowSource::Files(files) => &files.transformer,
+            RowSource::Table(table) => &mut table.transformer,
+            RowSource::Files(files) => &mut files.transformer,
         }
     }
 }
@@ -149,33 +162,52 @@ impl<'a> TableSource<'a> {
     /// # Errors
     /// Returns an error if the table does not exist, or lacks a column that the spec names.
     pub(crate) fn open(spec: &'a TransferSpec) -> Result<Option<TableSource<'a>>, Error> {
-        let mut table = match open_table(spec, &spec.from, spec.options.query.as_deref())? {
+        let table = match open_table(spec, &spec.from, spec.options.query.as_deref())? {
             Some(table) => table,
             None if parquet::is_source(spec) => parquet::open(spec)?,
             None => return Ok(None),
         };
+        TableSource::new(spec, table, None).map(Some)
+    }
+
+    /// Reads an open table. `started` is the result of [`Table::begin_snapshot`], if that has been called.
+    pub(super) fn new(
+        spec: &'a TransferSpec,
+        mut table: Box<dyn Table>,
+        started: Option<Clock>,
+    ) -> Result<TableSource<'a>, Error> {
         if Store::of(&spec.from) == Store::of(&spec.to) {
             table.keep_native_types();
         }
         let source_columns = columns_of(&mut *table, &spec.from)?;
-        Ok(Some(TableSource {
+        Ok(TableSource {
             spec,
             table,
             transformer: Transformer::new(spec, &source_columns)?,
             window: Window::new(&spec.options, &source_columns)?,
             source_columns,
-            started: None,
+            started,
             bytes: 0,
-        }))
+        })
     }
 
     pub(super) fn require(spec: &'a TransferSpec) -> Result<TableSource<'a>, Error> {
-        TableSource::open(spec)?.ok_or_else(|| Error::invalid("the source is not a table"))
+        TableSource::open(spec)?.ok_or_else(not_a_table)
     }
 
     /// Returns the columns after the transformations.
     pub(crate) fn columns(&self) -> &[Column] {
         self.transformer.columns()
+    }
+
+    pub(super) fn source_columns(&self) -> &[Column] {
+        &self.source_columns
+    }
+
+    /// Begins the snapshot, and returns the table for planning or selecting splits.
+    pub(super) fn splittable(&mut self) -> Result<&mut dyn Splittable, Error> {
+        self.begin()?;
+        self.table.as_splittable().ok_or_else(|| Error::invalid(format!("cannot split {}", self.spec.from)))
     }
 
     /// Calls `visit` for all rows or, with `newer_by`, for those since this load's entry in `watermarks`.
@@ -336,6 +368,15 @@ pub(super) fn open_table(
         table.accept_row_security()?;
     }
     Ok(table)
+}
+
+/// Opens the source, which must be a table, without describing it.
+pub(super) fn require_table(spec: &TransferSpec) -> Result<Box<dyn Table>, Error> {
+    open_table(spec, &spec.from, None)?.ok_or_else(not_a_table)
+}
+
+fn not_a_table() -> Error {
+    Error::invalid("the source is not a table")
 }
 
 fn columns_changed(spec: &TransferSpec) -> Error {

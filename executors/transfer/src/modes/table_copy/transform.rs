@@ -139,7 +139,12 @@ impl<'a> Transformer<'a> {
 
     /// Forgets the counts, before the source is read again.
     pub(super) fn reset(&mut self) {
-        self.lookups.iter().for_each(|(table, _)| table.unmatched.set(0));
+        self.counters().for_each(|count| *count = 0);
+    }
+
+    /// Returns the number of unmatched rows of each lookup.
+    pub(super) fn counters(&mut self) -> impl Iterator<Item = &mut u64> {
+        self.lookups.iter_mut().map(|(table, _)| table.unmatched.get_mut())
     }
 
     /// Reports the rows that a lookup did not match.

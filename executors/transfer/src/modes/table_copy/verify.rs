@@ -63,7 +63,7 @@ fn mismatch(spec: &TransferSpec, cause: &str) -> Error {
 ///
 /// # Errors
 /// Returns an error if the rows differ.
-pub(crate) fn verify(spec: &TransferSpec) -> Result<u64, Error> {
+pub(super) fn verify(spec: &TransferSpec) -> Result<u64, Error> {
     let table = location::table(&spec.dir, &spec.to, None)?;
     let mut table =
         table.ok_or_else(|| Error::invalid("cannot verify the destination: it is not a table"))?;

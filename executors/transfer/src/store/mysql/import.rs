@@ -17,7 +17,7 @@ const CASCADING_TABLE: &str = "SELECT concat(CONSTRAINT_SCHEMA, '.', TABLE_NAME)
                     WHERE UNIQUE_CONSTRAINT_SCHEMA = ? AND REFERENCED_TABLE_NAME = ? AND DELETE_RULE IN ('CASCADE', 'SET NULL', 'SET DEFAULT') \
                     AND NOT (CONSTRAINT_SCHEMA = UNIQUE_CONSTRAINT_SCHEMA AND TABLE_NAME = REFERENCED_TABLE_NAME) LIMIT 1";
 /// A query that returns the table's storage engine if that engine is not transactional.
-const NON_TRANSACTIONAL_ENGINE: &str = "SELECT t.ENGINE FROM information_schema.TABLES t JOIN information_schema.ENGINES e ON e.ENGINE = t.ENGINE \
+pub(super) const NON_TRANSACTIONAL_ENGINE: &str = "SELECT t.ENGINE FROM information_schema.TABLES t JOIN information_schema.ENGINES e ON e.ENGINE = t.ENGINE \
                       WHERE t.TABLE_SCHEMA = ? AND t.TABLE_NAME = ? AND coalesce(e.TRANSACTIONS, 'NO') <> 'YES'";
 /// A query that finds the table if it is a view.
 const VIEW: &str = "SELECT TABLE_NAME FROM information_schema.TABLES WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND TABLE_TYPE = 'VIEW'";
@@ -35,6 +35,26 @@ const HARMLESS_WARNINGS: [u16; 3] = [1287, 1592, 1681];
 
 /// Opens a transaction and writes the rows. Returns the number of rows that the database has stored.
 pub(super) fn import(table: &mut Mysql, from: &mut dyn Read, options: &mut Import) -> Result<u64, Error> {
+    with_writer(table, options, |writer, options| {
+        let mut from = Reader::new(BufReader::with_capacity(BUFFER_SIZE, from));
+        from.read_header().map_err(Error::from_read)?;
+        from.in_batches(|rows, _| {
+            rejected::insert_bisecting(rows, &mut options.rejected, &mut |rows| writer.try_write(rows))
+        })
+    })
+}
+
+/// Like [`import`], for the rows of staging tables.
+pub(super) fn import_staged(table: &mut Mysql, names: &[String], options: &mut Import) -> Result<u64, Error> {
+    with_writer(table, options, |writer, _| names.iter().map(|name| writer.copy(name)).sum())
+}
+
+/// Opens a transaction, and calls `write` unless this run has already appended its rows.
+fn with_writer(
+    table: &mut Mysql,
+    options: &mut Import,
+    write: impl FnOnce(&mut Writer<'_>, &mut Import) -> Result<u64, Error>,
+) -> Result<u64, Error> {
     let columns = options.destination_columns(&table.columns()?.unwrap_or_default(), &table.display_name)?;
     if find_in_catalog(table, VIEW)?.is_some() {
         let cause =
@@ -59,10 +79,9 @@ pub(super) fn import(table: &mut Mysql, from: &mut dyn Read, options: &mut Impor
         (options.rows == RowsMode::Merge).then(|| Merge::prepare(table, &columns, options)).transpose()?;
     let max_packet =
         table.conn.query_first("SELECT @@max_allowed_packet").map_err(|error| table.failed(&error))?;
-    // Repeatable read prevents concurrent transfers from interleaving their rows. Readers see the old rows
-    // until the commit.
-    table.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")?;
-    table.execute("START TRANSACTION")?;
+    if !table.is_reloading {
+        table.begin_transaction()?;
+    }
     if let Some(receipt) = receipt
         && !record_receipt(table, receipt)?
     {
@@ -72,8 +91,6 @@ pub(super) fn import(table: &mut Mysql, from: &mut dyn Read, options: &mut Impor
     if options.rows == RowsMode::Replace {
         delete_all(table)?;
     }
-    let mut from = Reader::new(BufReader::with_capacity(BUFFER_SIZE, from));
-    from.read_header().map_err(Error::from_read)?;
     let max_packet = max_packet.unwrap_or(STATEMENT_SIZE);
     let has_timestamps = columns.iter().any(|column| matches!(column.kind, column::Kind::TimestampTz(_)));
     let local_zone = table.local_zone.clone().filter(|_| has_timestamps);
@@ -81,9 +98,7 @@ pub(super) fn import(table: &mut Mysql, from: &mut dyn Read, options: &mut Impor
         switch_to_utc(table, options)?;
     }
     let mut writer = Writer { table, columns, merge, max_packet, batch: 0, written: 0 };
-    let count = from.in_batches(|rows, _| {
-        rejected::insert_bisecting(rows, &mut options.rejected, &mut |rows| writer.try_write(rows))
-    });
+    let count = write(&mut writer, options);
     if let Some(zone) = local_zone.filter(|_| count.is_ok()) {
         let restored = writer.table.conn.exec_drop("SET time_zone = ?", (zone,));
         restored.map_err(|error| writer.table.failed(&error))?;
@@ -118,7 +133,9 @@ fn find_in_catalog(table: &mut Mysql, query: &str) -> Result<Option<String>, Err
 }
 
 fn delete_all(table: &mut Mysql) -> Result<(), Error> {
-    if let Some(other) = find_in_catalog(table, CASCADING_TABLE)? {
+    if !table.is_reloading
+        && let Some(other) = find_in_catalog(table, CASCADING_TABLE)?
+    {
         let why = format!(
             "cannot replace the rows of {}: a cascading foreign key would delete or modify rows in {other}",
             table.display_name
@@ -250,16 +267,28 @@ impl Writer<'_> {
         Error::new(Kind::Rejected, format!("{}: {reason}", self.table.display_name))
     }
 
-    fn write(&mut self, rows: &[Row]) -> Result<u64, Error> {
+    /// Returns the start of an `INSERT` statement, and what follows the values of each row in it.
+    fn insert_into(&self) -> (String, String) {
         let (batch_column, batch) = match self.merge {
             Some(_) => (format!(", {BATCH_COLUMN}"), format!(",{}", self.batch)),
             None => Default::default(),
         };
-        let prefix = format!(
-            "INSERT INTO {} ({}{batch_column}) VALUES ",
-            self.target(),
-            list(&self.columns, |name| name)
-        );
+        (format!("INSERT INTO {} ({}{batch_column})", self.target(), list(&self.columns, |name| name)), batch)
+    }
+
+    /// Writes the rows of a staging table as one batch.
+    fn copy(&mut self, staging: &str) -> Result<u64, Error> {
+        self.batch += 1;
+        let ((insert, batch), names) = (self.insert_into(), list(&self.columns, |name| name));
+        let count =
+            self.insert(&format!("{insert} SELECT {names}{batch} FROM {}", self.table.qualified(staging)))?;
+        self.merge.iter().try_for_each(|merge| merge.apply(self.table, self.batch))?;
+        Ok(count)
+    }
+
+    fn write(&mut self, rows: &[Row]) -> Result<u64, Error> {
+        let (insert, batch) = self.insert_into();
+        let prefix = insert + " VALUES ";
         let (mut text, mut count) = (prefix.clone(), 0);
         for row in rows {
             let start = text.len();

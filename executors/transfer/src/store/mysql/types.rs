@@ -161,6 +161,14 @@ pub(super) fn to_sql(column: &Column, has_uuid: bool) -> String {
     }
 }
 
+/// Returns the length of the prefix that an index covers, if it cannot cover the whole column.
+pub(super) fn index_prefix(column: &Column) -> Option<u32> {
+    let TypeName { word, length, .. } = TypeName::parse(column.native_type_in(SCHEME)?);
+    let is_long =
+        word.ends_with("text") || word.ends_with("blob") || word == "varchar" && length > Some(KEY_LEN);
+    is_long.then_some(KEY_LEN)
+}
+
 /// Creates a column from result set metadata, which is less detailed than a table definition.
 pub(super) fn from_result_column(column: &mysql::Column) -> Column {
     /// The character set ID of binary data.

@@ -66,6 +66,12 @@ pub(super) fn write(column: &Column, value: Option<&str>, into: &mut String) -> 
         into.push_str("NULL");
         return Ok(());
     };
+    write_literal(column, value, into);
+    Ok(())
+}
+
+/// Appends a value that is not NULL as an SQL literal.
+pub(super) fn write_literal(column: &Column, value: &str, into: &mut String) {
     let is_hex = |digits: &&str| digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     match (column.kind, value) {
         (Kind::Bool, "t") => into.push('1'),
@@ -89,7 +95,6 @@ pub(super) fn write(column: &Column, value: Option<&str>, into: &mut String) -> 
         (Kind::TimestampTz(_), _) => quote(value.strip_suffix("+00").unwrap_or(value), into),
         _ => quote(value, into),
     }
-    Ok(())
 }
 
 /// Appends a quoted string literal.

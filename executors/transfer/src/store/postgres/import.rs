@@ -35,17 +35,16 @@ pub(super) fn import(table: &mut Postgres, from: &mut dyn Read, options: &mut Im
             "receipt text PRIMARY KEY, at timestamptz NOT NULL DEFAULT now()",
         )?;
     }
-    table.execute("BEGIN")?;
+    if table.after_reload.is_none() {
+        table.execute("BEGIN")?;
+    }
     if let Some(receipt) = receipt
         && !record_receipt(table, receipt)?
     {
         options.is_repeated = true;
         return Ok(0);
     }
-    if options.rows == RowsMode::Replace {
-        delete_all(table)?;
-    }
-    let merge = (options.rows == RowsMode::Merge).then(|| Merge::prepare(table, options)).transpose()?;
+    let merge = prepare(table, options)?;
     let target = if merge.is_some() { STAGING_TABLE } else { &table.name };
     let format = if options.binary { "binary" } else { "csv" };
     let statement = format!("COPY {target} ({}) FROM STDIN (FORMAT {format})", name_list(&options.columns));
@@ -62,6 +61,30 @@ pub(super) fn import(table: &mut Postgres, from: &mut dyn Read, options: &mut Im
     from.in_batches(|rows, _| {
         rejected::insert_bisecting(rows, &mut options.rejected, &mut |rows| writer.try_write(rows))
     })
+}
+
+/// Opens a transaction and copies the rows of staging tables. Returns the number of rows that it has stored.
+pub(super) fn import_staged(table: &mut Postgres, names: &[String], options: &Import) -> Result<u64, Error> {
+    table.execute("BEGIN")?;
+    let merge = prepare(table, options)?;
+    let (target, list) =
+        (if merge.is_some() { STAGING_TABLE } else { &table.name }, name_list(&options.columns));
+    let parts: Vec<String> =
+        names.iter().map(|name| format!("SELECT {list} FROM {}", table.qualified(name))).collect();
+    // In one statement, a row can reference a row of a later split.
+    let statement =
+        format!("INSERT INTO {target} ({list}) OVERRIDING SYSTEM VALUE {}", parts.join(" UNION ALL "));
+    let count = table.client.execute(&statement, &[]).map_err(|error| table.failed(&error))?;
+    merge.map_or(Ok(count), |merge| merge.apply(table, count))
+}
+
+/// Does what the mode requires before the first row is written.
+fn prepare(table: &mut Postgres, options: &Import) -> Result<Option<Merge>, Error> {
+    match options.rows {
+        RowsMode::Replace => delete_all(table).map(|()| None),
+        RowsMode::Append => Ok(None),
+        RowsMode::Merge => Merge::prepare(table, options).map(Some),
+    }
 }
 
 /// Deletes all rows. Readers see them until the commit.

@@ -12,13 +12,14 @@ use crate::model::OUTPUT_BYTES_MAX;
 use crate::name::{NameKind, is_secret_name};
 
 /// The numeric options of a transfer.
-const TRANSFER_NUMBERS: [(&str, Bounds); 8] = [
+const TRANSFER_NUMBERS: [(&str, Bounds); 9] = [
     ("min_size", limits::BYTES),
     ("max_size", limits::BYTES),
     ("max_rate", limits::BYTES),
     ("newer_than", limits::TIMEOUT),
     ("older_than", limits::TIMEOUT),
     ("bad_rows", limits::BAD_ROWS),
+    ("splits", limits::SPLITS),
     ("generations", limits::GENERATIONS),
     ("mirror", limits::PERCENT),
 ];

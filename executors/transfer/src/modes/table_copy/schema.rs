@@ -1,0 +1,264 @@
+//! Copies the tables of a schema with their indexes and foreign keys, from one snapshot and in one transaction
+//! (ADR 92).
+
+use berth_transfer_spec::Store;
+use jiff::Timestamp;
+
+use super::load::{self, Load};
+use super::source::{self, RowSource, TableSource};
+use super::{columns_of, split};
+use crate::copy::Summary;
+use crate::error::{Error, Kind};
+use crate::report::Report;
+use crate::spec::TransferSpec;
+use crate::spec::filter::Filter;
+use crate::spec::options::{Options, Verify};
+use crate::table::column::Column;
+use crate::table::schema::{self, Definition, ForeignKey, Index, Object, Reload};
+use crate::table::{self, Clock, SqlTable, Table};
+
+/// Replaces the rows of all selected tables, and adds the tables, indexes and foreign keys that are missing.
+pub(super) fn copy(spec: &TransferSpec, to: &mut dyn SqlTable) -> Result<Summary, Error> {
+    let mut source = source::require_table(spec)?;
+    let from = sql(&mut *source)?;
+    ensure_separate(spec, from, to)?;
+    let names = table_names(spec, from)?;
+    // The names are sorted, so two transfers cannot wait for each other.
+    for name in &names {
+        to.switch_to(name)?;
+        split::lock(to)?;
+    }
+    let started = from.begin_snapshot()?;
+    let definitions = names.iter().map(|name| from.switch_to(name).and_then(|()| from.definition()));
+    let definitions = definitions.collect::<Result<Vec<_>, _>>()?;
+    if table_names(spec, from)? != names {
+        let cause = "tables were added or removed during the transfer; run it again";
+        return Err(Error::new(Kind::Unavailable, format!("cannot read {}: {cause}", spec.from)));
+    }
+    to.create_schema()?;
+    let mut created = Vec::new();
+    let copy = || {
+        let tables = prepare(spec, sql(&mut *source)?, to, definitions, &mut created)?;
+        let reload = Reload { tables: &tables, is_native: is_native(spec), report: &spec.report };
+        to.begin_reload(&reload)?;
+        let summary = load_tables(spec, &names, source, started, to)?;
+        to.commit_reload(&reload).map(|()| summary)
+    };
+    copy().inspect_err(|_| {
+        // An empty table would keep a corrected `types` from taking effect. If the connection is lost, it stays.
+        let _ = to.rollback().and_then(|()| {
+            created.iter().try_for_each(|name| to.switch_to(name).and_then(|()| load::drop_if_empty(to)))
+        });
+    })
+}
+
+/// Calls `count` with the spec of each selected table, and returns the sum.
+pub(super) fn sum(
+    spec: &TransferSpec,
+    count: impl Fn(&TransferSpec) -> Result<u64, Error>,
+) -> Result<u64, Error> {
+    let names = table_names(spec, sql(&mut *source::require_table(spec)?)?)?;
+    names.iter().map(|name| with_table(spec, name, &count)).sum()
+}
+
+fn sql(table: &mut dyn Table) -> Result<&mut dyn SqlTable, Error> {
+    table.as_sql().ok_or_else(|| Error::invalid("only PostgreSQL and MySQL have schemas that can be copied"))
+}
+
+fn is_native(spec: &TransferSpec) -> bool {
+    Store::of(&spec.from) == Store::of(&spec.to)
+}
+
+/// Fails if both locations name the same schema, through whichever connections. They then share their locks.
+fn ensure_separate(spec: &TransferSpec, from: &mut dyn SqlTable, to: &mut dyn SqlTable) -> Result<(), Error> {
+    let lock = format!(" probe {} {}", std::process::id(), Timestamp::now());
+    if from.try_lock(&lock)? && to.try_lock(&lock)? {
+        return Ok(());
+    }
+    Err(Error::invalid(format!("cannot copy {} to {}: they are the same", spec.from, spec.to)))
+}
+
+/// Returns the sorted names of the selected tables, and reports the other selected objects.
+fn table_names(spec: &TransferSpec, from: &mut dyn SqlTable) -> Result<Vec<String>, Error> {
+    let (filter, mut objects, mut names) = (Filter::new(&spec.options)?, from.objects()?, Vec::new());
+    objects.retain(|object| filter.matches_path(&object.name) && !table::is_internal(&object.name));
+    objects.sort();
+    for Object { name, kind } in objects {
+        if kind == schema::TABLE {
+            names.push(name);
+        } else {
+            spec.report.skipped(format_args!("{kind} `{name}`"), "only tables are copied");
+        }
+    }
+    if names.is_empty() {
+        let cause = "it has no tables that are selected and that the account can see; correct the location or the patterns";
+        return Err(Error::new(Kind::NotFound, format!("cannot copy {}: {cause}", spec.from)));
+    }
+    let Options { casts, types, .. } = &spec.options;
+    let mut columns = casts.iter().map(|(column, _)| column).chain(types.iter().map(|(column, _)| column));
+    match columns.find(|column| names.iter().all(|table| column_in(table, column).is_none())) {
+        Some(column) => {
+            Err(Error::invalid(format!("`{column}` is not in a copied table; write TABLE.COLUMN")))
+        }
+        None => Ok(names),
+    }
+}
+
+/// Returns the column of `TABLE.COLUMN`, if it is in this table.
+fn column_in<'n>(table: &str, name: &'n str) -> Option<&'n str> {
+    name.strip_prefix(table)?.strip_prefix('.')
+}
+
+/// Calls `operation` with the spec for one table, and adds the table's name to what it reports.
+fn with_table<T>(
+    spec: &TransferSpec,
+    table: &str,
+    operation: impl FnOnce(&TransferSpec) -> Result<T, Error>,
+) -> Result<T, Error> {
+    fn select<T: Clone>(table: &str, settings: &[(String, T)]) -> Vec<(String, T)> {
+        let own = |(name, value): &(String, T)| Some((column_in(table, name)?.to_owned(), value.clone()));
+        settings.iter().filter_map(own).collect()
+    }
+    let location = |schema: &str| format!("{}{table}", schema.trim_end_matches('*'));
+    let (casts, types) = (select(table, &spec.options.casts), select(table, &spec.options.types));
+    let own = TransferSpec {
+        from: location(&spec.from),
+        to: location(&spec.to),
+        options: Options { casts, types, allow_empty: true, ..spec.options.clone() },
+        report: Report::default(),
+        ..spec.clone()
+    };
+    let prefix = format!("table `{table}`: ");
+    let result = operation(&own).map_err(|error| Error::new(error.kind, format!("{prefix}{error}")));
+    spec.report.include(&prefix, &own.report.totals());
+    result
+}
+
+/// Creates the missing tables and columns. Returns the definitions without what the destination has or cannot have.
+fn prepare(
+    spec: &TransferSpec,
+    from: &mut dyn SqlTable,
+    to: &mut dyn SqlTable,
+    mut definitions: Vec<Definition>,
+    created: &mut Vec<String>,
+) -> Result<Vec<Definition>, Error> {
+    let names: Vec<String> = definitions.iter().map(|definition| definition.table.clone()).collect();
+    for definition in &mut definitions {
+        let name = definition.table.clone();
+        from.switch_to(&name)?;
+        to.switch_to(&name)?;
+        let is_new = with_table(spec, &name, |spec| {
+            let typed = |column| if is_in_key(definition, &column) { to.key_column(column) } else { column };
+            let columns: Vec<Column> = columns_of(from, &spec.from)?.into_iter().map(typed).collect();
+            load::prepare(spec, to, &columns)
+        })?;
+        created.extend(is_new.then(|| name.clone()));
+
+        let existing = to.definition()?;
+        definition.indexes.retain(|index| needs_index(spec, index, &existing));
+        definition.foreign_keys.retain(|key| needs_foreign_key(spec, key, &existing, &names));
+        for extra in definition.extras.iter().filter(|extra| !existing.extras.contains(extra)) {
+            spec.report.skipped(format_args!("{extra} of `{name}`"), "only keys and indexes are copied");
+        }
+        if let Some(engine) = &definition.unversioned_engine {
+            spec.report
+                .warn(format_args!("table `{name}` is not read from the snapshot, because it uses {engine}"));
+        }
+    }
+    spec.report.ensure_exact().map(|()| definitions)
+}
+
+fn is_in_key(definition: &Definition, column: &Column) -> bool {
+    let unique = definition.indexes.iter().filter(|index| index.is_unique).flat_map(|index| &index.columns);
+    let foreign = definition.foreign_keys.iter().flat_map(|key| &key.columns);
+    unique.map(|part| &part.name).chain(foreign).any(|name| *name == column.name)
+}
+
+/// Returns `true` if the destination lacks an index and can have it. Reports it if it cannot.
+fn needs_index(spec: &TransferSpec, index: &Index, existing: &Definition) -> bool {
+    let is_native = is_native(spec);
+    if index.sql.is_empty() || !is_native && index.columns.is_empty() {
+        let reason = "it has an expression, a condition or a method that cannot be translated";
+        spec.report.skipped(schema::subject("index", &index.name, &existing.table), reason);
+        return false;
+    }
+    let columns = |index: &Index| index.columns.iter().map(|part| part.name.clone()).collect::<Vec<_>>();
+    let is_same = |other: &Index| {
+        // A database does not always print an expression as it was given.
+        let is_namesake = index.name == other.name && index.columns.is_empty() && other.columns.is_empty();
+        let is_equal =
+            if is_native { index.sql == other.sql || is_namesake } else { columns(index) == columns(other) };
+        is_equal && index.is_unique == other.is_unique
+    };
+    !existing.indexes.iter().any(is_same)
+}
+
+/// Returns `true` if the destination lacks a foreign key and can have it. Reports any difference that remains.
+fn needs_foreign_key(
+    spec: &TransferSpec,
+    key: &ForeignKey,
+    existing: &Definition,
+    tables: &[String],
+) -> bool {
+    let subject = schema::subject("foreign key", &key.name, &existing.table);
+    if key.parent_schema.is_some() || !tables.contains(&key.parent) {
+        spec.report
+            .skipped(subject, format_args!("the table `{}` that it references is not copied", key.parent));
+        return false;
+    }
+    let is_standard =
+        |action: &String| ["NO ACTION", "RESTRICT", "CASCADE", "SET NULL"].contains(&action.as_str());
+    if !is_native(spec) {
+        if !is_standard(&key.on_delete)
+            || !is_standard(&key.on_update)
+            || key.attributes.contains("NOT VALID")
+        {
+            spec.report.skipped(subject, "it is not validated, or has an action that cannot be translated");
+            return false;
+        }
+        if key.is_match_full || !key.attributes.is_empty() {
+            spec.report.altered(&subject, "the destination has neither `DEFERRABLE` nor `MATCH FULL`");
+        }
+    }
+    let is_same = |other: &&ForeignKey| {
+        (&key.columns, &key.parent_schema, &key.parent, &key.parent_columns)
+            == (&other.columns, &other.parent_schema, &other.parent, &other.parent_columns)
+    };
+    let Some(other) = existing.foreign_keys.iter().find(is_same) else { return true };
+    // MySQL does not tell these two apart.
+    let actions =
+        |key: &ForeignKey| [&key.on_delete, &key.on_update].map(|text| text.replace("NO ACTION", "RESTRICT"));
+    if actions(key) != actions(other) {
+        spec.report.altered(subject, "the destination already has it with other actions");
+    }
+    false
+}
+
+/// Replaces the rows of each table, in the open transactions of both sides.
+fn load_tables(
+    spec: &TransferSpec,
+    names: &[String],
+    mut from: Box<dyn Table>,
+    started: Clock,
+    to: &mut dyn SqlTable,
+) -> Result<Summary, Error> {
+    let (mut rows, mut total) = (0, Summary::default());
+    for name in names {
+        sql(&mut *from)?.switch_to(name)?;
+        to.switch_to(name)?;
+        from = with_table(spec, name, |spec| {
+            let source = TableSource::new(spec, from, Some(started))?;
+            let mut load = Load::new(spec, RowSource::Table(Box::new(source)), to)?;
+            let summary = load.write_all(to)?;
+            to.forget_watermarks()?;
+            load.report(&summary);
+            rows += summary.rows.unwrap_or(0);
+            total.bytes += summary.bytes;
+            total.copied += summary.copied;
+            load.source.into_table()
+        })?;
+    }
+    load::refuse_empty(spec, rows)?;
+    let is_verified = spec.options.verify == Verify::ReadBack;
+    Ok(Summary { files: names.len() as u64, rows: Some(rows), is_verified, ..total })
+}

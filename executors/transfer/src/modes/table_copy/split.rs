@@ -1,0 +1,386 @@
+//! Loads a table in splits, which the tasks of an array read in parallel and a later attempt does not read again
+//! (ADR 91).
+//!
+//! ```text
+//!         ┌─> split 0 ──> staging table, marker ─┐
+//! plan ───┼─> split 1 ──> staging table, marker ─┼─> reconcile ──> publish, receipt
+//!         └─> ...                                ┘
+//! ```
+//! All tasks do the same: each takes any split that is neither finished nor being read, and any of them publishes.
+//! None succeeds before the rows are visible.
+
+mod ledger;
+
+use jiff::Timestamp;
+
+use super::incremental;
+use super::load::{self, Load};
+use super::source::{self, RowSource, TableSource};
+use crate::copy::Summary;
+use crate::error::{Error, Kind};
+use crate::report::Report;
+use crate::spec::TransferSpec;
+use crate::spec::options::{MAX_SPLITS, Options, RowsMode, Shard, Verify};
+use crate::table::SqlTable;
+use crate::table::column::{self, Column};
+use crate::task::{self, progress, shutdown};
+use ledger::{End, Ledger, Marker, Plan, Receipt, State};
+
+/// The default number of splits for each task. Several even out the tasks' speeds, and limit what a kill loses.
+const SPLITS_PER_TASK: u32 = 8;
+
+/// Locks a table for a load that is not split. Waits for other loads, and discards the splits of an abandoned one,
+/// whose rows would be older.
+pub(super) fn lock(table: &mut dyn SqlTable) -> Result<(), Error> {
+    Ledger::new(table).lock_when(|ledger| Ok(ledger.clear()?.then_some(())))
+}
+
+/// Works on the load until it is published. The first task of an array returns the result of all.
+pub(super) fn run(spec: &TransferSpec, table: &mut dyn SqlTable) -> Result<Summary, Error> {
+    // The report goes through the receipt, because any task or attempt may be the one that publishes.
+    let options = Options { rate: spec.options.shard_rate(), ..spec.options.clone() };
+    let own = TransferSpec { report: Report::new(options.exact), options, ..spec.clone() };
+    let (identity, mut ledger) = (Identity::new(&own)?, Ledger::new(table));
+    let joined = ledger.lock_when(|ledger| join(&own, &identity, ledger))?;
+    ledger.unlock()?;
+    let Receipt { rows, bytes, data_version, report } = match joined {
+        Joined::Published(receipt) => receipt,
+        Joined::Open(load, plan) => Worker::new(*load, plan, &identity, ledger)?.run()?,
+    };
+    if identity.shard.index > 0 {
+        return Ok(Summary { rows: Some(0), ..Summary::default() });
+    }
+    spec.report.include("", &report);
+    let (copied, is_verified) = (u64::from(rows > 0), data_version.is_some());
+    Ok(Summary { files: 1, bytes, copied, rows: Some(rows), is_verified, data_version, ..Summary::default() })
+}
+
+/// Which load a process belongs to.
+struct Identity {
+    /// A digest of the run. Without one, the same command continues the load, and repeats it once it is published.
+    run: Option<String>,
+    /// See [`Plan::owner`].
+    owner: String,
+    shard: Shard,
+}
+
+impl Identity {
+    fn new(spec: &TransferSpec) -> Result<Identity, Error> {
+        let Options { shard, rows, verify, exact, splits, transforms, rerun, .. } = &spec.options;
+        let run = if shard.is_some() { task::array_key() } else { task::run_key() };
+        // A rerun loads the source again, except that a run appends only once.
+        let run = run.map(|key| digest(&(key, (*rows != RowsMode::Append).then_some(rerun))));
+        let shard = shard.unwrap_or(Shard { index: 0, count: 1 });
+        let settings = (incremental::load_id(spec, &[])?, rows, verify, exact, splits, transforms, rerun);
+        Ok(Identity { owner: digest(&(&run, shard.count, settings)), run, shard })
+    }
+}
+
+fn digest(value: &impl std::fmt::Debug) -> String {
+    blake3::hash(format!("{value:?}").as_bytes()).to_hex()[..32].to_owned()
+}
+
+enum Joined<'a> {
+    Published(Receipt),
+    /// The task holds its lock in this plan.
+    Open(Box<Load<'a>>, Plan),
+}
+
+/// Finds the run's plan or makes it. Returns `None` if another load or another attempt of this task is in the way.
+fn join<'a>(
+    spec: &'a TransferSpec,
+    identity: &Identity,
+    ledger: &mut Ledger<'_>,
+) -> Result<Option<Joined<'a>>, Error> {
+    let state = ledger.state()?;
+    if let Some(receipt) = ledger.receipt(identity.run.as_deref())? {
+        if state.is_some_and(|state| state.end.is_some()) {
+            ledger.clear()?;
+        }
+        return Ok(Some(Joined::Published(receipt)));
+    }
+    let (plan, load) = match state.filter(|state| state.plan.owner == identity.owner && state.end.is_none()) {
+        Some(State { plan, .. }) => (plan, None),
+        None if ledger.clear()? => start(spec, identity, ledger).map(|(load, plan)| (plan, Some(load)))?,
+        None => return Ok(None),
+    };
+    let lock = plan.task_lock(identity.shard.index);
+    if !ledger.table.try_lock(&lock)? {
+        return Ok(None);
+    }
+    match load.map_or_else(|| resume(spec, &plan, ledger), |load| Ok(Some(load)))? {
+        Some(load) => Ok(Some(Joined::Open(Box::new(load), plan))),
+        None => ledger.table.unlock(&lock).map(|()| None),
+    }
+}
+
+/// Prepares the destination, and stores a new plan.
+fn start<'a>(
+    spec: &'a TransferSpec,
+    identity: &Identity,
+    ledger: &mut Ledger<'_>,
+) -> Result<(Load<'a>, Plan), Error> {
+    let mut source = TableSource::require(spec)?;
+    let has_created_table = load::prepare(spec, ledger.table, source.columns())?;
+    let make_plan = || {
+        let (layout, tasks) = (layout(&source, ledger.table)?, identity.shard.count);
+        let count = spec.options.splits.unwrap_or(tasks.saturating_mul(SPLITS_PER_TASK).min(MAX_SPLITS));
+        let table = source.splittable()?;
+        let splits = table.plan(count)?.map_or(vec![None], |splits| splits.into_iter().map(Some).collect());
+        let (owner, time) = (identity.owner.clone(), format!("{:.0}", Timestamp::now()));
+        let plan = Plan { owner, layout, time, tasks, splits, shared: table.share()?, has_created_table };
+        let load = Load::new(spec, RowSource::Table(Box::new(source)), ledger.table)?;
+        ledger.put_plan(&plan).map(|()| (load, plan))
+    };
+    make_plan().inspect_err(|_| {
+        if has_created_table {
+            drop(load::drop_if_empty(ledger.table));
+        }
+    })
+}
+
+/// Opens the source for an existing plan. Ends the plan and returns `None` if the columns have changed.
+fn resume<'a>(
+    spec: &'a TransferSpec,
+    plan: &Plan,
+    ledger: &mut Ledger<'_>,
+) -> Result<Option<Load<'a>>, Error> {
+    let mut table = source::require_table(spec)?;
+    table.as_splittable().into_iter().for_each(|table| table.join(&plan.shared));
+    let source = TableSource::new(spec, table, None)?;
+    if layout(&source, ledger.table)? != plan.layout {
+        return ledger.put_end(&End::Obsolete).map(|()| None);
+    }
+    Load::new(spec, RowSource::Table(Box::new(source)), ledger.table).map(Some)
+}
+
+fn layout(source: &TableSource<'_>, destination: &mut dyn SqlTable) -> Result<String, Error> {
+    Ok(digest(&(source.source_columns(), source.columns(), destination.columns()?)))
+}
+
+/// A task that has joined a plan.
+struct Worker<'a, 't> {
+    load: Load<'a>,
+    plan: Plan,
+    identity: &'a Identity,
+    ledger: Ledger<'t>,
+    /// The snapshot from which this task reads all its splits.
+    snapshot: Option<String>,
+    /// Some splits were finished when this task joined.
+    has_resumed: bool,
+}
+
+impl<'a, 't> Worker<'a, 't> {
+    fn new(
+        mut load: Load<'a>,
+        plan: Plan,
+        identity: &'a Identity,
+        mut ledger: Ledger<'t>,
+    ) -> Result<Worker<'a, 't>, Error> {
+        let snapshot = load.source.require_table()?.splittable()?.snapshot_id()?;
+        let has_resumed = ledger.state()?.is_some_and(|state| !state.markers.is_empty());
+        Ok(Worker { load, plan, identity, ledger, snapshot, has_resumed })
+    }
+
+    fn run(mut self) -> Result<Receipt, Error> {
+        // If the cleanup fails too, the next transfer to the table does it.
+        self.work().inspect_err(|error| drop(self.give_up(error)))
+    }
+
+    fn work(&mut self) -> Result<Receipt, Error> {
+        let spec = self.load.spec;
+        if self.plan.splits == [None] {
+            let cause = "it has no index on a suitable column, or its connector cannot split it";
+            spec.report.warn(format_args!("one task reads all of {}: {cause}", spec.from));
+        }
+        spec.report.ensure_exact()?;
+        loop {
+            let markers = match self.state()? {
+                Some(State { markers, end: None, .. }) => markers,
+                state => return self.outcome(state.and_then(|state| state.end)),
+            };
+            let mut unfinished = (0..self.plan.splits.len()).filter(|number| !markers.contains_key(number));
+            if unfinished.clone().next().is_none() {
+                if let Some(receipt) = self.try_publish()? {
+                    return Ok(receipt);
+                }
+            } else if unfinished.find_map(|number| self.try_stage(number).transpose()).transpose()?.is_some()
+            {
+                continue;
+            }
+            progress::note("waiting for the other tasks");
+            shutdown::sleep(ledger::RETRY_INTERVAL)?;
+        }
+    }
+
+    /// Reads the state of this task's plan. Once that is published, another load may have taken its place.
+    fn state(&mut self) -> Result<Option<State>, Error> {
+        Ok(self.ledger.state()?.filter(|state| state.plan == self.plan))
+    }
+
+    /// Returns the result of a load that another task has ended.
+    fn outcome(&mut self, end: Option<End>) -> Result<Receipt, Error> {
+        if let Some(End::Failed(message)) = end {
+            return Err(Error::new(Kind::Rejected, format!("another task has failed: {message}")));
+        }
+        self.ledger.receipt(self.identity.run.as_deref())?.ok_or_else(|| {
+            let cause = "its plan was discarded, for example because columns have changed; run it again";
+            Error::new(Kind::Unavailable, format!("cannot finish loading {}: {cause}", self.load.spec.to))
+        })
+    }
+
+    /// Stages a split, unless another task is reading it or has just finished it.
+    fn try_stage(&mut self, number: usize) -> Result<Option<Marker>, Error> {
+        let lock = self.plan.split_lock(number);
+        if !self.ledger.table.try_lock(&lock)? {
+            return Ok(None);
+        }
+        let state = self.state()?;
+        let is_open = state.is_some_and(|state| state.end.is_none() && !state.markers.contains_key(&number));
+        let marker = is_open.then(|| self.stage(number)).transpose()?;
+        self.ledger.table.unlock(&lock).map(|()| marker)
+    }
+
+    /// Replaces the rows of a split's staging table, and commits them with its marker.
+    fn stage(&mut self, number: usize) -> Result<Marker, Error> {
+        progress::note(&format!("reading split {} of {}", number + 1, self.plan.splits.len()));
+        let checksum = self.select(number)?;
+        let Worker { load, ledger, snapshot, .. } = self;
+        let staging = ledger.staging_table(number);
+        ledger.table.create_staging(&staging, &load.mapping.written_columns())?;
+        ledger.table.switch_to(&staging)?;
+        let Summary { rows, bytes, .. } = load
+            .write_split(ledger.table)
+            .map_err(|error| Error::new(error.kind, error.message.replace(&staging, &ledger.name)))?;
+        let counters = load.counters().map(|count| *count).collect();
+        let marker =
+            Marker { rows: rows.unwrap_or(0), bytes, snapshot: snapshot.clone(), checksum, counters };
+        ledger.put_marker(number, &marker)?;
+        ledger.table.commit()?;
+        ledger.table.switch_to(&ledger.name).map(|()| marker)
+    }
+
+    /// Limits the source to a split, and returns its checksum in this task's snapshot.
+    fn select(&mut self, number: usize) -> Result<Option<String>, Error> {
+        let options = &self.load.spec.options;
+        let source = self.load.source.require_table()?;
+        let columns = checked_columns(options, source.source_columns());
+        let table = source.splittable()?;
+        table.select_split(self.plan.splits[number].as_deref())?;
+        if columns.is_empty() { Ok(None) } else { table.checksum(&columns) }
+    }
+
+    /// Publishes the staged rows, unless another task is doing so or has done so.
+    fn try_publish(&mut self) -> Result<Option<Receipt>, Error> {
+        if !self.ledger.try_lock()? {
+            return Ok(None);
+        }
+        let Some(State { markers, end: None, .. }) = self.state()? else {
+            return self.ledger.unlock().map(|()| None);
+        };
+        let markers = (0..self.plan.splits.len()).zip(markers.into_values());
+        let markers = markers.map(|(number, marker)| self.reconcile(number, marker));
+        let markers = markers.collect::<Result<Vec<_>, _>>()?;
+        let receipt = self.publish(&markers)?;
+        if let Err(error) = self.ledger.discard(&self.plan) {
+            progress::note(&format!("the next transfer will drop the staging tables: {error}"));
+        }
+        Ok(Some(receipt))
+    }
+
+    /// Reads a split again if it is from another snapshot than this task's, and differs in it. Otherwise, a row whose
+    /// key has moved between the snapshots could be in two splits, or in none.
+    fn reconcile(&mut self, number: usize, marker: Marker) -> Result<Marker, Error> {
+        if marker.snapshot == self.snapshot || self.select(number)? == marker.checksum {
+            return Ok(marker);
+        }
+        self.stage(number)
+    }
+
+    fn publish(&mut self, markers: &[Marker]) -> Result<Receipt, Error> {
+        progress::note("publishing the rows");
+        let rows = markers.iter().map(|marker| marker.rows).fold(0, u64::saturating_add);
+        self.load.source.require_table()?.splittable()?.select_split(None)?;
+        self.report_changes(rows)?;
+        let Worker { load, ledger, identity, .. } = self;
+        for (index, count) in load.counters().enumerate() {
+            *count = markers.iter().filter_map(|marker| marker.counters.get(index)).sum();
+        }
+        let staged: Vec<String> = (0..markers.len()).map(|number| ledger.staging_table(number)).collect();
+        let summary = load.write_staged(ledger.table, &staged, rows)?;
+        if load.spec.options.rows == RowsMode::Replace {
+            ledger.table.forget_watermarks()?;
+        }
+        load.report(&summary);
+        load.spec.report.ensure_exact()?;
+        let bytes = markers.iter().map(|marker| marker.bytes).fold(0, u64::saturating_add);
+        let receipt =
+            Receipt { rows, bytes, data_version: summary.data_version, report: load.spec.report.totals() };
+        identity.run.iter().try_for_each(|run| ledger.put_receipt(run, &receipt))?;
+        ledger.put_end(&End::Published)?;
+        ledger.table.commit().map(|()| receipt)
+    }
+
+    /// Reports why the staged rows may differ from the source's present ones.
+    fn report_changes(&mut self, rows: u64) -> Result<(), Error> {
+        let TransferSpec { from, options, report, .. } = self.load.spec;
+        let source = self.load.source.require_table()?;
+        if options.verify != Verify::None {
+            let count = source.count()?;
+            if count != rows {
+                report.warn(format_args!(
+                    "{from} has changed during the load, and has {count} rows instead of {rows}"
+                ));
+            }
+        }
+        // The attempts of a run follow each other closely, but a command can be repeated at any time.
+        let is_current = checks_values(options) && self.snapshot.is_some();
+        if self.identity.run.is_none() && self.has_resumed && !is_current {
+            let time = &self.plan.time;
+            report.warn(format_args!("this continues a load of {time}, so later updates may be missing"));
+        }
+        Ok(())
+    }
+
+    /// Ends the plan if another attempt could not finish it. The last task to leave discards it.
+    fn give_up(&mut self, error: &Error) -> Result<(), Error> {
+        let end = match error.kind {
+            Kind::Rejected | Kind::Invalid | Kind::NotFound => End::Failed(error.message.clone()),
+            // The plan of a source without a fixed schema keeps the columns that it had at first.
+            Kind::Unavailable if self.has_other_columns()? => End::Obsolete,
+            _ => return Ok(()),
+        };
+        let Worker { ledger, plan, identity, .. } = self;
+        ledger.table.rollback()?;
+        ledger.table.switch_to(&ledger.name)?;
+        ledger.lock_when(|_| Ok(Some(())))?;
+        let Some(state) = ledger.state()?.filter(|state| state.plan == *plan) else { return Ok(()) };
+        match state.end {
+            None => ledger.put_end(&end)?,
+            Some(End::Published) => return Ok(()),
+            Some(End::Obsolete | End::Failed(_)) => {}
+        }
+        ledger.table.unlock(&plan.task_lock(identity.shard.index))?;
+        if ledger.clear()? && plan.has_created_table { load::drop_if_empty(ledger.table) } else { Ok(()) }
+    }
+
+    fn has_other_columns(&mut self) -> Result<bool, Error> {
+        let columns = source::require_table(self.load.spec)?.columns()?;
+        Ok(columns.as_deref() != Some(self.load.source.require_table()?.source_columns()))
+    }
+}
+
+/// Returns `true` if all values must be from one snapshot, and not only the keys.
+fn checks_values(options: &Options) -> bool {
+    options.verify == Verify::ReadBack || options.exact
+}
+
+/// Returns the columns in which the published rows must equal one snapshot of the source.
+fn checked_columns(options: &Options, columns: &[Column]) -> Vec<Column> {
+    let has_key = !column::primary_key(columns).is_empty();
+    let is_checked = |column: &&Column| {
+        checks_values(options)
+            || options.verify != Verify::None && (!has_key || column.key_position.is_some())
+    };
+    columns.iter().filter(is_checked).cloned().collect()
+}

@@ -1,0 +1,209 @@
+//! The state of a split load, which is kept in the destination's database.
+//!
+//! A table has at most one plan. It is made, joined, published and discarded under the table's lock, which a load
+//! that is not split holds throughout. Each task holds a lock of its own from then on, which shows that the plan is
+//! in use, and one for the split that it reads. All locks belong to the connection that writes, so a task that has
+//! lost its locks has lost its transaction too.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::error::Error;
+use crate::report::Totals;
+use crate::table::SqlTable;
+use crate::table::split::{SPLITS_TABLE, STAGING_PREFIX};
+use crate::task::{progress, shutdown};
+
+/// Retry interval while another task or transfer holds a lock.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The name of the table's lock.
+const TABLE_LOCK: &str = "";
+/// The names of the records of the current load, and their common prefix.
+const LOAD: &str = "load/";
+const PLAN: &str = "load/plan";
+const MARKER: &str = "load/split/";
+const END: &str = "load/end";
+/// The prefix of the receipts, which outlive their loads.
+const RECEIPT: &str = "receipt/";
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Plan {
+    /// A digest of the run and its spec.
+    pub(super) owner: String,
+    /// A digest of the columns on both sides.
+    pub(super) layout: String,
+    /// When the plan was made.
+    pub(super) time: String,
+    pub(super) tasks: u32,
+    /// `None` stands for all rows of a source that cannot be split.
+    pub(super) splits: Vec<Option<String>>,
+    /// The result of [`crate::table::split::Splittable::share`].
+    pub(super) shared: String,
+    pub(super) has_created_table: bool,
+}
+
+impl Plan {
+    pub(super) fn task_lock(&self, index: u32) -> String {
+        format!(" {} task {index}", self.owner)
+    }
+
+    pub(super) fn split_lock(&self, number: usize) -> String {
+        format!(" {} split {number}", self.owner)
+    }
+}
+
+/// The completion marker of a split, which is committed with its rows.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Marker {
+    pub(super) rows: u64,
+    pub(super) bytes: u64,
+    /// The snapshot that the rows are from, and their checksum in it.
+    pub(super) snapshot: Option<String>,
+    pub(super) checksum: Option<String>,
+    /// What casts and lookups have counted.
+    pub(super) counters: Vec<u64>,
+}
+
+/// Why a plan must not be continued.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum End {
+    Published,
+    /// Its staging tables are being dropped, or no longer fit the columns.
+    Obsolete,
+    /// A task has failed with this message, and another attempt would fail too.
+    Failed(String),
+}
+
+/// The result of a run's load, which is committed with the rows of the table.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Receipt {
+    pub(super) rows: u64,
+    pub(super) bytes: u64,
+    pub(super) data_version: Option<String>,
+    pub(super) report: Totals,
+}
+
+#[derive(Debug)]
+pub(super) struct State {
+    pub(super) plan: Plan,
+    /// By the number of the split.
+    pub(super) markers: BTreeMap<usize, Marker>,
+    pub(super) end: Option<End>,
+}
+
+/// The locks and records of a destination table.
+pub(super) struct Ledger<'t> {
+    pub(super) table: &'t mut dyn SqlTable,
+    /// The table's name, which stays the same while the connection writes to a staging table.
+    pub(super) name: String,
+}
+
+impl<'t> Ledger<'t> {
+    pub(super) fn new(table: &'t mut dyn SqlTable) -> Ledger<'t> {
+        Ledger { name: table.table_name().to_owned(), table }
+    }
+
+    /// Calls `attempt` under the table's lock until it returns something, and then keeps the lock.
+    pub(super) fn lock_when<T>(
+        &mut self,
+        mut attempt: impl FnMut(&mut Self) -> Result<Option<T>, Error>,
+    ) -> Result<T, Error> {
+        loop {
+            if self.try_lock()? {
+                if let Some(result) = attempt(self)? {
+                    return Ok(result);
+                }
+                self.unlock()?;
+            }
+            progress::note(&format!("waiting for another transfer that is writing to `{}`", self.name));
+            shutdown::sleep(RETRY_INTERVAL)?;
+        }
+    }
+
+    pub(super) fn try_lock(&mut self) -> Result<bool, Error> {
+        self.table.try_lock(TABLE_LOCK)
+    }
+
+    pub(super) fn unlock(&mut self) -> Result<(), Error> {
+        self.table.unlock(TABLE_LOCK)
+    }
+
+    /// Reads the records of the current load, if there is one.
+    pub(super) fn state(&mut self) -> Result<Option<State>, Error> {
+        let records = self.table.records(&self.name, LOAD)?;
+        let Some(plan) = records.get(PLAN) else { return Ok(None) };
+        let markers = records.iter().filter_map(|(name, value)| {
+            let number = name.strip_prefix(MARKER)?.parse::<usize>().ok()?;
+            Some(self.parse(value).map(|marker| (number, marker)))
+        });
+        Ok(Some(State {
+            plan: self.parse(plan)?,
+            markers: markers.collect::<Result<_, _>>()?,
+            end: records.get(END).map(|end| self.parse(end)).transpose()?,
+        }))
+    }
+
+    pub(super) fn receipt(&mut self, run: Option<&str>) -> Result<Option<Receipt>, Error> {
+        let Some(run) = run else { return Ok(None) };
+        let records = self.table.records(&self.name, &format!("{RECEIPT}{run}"))?;
+        records.values().next().map(|receipt| self.parse(receipt)).transpose()
+    }
+
+    pub(super) fn put_plan(&mut self, plan: &Plan) -> Result<(), Error> {
+        self.put(PLAN, plan)
+    }
+
+    pub(super) fn put_marker(&mut self, number: usize, marker: &Marker) -> Result<(), Error> {
+        self.put(&format!("{MARKER}{number}"), marker)
+    }
+
+    pub(super) fn put_end(&mut self, end: &End) -> Result<(), Error> {
+        self.put(END, end)
+    }
+
+    pub(super) fn put_receipt(&mut self, run: &str, receipt: &Receipt) -> Result<(), Error> {
+        self.put(&format!("{RECEIPT}{run}"), receipt)
+    }
+
+    pub(super) fn staging_table(&self, number: usize) -> String {
+        format!("{STAGING_PREFIX}{}_{number}", &blake3::hash(self.name.as_bytes()).to_hex()[..16])
+    }
+
+    /// Discards the current load unless a task is working on it. Returns `false` if one is. Requires the table's lock.
+    pub(super) fn clear(&mut self) -> Result<bool, Error> {
+        let Some(State { plan, end, .. }) = self.state()? else { return Ok(true) };
+        for lock in (0..plan.tasks).map(|index| plan.task_lock(index)) {
+            if !self.table.try_lock(&lock)? {
+                return Ok(false);
+            }
+            self.table.unlock(&lock)?;
+        }
+        if end.is_none() {
+            self.put_end(&End::Obsolete)?;
+        }
+        self.discard(&plan).map(|()| true)
+    }
+
+    /// Drops the staging tables and the records of a load that has ended. Requires the table's lock.
+    pub(super) fn discard(&mut self, plan: &Plan) -> Result<(), Error> {
+        for number in 0..plan.splits.len() {
+            self.table.drop_staging(&self.staging_table(number))?;
+        }
+        self.table.delete_records(&self.name, LOAD)
+    }
+
+    fn put(&mut self, name: &str, value: &impl Serialize) -> Result<(), Error> {
+        self.table.put_record(&self.name, name, &serde_json::json!(value).to_string())
+    }
+
+    fn parse<T: DeserializeOwned>(&self, text: &str) -> Result<T, Error> {
+        serde_json::from_str(text).map_err(|error| {
+            let remedy = format!("delete its rows with the destination `{}`", self.name);
+            Error::invalid(format!("cannot read a record of {SPLITS_TABLE}: {error}; {remedy}"))
+        })
+    }
+}

@@ -1,0 +1,126 @@
+//! PostgreSQL as the source and the destination of a split load.
+
+use std::collections::BTreeMap;
+
+use super::{Postgres, import, literal, name_list, quoted};
+use crate::error::Error;
+use crate::table::Import;
+use crate::table::column::{Column, Kind};
+use crate::table::split::{self, Range, RangeSource, SPLITS_TABLE, Splittable, Staging};
+
+impl Splittable for Postgres {
+    fn plan(&mut self, count: u32) -> Result<Option<Vec<String>>, Error> {
+        split::plan_ranges(self, count)
+    }
+
+    fn select_split(&mut self, split: Option<&str>) -> Result<(), Error> {
+        self.split = split.map(Range::parse).transpose()?.as_ref().map(condition);
+        Ok(())
+    }
+
+    /// Exports the snapshot. Others can import it for as long as this transaction is open.
+    fn share(&mut self) -> Result<String, Error> {
+        self.query_text("SELECT pg_export_snapshot()")
+    }
+
+    fn join(&mut self, shared: &str) {
+        self.shared_snapshot = Some(shared.to_owned());
+    }
+
+    fn snapshot_id(&mut self) -> Result<Option<String>, Error> {
+        self.query_text("SELECT txid_current_snapshot()::text").map(Some)
+    }
+
+    fn checksum(&mut self, columns: &[Column]) -> Result<Option<String>, Error> {
+        let (hash, rows) = (format!("hashtextextended(ROW({})::text, 0)", name_list(columns)), self.rows());
+        self.query_text(&format!("SELECT concat(count(*), '/', sum({hash})) FROM {rows}")).map(Some)
+    }
+}
+
+fn condition(range: &Range) -> String {
+    range.condition(&quoted(&range.column), literal)
+}
+
+impl RangeSource for Postgres {
+    fn can_split_by(&self, column: &Column) -> bool {
+        !matches!(column.kind, Kind::Bool | Kind::Json | Kind::Array | Kind::Native)
+    }
+
+    fn value_at(&mut self, column: &Column, range: &Range, offset: u64) -> Result<Option<String>, Error> {
+        let (name, table, condition) = (quoted(&column.name), &self.own_rows, condition(range));
+        let query = format!(
+            "SELECT {name}::text FROM (SELECT {name} FROM {table} WHERE {condition} ORDER BY 1 LIMIT 1 OFFSET {offset}) AS bound"
+        );
+        let row = self.client.query_opt(&query, &[]);
+        row.map(|row| row.map(|row| row.get(0))).map_err(|error| self.failed(&error))
+    }
+}
+
+impl Postgres {
+    /// Calls a function of advisory locks.
+    fn call_lock(&mut self, function: &str, name: &str) -> Result<bool, Error> {
+        let query = format!("SELECT {function}(hashtextextended('berth ' || $1 || $2, 0))");
+        let row = self.client.query_one(&query, &[&self.name, &name]);
+        row.map(|row| row.get(0)).map_err(|error| self.failed(&error))
+    }
+
+    fn records_of(&self, table: &str, prefix: &str) -> String {
+        let (records, table, prefix) = (self.qualified(SPLITS_TABLE), literal(table), literal(prefix));
+        format!("{records} WHERE destination = {table} AND starts_with(name, {prefix})")
+    }
+}
+
+impl Staging for Postgres {
+    fn try_lock(&mut self, name: &str) -> Result<bool, Error> {
+        self.call_lock("pg_try_advisory_lock", name)
+    }
+
+    fn unlock(&mut self, name: &str) -> Result<(), Error> {
+        self.call_lock("pg_advisory_unlock", name).map(drop)
+    }
+
+    fn records(&mut self, table: &str, prefix: &str) -> Result<BTreeMap<String, String>, Error> {
+        if !self.can_maintain(&self.qualified(SPLITS_TABLE))? {
+            return Ok(BTreeMap::new());
+        }
+        let query = format!("SELECT name, value FROM {}", self.records_of(table, prefix));
+        let record = |row: &postgres::Row| Ok((row.try_get(0)?, row.try_get(1)?));
+        let rows = self.client.query(&query, &[]);
+        rows.and_then(|rows| rows.iter().map(record).collect()).map_err(|error| self.failed(&error))
+    }
+
+    fn put_record(&mut self, table: &str, name: &str, value: &str) -> Result<(), Error> {
+        let records = self.qualified(SPLITS_TABLE);
+        let columns = "destination text, name text, value text NOT NULL, PRIMARY KEY (destination, name)";
+        self.ensure_table(&records, columns)?;
+        let statement = format!(
+            "INSERT INTO {records} VALUES ($1, $2, $3) ON CONFLICT (destination, name) DO UPDATE SET value = $3"
+        );
+        self.client
+            .execute(&statement, &[&table, &name, &value])
+            .map(drop)
+            .map_err(|error| self.failed(&error))
+    }
+
+    fn delete_records(&mut self, table: &str, prefix: &str) -> Result<(), Error> {
+        self.execute(&format!("DELETE FROM {}", self.records_of(table, prefix)))
+    }
+
+    fn create_staging(&mut self, name: &str, columns: &[Column]) -> Result<(), Error> {
+        let (staging, list) = (self.qualified(name), name_list(columns));
+        // Without a replica identity, a publication of all tables would forbid deleting the rows.
+        self.execute(&format!(
+            "CREATE TABLE IF NOT EXISTS {staging} AS SELECT {list} FROM {} WITH NO DATA; \
+             ALTER TABLE {staging} REPLICA IDENTITY FULL",
+            self.name
+        ))
+    }
+
+    fn drop_staging(&mut self, name: &str) -> Result<(), Error> {
+        self.execute(&format!("DROP TABLE IF EXISTS {}", self.qualified(name)))
+    }
+
+    fn import_staged(&mut self, names: &[String], options: &mut Import) -> Result<u64, Error> {
+        import::import_staged(self, names, options)
+    }
+}

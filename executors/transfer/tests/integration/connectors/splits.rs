@@ -1,0 +1,56 @@
+//! Split loads from a connector.
+
+use std::process::Stdio;
+
+use anyhow::{Result, ensure};
+
+use super::Fixture;
+use crate::support::{Run, wait_for};
+
+#[test]
+fn splits_cover_ids_of_all_types_and_survive_twenty_kills() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.python(
+        "ids = lambda n: [n, str(n), ObjectId(), {'k': Int64(n)}, n + 0.5][n % 5]
+        db.a.insert_many([{'_id': ids(n), 'n': n, 'pad': 'x' * 200} for n in range(6400)])
+        db.create_collection('words', collation={'locale': 'en', 'strength': 2})
+        db.words.insert_many([{'_id': 'aBcD'[n % 4] + str(n), 'n': n} for n in range(400)])
+        db.create_collection('view', viewOn='words', pipeline=[], collation={'locale': 'en', 'strength': 2})",
+    )?;
+    let spec = "from mongodb://docs/a\nto pg://crm/a\nsplits 64\n";
+    let staged = "SELECT count(*) FROM berth_splits WHERE name LIKE 'load/split/%'";
+    for kill in 1..=20 {
+        let mut command = fixture.workspace.command(&format!("{spec}max_rate 40000\n"))?;
+        let mut load = command.env("BERTH_RUN_ID", "run").stderr(Stdio::null()).spawn()?;
+        let progress =
+            wait_for("a split", || fixture.sql(staged).ok()?.parse::<u32>().ok().filter(|n| *n >= kill));
+        load.kill().and_then(|()| load.wait())?;
+        progress?;
+    }
+    // Numbers come first in the index, so these documents are staged. Reading them again would see the change.
+    fixture.python("db.a.update_many({'_id': {'$lt': 1000}}, {'$set': {'n': -1}})")?;
+    Run::of(fixture.workspace.command(spec)?.env("BERTH_RUN_ID", "run"))?.expect(0, "6400 rows written")?;
+    ensure!(
+        fixture.sql("SELECT concat_ws(' ', count(*), count(DISTINCT n), min(n)) FROM a")? == "6400 6400 0"
+    );
+    for name in ["words", "view"] {
+        let (from, to) = (format!("mongodb://docs/{name}"), format!("pg://crm/{name}"));
+        fixture.copy(&from, &to, "splits 8\nexact true\nverify read_back")?.expect(0, "400 rows written")?;
+    }
+    Ok(())
+}
+
+#[test]
+fn split_load_starts_over_if_a_field_was_added() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.python("db.a.insert_many([{'_id': n, 'pad': 'x' * 200} for n in range(4000)])")?;
+    let options = "splits 8\nnew_columns add\n";
+    let spec = format!("from mongodb://docs/a\nto pg://crm/a\n{options}max_rate 50000\n");
+    let mut load = fixture.workspace.command(&spec)?.stderr(Stdio::null()).spawn()?;
+    let planned = wait_for("the plan", || fixture.sql("TABLE berth_splits").ok().filter(|row| row == "a"));
+    load.kill().and_then(|()| load.wait())?;
+    planned?;
+    fixture.python("db.a.insert_one({'_id': 4000, 'late': 1})")?;
+    fixture.copy("mongodb://docs/a", "pg://crm/a", options)?.expect(69, "field `late` was added")?;
+    fixture.copy("mongodb://docs/a", "pg://crm/a", options)?.expect(0, "4001 rows written").map(drop)
+}

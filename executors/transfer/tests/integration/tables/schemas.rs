@@ -1,0 +1,170 @@
+//! Copies of whole schemas, with their keys, indexes and foreign keys.
+
+use anyhow::{Result, ensure};
+
+use super::{Servers, run_cases};
+use crate::support::wait_for;
+
+#[test]
+fn schema_is_copied_with_its_constraints() -> Result<()> {
+    run_cases(&[
+        postgres_keeps_its_own_definitions,
+        schema_goes_to_mariadb_and_back,
+        violation_changes_no_table,
+        all_tables_are_from_one_snapshot,
+    ])
+}
+
+/// A cycle of foreign keys, one to the same table, one to a unique text column, and one with two columns.
+const SHOP: &str = "CREATE TABLE customers (id serial PRIMARY KEY, mail text UNIQUE, boss int REFERENCES customers, \
+        favorite int, note text, CHECK (id > 0)); \
+    CREATE TABLE orders (id int PRIMARY KEY, mail text REFERENCES customers (mail) ON DELETE CASCADE, day date, UNIQUE (day, id)); \
+    CREATE TABLE lines (order_id int, day date, CONSTRAINT placed FOREIGN KEY (day, order_id) REFERENCES orders (day, id) DEFERRABLE); \
+    CREATE TABLE log (at int) PARTITION BY RANGE (at); CREATE TABLE log_all PARTITION OF log DEFAULT; \
+    CREATE INDEX by_note ON customers (note, id DESC); CREATE INDEX by_lower ON customers (lower(mail)) WHERE id > 1; \
+    CREATE VIEW recent AS TABLE orders; \
+    INSERT INTO customers VALUES (1, 'a@x', 2, 10, 'n'), (2, 'b@x', NULL, NULL, NULL); \
+    INSERT INTO orders VALUES (10, 'a@x', '2026-01-31'); INSERT INTO lines VALUES (10, '2026-01-31'); INSERT INTO log VALUES (1); \
+    ALTER TABLE customers ADD FOREIGN KEY (favorite) REFERENCES orders ON UPDATE SET NULL";
+
+fn create_shop(servers: &Servers, schema: &str) -> Result<String> {
+    servers.sql("a", &format!("CREATE SCHEMA {schema}; SET search_path = {schema}; {SHOP}"))
+}
+
+fn postgres_keeps_its_own_definitions(servers: &Servers) -> Result<()> {
+    create_shop(servers, "own")?;
+    let definitions = |connection| {
+        servers.sql(
+            connection,
+            "SELECT indexdef FROM pg_indexes WHERE schemaname = 'own' UNION ALL SELECT conname || pg_get_constraintdef(oid) \
+             FROM pg_constraint WHERE connamespace = 'own'::regnamespace AND contype <> 'c' ORDER BY 1",
+        )
+    };
+    let copy = |options, code, text| servers.copy("pg://a/own.* -> pg://b/own.*", options, code, text);
+    copy("exact true", 79, "cannot make an exact copy")?;
+    copy("only plan", 0, "5 rows would be read")?;
+    for rows in ["5 rows written", "6 rows written"] {
+        let run = copy("verify read_back", 0, rows)?.expect_output("files", 4)?;
+        for skipped in
+            ["view `recent`", "check constraint", "for `id` of `customers`", "partitioning of `log`"]
+        {
+            ensure!(run.stderr.contains(skipped), "{skipped}: {run:?}");
+        }
+        run.expect_output("skipped", 4)?;
+        ensure!(definitions("a")? == definitions("b")?, "{}", definitions("b")?);
+        servers.sql("a", "INSERT INTO own.log VALUES (2)")?;
+    }
+    copy("only verify; exclude log", 0, "verified: 4 rows")?;
+    copy("only verify", 79, "table `log`")?;
+    let some = "include [col]*; exclude customers; exclude log";
+    servers.copy(
+        "pg://a/own.* -> pg://a/part.*",
+        some,
+        0,
+        "the table `customers` that it references is not copied",
+    )?;
+    servers.expect(
+        "a",
+        "SELECT tablename FROM pg_tables WHERE schemaname = 'part' ORDER BY 1",
+        "lines;orders",
+    )?;
+    servers.copy("pg://a/public.* -> pg://reader/*", "", 64, "they are the same")?;
+    servers.copy("pg://a/none.* -> pg://b/none.*", "", 66, "it has no tables")?;
+    servers.copy("pg://a/own.* -> pg://b/t", "", 64, "both sides must be schemas").map(drop)
+}
+
+fn schema_goes_to_mariadb_and_back(servers: &Servers) -> Result<()> {
+    create_shop(servers, "trip")?;
+    for _rerun in 0..2 {
+        servers
+            .copy(
+                "pg://a/trip.* -> mysql://shop/trip.*",
+                "types log.at=bigint",
+                0,
+                "skipped index `by_lower`",
+            )?
+            .expect(0, "altered foreign key `placed`")?
+            .expect_output("skipped", 5)?;
+        servers.copy("mysql://shop/trip.* -> mysql://shop/twin.*", "exact true", 0, "5 rows written")?;
+        servers.copy("mysql://shop/twin.* -> pg://b/trip.*", "exact true", 0, "5 rows written")?;
+    }
+    let create = |schema| {
+        servers.sql("shop", &format!("USE {schema}; SHOW CREATE TABLE orders; SHOW CREATE TABLE `lines`"))
+    };
+    ensure!(create("trip")? == create("twin")?, "{}\n{}", create("trip")?, create("twin")?);
+    let keys = "SELECT replace(pg_get_constraintdef(oid), ' DEFERRABLE', '') FROM pg_constraint \
+                WHERE connamespace = 'trip'::regnamespace AND contype IN ('p', 'f') ORDER BY 1";
+    let restricted =
+        |text: String| text.replace(" ON UPDATE RESTRICT", "").replace(" ON DELETE RESTRICT", "");
+    ensure!(servers.sql("a", keys)? == restricted(servers.sql("b", keys)?), "{}", servers.sql("b", keys)?);
+    let indexes = "SELECT count(*) FROM pg_indexes WHERE schemaname = 'trip' AND indexdef ~ \
+                   'UNIQUE.*[(](mail|day, id)[)]|[(]note, id DESC[)]'";
+    servers.expect("b", indexes, "3")?;
+    servers.expect("b", "SELECT id, mail, pg_typeof(at) FROM trip.orders, trip.log", "10|a@x|bigint")?;
+
+    servers.sql(
+        "shop",
+        "USE trip; CREATE FULLTEXT INDEX words ON customers (note); CREATE VIEW recent AS SELECT 1; \
+         CREATE TRIGGER stamp BEFORE INSERT ON log FOR EACH ROW SET NEW.at = 0; CREATE TABLE old (n int DEFAULT 1) ENGINE = MyISAM",
+    )?;
+    let run = servers.copy("mysql://shop/trip.* -> pg://b/trip.*", "", 0, "because it uses MyISAM")?;
+    run.expect(0, "trigger `stamp`")?.expect(0, "index `words`")?.expect_output("skipped", 4)?;
+    servers.copy("mysql://shop/trip.* -> mysql://shop/twin.*", "", 0, "")?.expect_output("skipped", 3)?;
+    servers.expect("shop", "SELECT count(*) FROM twin.customers WHERE MATCH (note) AGAINST ('word')", "0")
+}
+
+fn violation_changes_no_table(servers: &Servers) -> Result<()> {
+    for (connection, scheme) in [("b", "pg"), ("shop", "mysql")] {
+        let name = format!("kept_{scheme}");
+        create_shop(servers, &name)?;
+        let locations = format!("pg://a/{name}.* -> {scheme}://{connection}/{name}.*");
+        servers.copy(&locations, "", 0, "")?;
+        servers.sql(
+            connection,
+            &format!(
+                "CREATE TABLE {name}.notes (id int, FOREIGN KEY (id) REFERENCES {name}.orders (id) ON DELETE CASCADE); \
+                 INSERT INTO {name}.notes VALUES (10)"
+            ),
+        )?;
+        servers.copy(&locations, "", 0, "")?;
+        servers.sql("a", &format!("TRUNCATE {name}.orders CASCADE; CREATE TABLE {name}.added (n int)"))?;
+        servers.copy(&locations, "", 79, "foreign key")?;
+        servers.expect(connection, &format!("SELECT count(*) FROM {name}.customers, {name}.notes"), "2")?;
+        ensure!(servers.sql(connection, &format!("SELECT n FROM {name}.added")).is_err());
+    }
+    Ok(())
+}
+
+fn all_tables_are_from_one_snapshot(servers: &Servers) -> Result<()> {
+    for (connection, scheme, numbers) in
+        [("a", "pg", "generate_series(1, 5000) AS seq"), ("shop", "mysql", "seq_1_to_5000")]
+    {
+        let name = format!("busy_{scheme}");
+        servers.sql(
+            connection,
+            &format!(
+                "CREATE SCHEMA {name}; CREATE TABLE {name}.a (id int PRIMARY KEY, pad text); \
+                 CREATE TABLE {name}.b (id int, FOREIGN KEY (id) REFERENCES {name}.a (id)); \
+                 INSERT INTO {name}.a SELECT seq, repeat('x', 200) FROM {numbers}"
+            ),
+        )?;
+        let spec = format!("from {scheme}://{connection}/{name}.*\nto pg://b/{name}.*\nmax_rate 250000\n");
+        let mut copy = servers.0.command(&spec)?.spawn()?;
+        let changed =
+            wait_for("the tables", || servers.sql("b", &format!("SELECT '{name}.b'::regclass")).ok())
+                .and_then(|_| {
+                    servers.sql(
+                        connection,
+                        &format!("INSERT INTO {name}.a VALUES (0, ''); INSERT INTO {name}.b VALUES (0)"),
+                    )
+                });
+        ensure!(copy.wait()?.success());
+        changed?;
+        servers.expect(
+            "b",
+            &format!("SELECT count(*) FROM {name}.a UNION ALL SELECT count(*) FROM {name}.b"),
+            "5000;0",
+        )?;
+    }
+    Ok(())
+}
