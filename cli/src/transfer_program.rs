@@ -46,7 +46,7 @@ fn connection_flags(scheme: Option<&str>) -> String {
         "s3" => "--account ACCESS_KEY_ID",
         "sftp" => "--endpoint HOST:PORT --account USER --host-key FINGERPRINT",
         "pg" | "mysql" | "mongodb" => "--endpoint HOST:PORT/DATABASE --account USER",
-        "es" | "solr" => "--endpoint URL --account USER",
+        "es" | "hdfs" | "solr" => "--endpoint URL --account USER",
         "connector" => "--program NAME",
         "gs" => "< SERVICE_ACCOUNT.json",
         _ => "--account ACCOUNT",

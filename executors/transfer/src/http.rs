@@ -143,30 +143,45 @@ impl Service {
         should_retry: fn(u16) -> bool,
         mut read_body: impl FnMut(&mut Body) -> Option<io::Result<()>>,
     ) -> Result<Response, Error> {
+        self.retry_with_pause(|retry_after| {
+            let response = self.try_once(build(), &mut read_body)?;
+            if !should_retry(response.status) {
+                return Ok(response);
+            }
+            let seconds = response.header("retry-after").and_then(|text| text.trim().parse().ok());
+            *retry_after = seconds.map(Duration::from_secs);
+            Err(Error::new(Kind::Unavailable, format!("{} returned HTTP {}", self.name, response.status)))
+        })
+    }
+
+    /// Repeats a sequence of calls to [`Service::try_once`] for as long as it fails with [`Kind::Unavailable`].
+    pub(crate) fn retry<T>(&self, mut attempt: impl FnMut() -> Result<T, Error>) -> Result<T, Error> {
+        self.retry_with_pause(|_| attempt())
+    }
+
+    /// Like [`Service::retry`], for an attempt that may set the pause before the next one.
+    fn retry_with_pause<T>(
+        &self,
+        mut attempt: impl FnMut(&mut Option<Duration>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         loop {
-            let permit = self.limiter.acquire()?;
-            let response = self.try_once(build(), &mut read_body);
+            let (permit, mut retry_after) = (self.limiter.acquire()?, None);
+            let result = attempt(&mut retry_after);
             drop(permit);
-            let (retry_after, cause) = match response {
-                Ok(response) if !should_retry(response.status) => {
+            match result {
+                Err(Error { kind: Kind::Unavailable, message }) => {
+                    self.limiter.record_failure(retry_after, &message)?;
+                }
+                result => {
                     self.limiter.record_success();
-                    return Ok(response);
+                    return result;
                 }
-                Ok(response) => {
-                    let pause = response.header("retry-after").and_then(|text| text.trim().parse().ok());
-                    (
-                        pause.map(Duration::from_secs),
-                        format!("{} returned HTTP {}", self.name, response.status),
-                    )
-                }
-                Err(error) if error.kind == Kind::Unavailable => (None, error.message),
-                Err(error) => return Err(error),
-            };
-            self.limiter.record_failure(retry_after, &cause)?;
+            }
         }
     }
 
-    fn try_once(
+    /// Sends a request once. `read_body` may consume the body of a successful response.
+    pub(crate) fn try_once(
         &self,
         call: PreparedRequest<'_>,
         read_body: &mut impl FnMut(&mut Body) -> Option<io::Result<()>>,

@@ -28,6 +28,7 @@ pub(crate) mod connector;
 mod entry;
 pub mod files;
 pub(crate) mod gcs;
+pub(crate) mod hdfs;
 mod loss;
 pub(crate) mod mysql;
 mod objects;

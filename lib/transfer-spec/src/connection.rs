@@ -78,6 +78,9 @@ pub enum Auth {
     Profile,
     ServiceAccount,
     Metadata,
+    /// Hadoop's simple authentication: a user name, which the cluster takes on trust.
+    Simple,
+    DelegationToken,
 }
 
 /// One row of the provider table.
@@ -97,7 +100,7 @@ const DATABASES: &[Store] =
     &[Store::Postgres, Store::Mysql, Store::Search, Store::Solr, Store::Mongodb, Store::Connector];
 
 #[rustfmt::skip]
-const PROVIDERS: [Provider; 18] = {
+const PROVIDERS: [Provider; 20] = {
     const fn row(
         auth: Auth,
         name: &'static str,
@@ -123,6 +126,8 @@ const PROVIDERS: [Provider; 18] = {
         row(Auth::Profile, "profile", AWS, &[], &["profile"]),
         row(Auth::ServiceAccount, "service-account", GOOGLE, &[], &[]),
         row(Auth::Metadata, "metadata", GOOGLE, &[], &["authority"]),
+        row(Auth::Simple, "simple", &[Store::Hdfs], &["account"], &[]),
+        row(Auth::DelegationToken, "delegation-token", &[Store::Hdfs], &[], &[]),
         row(Auth::Node, "node", CLOUDS, &["identity"], &[]),
         row(Auth::Anonymous, "anonymous", CLOUDS, &[], &[]),
         row(Auth::Anonymous, "anonymous", DATABASES, &[], &[]),
@@ -136,7 +141,7 @@ fn store_settings(store: Store) -> &'static [&'static str] {
             &["account", "endpoint", "tls", "ca", "client_cert"]
         }
         Store::S3 => &["endpoint", "region", "tls", "ca", "client_cert"],
-        Store::Gcs | Store::Search | Store::Solr => &["endpoint", "tls", "ca", "client_cert"],
+        Store::Gcs | Store::Hdfs | Store::Search | Store::Solr => &["endpoint", "tls", "ca", "client_cert"],
         Store::Mongodb => &["endpoint", "tls", "ca", "client_cert"],
         Store::Connector => &["program", "endpoint", "tls", "ca", "client_cert"],
         Store::Sftp => &["account", "endpoint", "host_key"],
@@ -183,7 +188,9 @@ impl Auth {
             Auth::Session => Some("secret access key and session token, separated by a space"),
             Auth::AssumeRole => Some("secret access key"),
             Auth::ServiceAccount => Some("service account key (JSON)"),
+            Auth::DelegationToken => Some("delegation token"),
             Auth::Anonymous
+            | Auth::Simple
             | Auth::Node
             | Auth::WorkloadIdentity
             | Auth::ManagedIdentity
@@ -256,6 +263,7 @@ pub fn check(kind: &str, settings: &Settings) -> Result<(), Error> {
         Store::Azure | Store::AzureTable if get(settings, "endpoint").is_none() => &["account"],
         Store::Postgres | Store::Mysql | Store::Sftp => &["endpoint", "account"],
         Store::Search | Store::Solr | Store::Mongodb => &["endpoint"],
+        Store::Hdfs => &["endpoint"],
         Store::Connector => &["program"],
         _ => &[],
     };
@@ -318,8 +326,12 @@ fn store(kind: &str) -> Result<Store, Error> {
 }
 
 fn provider(store: Store, settings: &Settings) -> Result<&'static Provider, Error> {
-    // Google Cloud Storage has no account keys.
-    let default = if store == Store::Gcs { Auth::ServiceAccount } else { Auth::Key };
+    // These two stores have no keys.
+    let default = match store {
+        Store::Gcs => Auth::ServiceAccount,
+        Store::Hdfs => Auth::Simple,
+        _ => Auth::Key,
+    };
     let name = get(settings, "auth").unwrap_or(default.name());
     PROVIDERS.iter().find(|row| row.name == name && row.stores.contains(&store)).ok_or_else(|| {
         let (store, names) = (store.description(), provider_names(store, |_| true));
@@ -370,18 +382,12 @@ fn check_transport(store: Store, auth: Auth, settings: &Settings) -> Result<(), 
     if store.has_connector() {
         check_connector(mode, settings)?;
     } else if !store.is_sql() {
-        let endpoint = get(settings, "endpoint");
-        endpoint.map_or(Ok(()), |endpoint| check_url("endpoint", endpoint))?;
-        let plaintext = endpoint.filter(|endpoint| endpoint.starts_with("http://"));
-        if mode == TlsMode::Prefer || plaintext.is_some() != (mode == TlsMode::Disable) {
-            let remedy = "use verify or require with https://, and disable with http://";
-            return Err(Error::new("tls", format!("`tls` contradicts the endpoint; {remedy}")));
-        }
-        // Unlike a signature, a bearer token can be replayed by anyone who sees it.
-        let is_bearer = store != Store::S3 && (auth.is_renewable() || auth == Auth::Node);
-        if is_bearer && get(settings, "tls").is_none() && plaintext.is_some_and(|url| !is_loopback(url)) {
-            let message = "tokens would be sent in plaintext; use an https:// endpoint, or set `tls=disable`";
-            return Err(Error::new("endpoint", message));
+        match get(settings, "endpoint") {
+            // A cluster can have several NameNodes.
+            Some(urls) if store == Store::Hdfs => {
+                urls.split(',').try_for_each(|url| check_http(store, auth, Some(url), settings))?;
+            }
+            endpoint => check_http(store, auth, endpoint, settings)?,
         }
     }
     let verifies_authority = get(settings, "authority").is_some_and(|url| url.starts_with("https://"));
@@ -394,6 +400,24 @@ fn check_transport(store: Store, auth: Auth, settings: &Settings) -> Result<(), 
             "client_cert",
             "`client_cert` requires TLS with `tls=verify` or `tls=require`",
         ));
+    }
+    Ok(())
+}
+
+fn check_http(store: Store, auth: Auth, endpoint: Option<&str>, settings: &Settings) -> Result<(), Error> {
+    let mode = TlsMode::of(store, settings)?;
+    endpoint.map_or(Ok(()), |endpoint| check_url("endpoint", endpoint))?;
+    let plaintext = endpoint.filter(|endpoint| endpoint.starts_with("http://"));
+    if mode == TlsMode::Prefer || plaintext.is_some() != (mode == TlsMode::Disable) {
+        let remedy = "use verify or require with https://, and disable with http://";
+        return Err(Error::new("tls", format!("`tls` contradicts the endpoint; {remedy}")));
+    }
+    // Unlike a signature, a bearer token can be replayed by anyone who sees it.
+    let is_bearer =
+        store != Store::S3 && (auth.is_renewable() || matches!(auth, Auth::Node | Auth::DelegationToken));
+    if is_bearer && get(settings, "tls").is_none() && plaintext.is_some_and(|url| !is_loopback(url)) {
+        let message = "tokens would be sent in plaintext; use an https:// endpoint, or set `tls=disable`";
+        return Err(Error::new("endpoint", message));
     }
     Ok(())
 }

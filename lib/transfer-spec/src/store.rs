@@ -11,6 +11,7 @@ pub enum Store {
     S3,
     Gcs,
     Sftp,
+    Hdfs,
     Postgres,
     Mysql,
     AzureTable,
@@ -25,11 +26,12 @@ pub enum Store {
 impl Store {
     /// The stores that are reached through a connection, by URL scheme. The scheme is also the connection's
     /// `kind`.
-    pub const SCHEMES: [(&str, Store); 11] = [
+    pub const SCHEMES: [(&str, Store); 12] = [
         ("az", Store::Azure),
         ("s3", Store::S3),
         ("gs", Store::Gcs),
         ("sftp", Store::Sftp),
+        ("hdfs", Store::Hdfs),
         ("pg", Store::Postgres),
         ("mysql", Store::Mysql),
         ("aztable", Store::AzureTable),
@@ -58,7 +60,7 @@ impl Store {
 
     /// Returns whether the store holds a tree of files that can be listed, read and written.
     pub fn has_files(self) -> bool {
-        self.has_objects() || matches!(self, Store::Disk | Store::Sftp)
+        self.has_objects() || matches!(self, Store::Disk | Store::Sftp | Store::Hdfs)
     }
 
     pub fn has_objects(self) -> bool {
@@ -93,6 +95,7 @@ impl Store {
             Store::S3 => "S3",
             Store::Gcs => "Google Cloud Storage",
             Store::Sftp => "SFTP",
+            Store::Hdfs => "HDFS",
             Store::Postgres => "PostgreSQL",
             Store::Mysql => "MySQL",
             Store::AzureTable => "Azure Table Storage",

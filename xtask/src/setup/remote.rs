@@ -23,7 +23,7 @@ pub(super) fn livy(host: &Host) -> Result<PathBuf> {
     packages::maven(host, "livy", LIVY)
 }
 
-/// Returns the directory with YARN's JAR files. The tests compile a launcher against them.
+/// Returns the directory with the JAR files of YARN and HDFS. The tests compile a launcher against them.
 pub(super) fn yarn(host: &Host) -> Result<PathBuf> {
     host.require(&[("javac", "default-jdk-headless")])?;
     packages::maven(host, "yarn", YARN)

@@ -97,6 +97,8 @@ pub(crate) enum Kind {
     Gs,
     /// SFTP: sftp://
     Sftp,
+    /// HDFS, through WebHDFS: hdfs://
+    Hdfs,
     /// PostgreSQL: pg://
     Pg,
     /// MySQL or MariaDB: mysql://

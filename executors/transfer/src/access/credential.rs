@@ -63,6 +63,8 @@ impl Credential {
                 azure_key(secret)
                     .ok_or_else(|| malformed("a storage account key, or a SAS token with `sig=`"))
             }
+            // Its client adds the credentials itself, because a DataNode must not receive them.
+            Store::Hdfs => Ok(Credential::Anonymous),
             Store::S3 => access_key(auth, connection).map(Credential::Aws),
             _ if secret.is_empty() => Ok(Credential::Anonymous),
             _ => Ok(Credential::Header(match connection.get("account") {

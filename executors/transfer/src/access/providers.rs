@@ -46,7 +46,7 @@ pub(super) fn fetch(auth: Auth, connection: &Connection) -> Result<Token, Error>
         Auth::Profile => aws::read_profile(connection)?,
         Auth::ServiceAccount => request.service_account()?,
         Auth::Metadata => request.google_metadata()?,
-        Auth::Key | Auth::Anonymous | Auth::Session | Auth::Node => {
+        Auth::Key | Auth::Anonymous | Auth::Session | Auth::Node | Auth::Simple | Auth::DelegationToken => {
             return Err(request.client.error(Kind::Invalid, "this provider issues none"));
         }
     };

@@ -136,8 +136,8 @@ impl Location {
                 let connection = address.connection(&spec.dir).ok()?;
                 let [endpoint, account] =
                     ["endpoint", "account"].map(|name| connection.get(name).unwrap_or_default());
-                // The account of a bucket store is only a credential.
-                let account = if matches!(kind.scheme, "s3" | "gs") { "" } else { account };
+                // The account of a bucket store or HDFS is only a credential.
+                let account = if matches!(kind.scheme, "s3" | "gs" | "hdfs") { "" } else { account };
                 let store = format!("{account}@{}", endpoint.trim_end_matches('/'));
                 // An absolute SFTP path is not below the home directory.
                 let root = if path.starts_with('/') { "root" } else { "home" };

@@ -106,7 +106,7 @@ pub(super) fn partial_name(name: &[u8], suffix: &str) -> String {
 }
 
 /// Returns `true` for a hidden name that ends with a dot, a tag and one of the two suffixes.
-fn is_partial(name: &[u8]) -> bool {
+pub(super) fn is_partial(name: &[u8]) -> bool {
     let stem =
         [PARTIAL_SUFFIX, MANIFEST_SUFFIX].iter().find_map(|suffix| name.strip_suffix(suffix.as_bytes()));
     stem.and_then(<[u8]>::split_last_chunk::<TAG_LEN>).is_some_and(|(start, tag)| {

@@ -1,7 +1,8 @@
-//! Remote jobs. Livy and YARN are the real servers, and results are checked with `curl` and with the files
+//! Remote jobs and HDFS. Livy, YARN and HDFS are the real servers, and results are checked with `curl` and with the files
 //! that the jobs write. Scripted services inject faults and stand in for other APIs.
 
 mod generic;
+mod hdfs;
 mod livy;
 mod service;
 mod yarn;

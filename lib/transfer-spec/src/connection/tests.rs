@@ -23,6 +23,7 @@ fn accepts_complete_connections() {
         "kind=pg account=u endpoint=db/crm ca=QQ== client_cert=QQ== auth=anonymous",
         "kind=es endpoint=https://search tls=require",
         "kind=sftp account=u endpoint=h host_key=SHA256:x",
+        "kind=hdfs account=u endpoint=http://a:9870,http://b:9870",
         "kind=mongodb account=u endpoint=a:1,b:2/crm?replicaSet=rs",
         "kind=connector program=sqlite auth=anonymous",
     ] {
@@ -51,6 +52,8 @@ fn rejects_settings_that_are_missing_or_would_be_ignored() {
         ("kind=pg account=u endpoint=db/crm tls=require ca=QQ==", "ca"),
         ("kind=mysql account=u endpoint=db/crm tls=prefer client_cert=QQ==", "client_cert"),
         ("kind=sftp account=u endpoint=h tls=verify", "tls"),
+        ("kind=hdfs account=u endpoint=https://a,http://b", "tls"),
+        ("kind=hdfs auth=delegation-token endpoint=http://localhost,http://b", "endpoint"),
         ("kind=mongodb endpoint=user:password@db/crm", "endpoint"),
         ("kind=mongodb account=u endpoint=db/crm tls=prefer", "tls"),
         ("kind=connector program=../../bin/sh", "program"),

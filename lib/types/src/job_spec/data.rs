@@ -285,8 +285,9 @@ impl JobSpec {
             ));
         }
         let text = files.to_string();
-        let is_supported =
-            ["/", "file://", "az://", "s3://", "sftp://"].iter().any(|start| text.starts_with(start));
+        let is_supported = ["/", "file://", "az://", "s3://", "sftp://", "hdfs://"]
+            .iter()
+            .any(|start| text.starts_with(start));
         if !is_supported || files.variables().next().is_some() || !(text.ends_with('/') || text.contains('*'))
         {
             return Some(format!(

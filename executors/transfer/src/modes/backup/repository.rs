@@ -138,7 +138,7 @@ impl Repository {
         copy::files(&spec, &Counts::default()).map(drop)
     }
 
-    /// Deletes the partial files that killed backups have left on a disk or an SFTP server. No backup may be
+    /// Deletes the partial files that killed backups have left in a store with directories. No backup may be
     /// running. `guard` is called before each deletion.
     pub(super) fn remove_partial_files(&self, guard: impl Fn() -> Result<(), Error>) -> Result<(), Error> {
         for Directory { ends, .. } in [&self.objects, &self.generations] {

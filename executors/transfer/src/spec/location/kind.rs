@@ -7,6 +7,7 @@ use crate::store::aztable::AzTable;
 use crate::store::azure::Azure;
 use crate::store::connector::Connector;
 use crate::store::gcs::Gcs;
+use crate::store::hdfs::Hdfs;
 use crate::store::mysql::{self, Mysql};
 use crate::store::postgres::{self, Postgres};
 use crate::store::s3::S3;
@@ -43,7 +44,7 @@ pub(super) trait Files: Source + Sink {}
 impl<T: Source + Sink> Files for T {}
 
 /// All supported store kinds. The first entry is the default for connections without a `kind`.
-pub(super) static KINDS: [Kind; 11] = [
+pub(super) static KINDS: [Kind; 12] = [
     Kind {
         scheme: "az",
         syntax: "CONNECTION/CONTAINER/PATH",
@@ -75,6 +76,14 @@ pub(super) static KINDS: [Kind; 11] = [
             Ok(Box::new(Sftp::new(name, connection, path, options)?))
         }),
         check: Sftp::check,
+    },
+    Kind {
+        scheme: "hdfs",
+        syntax: "CONNECTION/PATH",
+        open: Open::Files(|name, connection, path, options| {
+            Ok(Box::new(Hdfs::new(name, connection, path, options)?))
+        }),
+        check: Hdfs::check,
     },
     Kind {
         scheme: "pg",
