@@ -33,6 +33,7 @@ pub(crate) enum Prerequisite {
     Postgres,
     MariaDb,
     MongoDb,
+    Cassandra,
     /// A Python interpreter with the libraries that check the results of connectors.
     ConnectorClients,
     Azurite,
@@ -121,6 +122,7 @@ impl Environment {
             Postgres => ("BERTH_TEST_POSTGRES", stores::postgres(host)?),
             MariaDb => ("BERTH_TEST_MARIADB", stores::mariadb(host)?),
             MongoDb => ("BERTH_TEST_MONGODB", stores::mongodb(host)?),
+            Cassandra => ("BERTH_TEST_CASSANDRA", stores::cassandra(host)?),
             ConnectorClients => ("BERTH_TEST_CLIENTS", stores::connector_clients(host)?),
             Azurite => ("BERTH_TEST_AZURITE", stores::azurite(host)?),
             SeaweedFs => ("BERTH_TEST_SEAWEEDFS", stores::seaweedfs(host)?),

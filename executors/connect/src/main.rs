@@ -1,6 +1,8 @@
 //! `berth-connect NAME`: the connectors that ship with Berth. `berth-transfer` starts this binary and speaks the
 //! connector protocol to it (ADR 89).
 
+#[cfg(feature = "cassandra")]
+mod cassandra;
 #[cfg(feature = "mongodb")]
 mod mongo;
 #[cfg(feature = "parquet")]
@@ -20,6 +22,9 @@ fn main() -> ExitCode {
         eprintln!("berth-connect is started by berth-transfer; use `berth cp FROM TO`");
         return ExitCode::FAILURE;
     };
+    // The drivers enable two crypto providers, and rustls panics if it has to choose.
+    #[cfg(feature = "cassandra")]
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     match server::serve(|hello| open(&name, hello), &mut io::stdin().lock(), &mut io::stdout().lock()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
@@ -34,6 +39,8 @@ fn main() -> ExitCode {
 
 fn open(name: &str, hello: &Hello) -> Result<Box<dyn Connector>, Error> {
     match name {
+        #[cfg(feature = "cassandra")]
+        "cassandra" => Ok(Box::new(cassandra::Cassandra::open(hello)?)),
         #[cfg(feature = "mongodb")]
         "mongodb" => Ok(Box::new(mongo::Mongo::open(hello)?)),
         #[cfg(feature = "parquet")]

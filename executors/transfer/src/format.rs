@@ -12,6 +12,7 @@
 use crate::modes::compression;
 
 mod chunks;
+mod cqlsh;
 pub(crate) mod csv;
 pub(crate) mod edm;
 mod encoding;

@@ -133,10 +133,14 @@ pub(crate) fn parse_sql_type(text: &str) -> Result<String, Error> {
         }
         true
     };
+    // A CQL type such as `map<text, int>`. Anywhere else, `<` would be an operator that hides commas.
+    let is_generic = text.split_once('<').is_some_and(|(name, parameters)| {
+        name.chars().all(char::is_alphabetic)
+            && parameters.chars().all(|c| c.is_alphanumeric() || " _,<>".contains(c))
+    });
     if text.len() <= MAX_LEN
         && text.starts_with(char::is_alphabetic)
-        && text.chars().all(is_allowed)
-        && depth == 0
+        && (is_generic || (text.chars().all(is_allowed) && depth == 0))
     {
         return Ok(text.to_owned());
     }
@@ -167,7 +171,8 @@ mod tests {
     #[test]
     fn type_cannot_end_its_column_definition() {
         assert!(parse_sql_type("numeric(12, 2)[]").is_ok());
-        for text in ["", "int, x int", "int); DROP TABLE t", "int --", "char(3"] {
+        assert!(parse_sql_type("map<text, frozen<list<int>>>").is_ok());
+        for text in ["", "int, x int", "int); DROP TABLE t", "int --", "char(3", "int default 1<2, x int"] {
             assert!(parse_sql_type(text).is_err(), "{text}");
         }
     }

@@ -96,8 +96,15 @@ const AZURE: &[Store] = &[Store::Azure, Store::AzureTable];
 const AWS: &[Store] = &[Store::S3];
 const GOOGLE: &[Store] = &[Store::Gcs];
 const CLOUDS: &[Store] = &[Store::Azure, Store::AzureTable, Store::S3, Store::Gcs];
-const DATABASES: &[Store] =
-    &[Store::Postgres, Store::Mysql, Store::Search, Store::Solr, Store::Mongodb, Store::Connector];
+const DATABASES: &[Store] = &[
+    Store::Postgres,
+    Store::Mysql,
+    Store::Search,
+    Store::Solr,
+    Store::Mongodb,
+    Store::Cassandra,
+    Store::Connector,
+];
 
 #[rustfmt::skip]
 const PROVIDERS: [Provider; 20] = {
@@ -142,7 +149,7 @@ fn store_settings(store: Store) -> &'static [&'static str] {
         }
         Store::S3 => &["endpoint", "region", "tls", "ca", "client_cert"],
         Store::Gcs | Store::Hdfs | Store::Search | Store::Solr => &["endpoint", "tls", "ca", "client_cert"],
-        Store::Mongodb => &["endpoint", "tls", "ca", "client_cert"],
+        Store::Mongodb | Store::Cassandra => &["endpoint", "tls", "ca", "client_cert"],
         Store::Connector => &["program", "endpoint", "tls", "ca", "client_cert"],
         Store::Sftp => &["account", "endpoint", "host_key"],
         Store::Disk | Store::Http | Store::Pipe => &[],
@@ -263,7 +270,7 @@ pub fn check(kind: &str, settings: &Settings) -> Result<(), Error> {
         Store::Azure | Store::AzureTable if get(settings, "endpoint").is_none() => &["account"],
         Store::Postgres | Store::Mysql | Store::Sftp => &["endpoint", "account"],
         Store::Search | Store::Solr | Store::Mongodb => &["endpoint"],
-        Store::Hdfs => &["endpoint"],
+        Store::Hdfs | Store::Cassandra => &["endpoint"],
         Store::Connector => &["program"],
         _ => &[],
     };

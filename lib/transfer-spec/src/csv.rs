@@ -11,6 +11,8 @@ pub struct Csv {
     pub quote: Option<u8>,
     /// The character that escapes a quote inside a quoted field. By default, quotes are doubled.
     pub escape: Option<u8>,
+    /// The file has the escapes and literals of Cassandra's `cqlsh COPY TO`.
+    pub is_cqlsh: bool,
     /// A label of the WHATWG Encoding Standard, such as `latin1`.
     pub encoding: Option<String>,
     /// Whether the first record holds the column names.
@@ -34,6 +36,7 @@ impl Csv {
         match name {
             "delimiter" => self.delimiter = character()?,
             "quote" => self.quote = character()?,
+            "escape" if value == "cqlsh" => (self.escape, self.is_cqlsh) = (Some(b'\\'), true),
             "escape" => self.escape = character()?,
             "encoding" => self.encoding = encoding(value).map(|_| Some(value.to_owned()))?,
             "header" => self.header = Some(value.parse().map_err(|_| invalid("true or false"))?),

@@ -167,6 +167,8 @@ const RULES: &[Rule] = &[
         "CSV files on one side, and a table, a search index or a destination command on the other"),
     rule("csv", |o| o.csv.encoding.is_some() || o.csv.null.is_some() || !o.csv.columns.is_empty(), |t| t.to != Store::Pipe,
         "a destination other than a command for `encoding`, `null` and `columns`, because a command receives the bytes unchanged"),
+    rule("csv.escape: cqlsh", |o| o.csv.is_cqlsh, |t| !t.from.is_table() && t.loads_rows(),
+        "files as the source, and a table or search index as the destination"),
 
     // Azure Table Storage.
     rule("rows: append", |o| o.rows == RowsMode::Append, |t| t.to != Store::AzureTable,
@@ -243,7 +245,7 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
     let Some(rule) = RULES.iter().find(|rule| (rule.is_set)(options) && !(rule.works)(&transfer)) else {
         return Ok(());
     };
-    let field = rule.option.split([':', ' ']).next().unwrap_or_default();
+    let field = rule.option.split([':', ' ', '.']).next().unwrap_or_default();
     let subject = match rule.option {
         "only plan" => "a dry run".to_owned(),
         "only verify" => "verification".to_owned(),

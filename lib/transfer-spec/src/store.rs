@@ -19,6 +19,7 @@ pub enum Store {
     Search,
     Solr,
     Mongodb,
+    Cassandra,
     /// A store that a user's own connector reaches.
     Connector,
 }
@@ -26,7 +27,7 @@ pub enum Store {
 impl Store {
     /// The stores that are reached through a connection, by URL scheme. The scheme is also the connection's
     /// `kind`.
-    pub const SCHEMES: [(&str, Store); 12] = [
+    pub const SCHEMES: [(&str, Store); 13] = [
         ("az", Store::Azure),
         ("s3", Store::S3),
         ("gs", Store::Gcs),
@@ -38,6 +39,7 @@ impl Store {
         ("es", Store::Search),
         ("solr", Store::Solr),
         ("mongodb", Store::Mongodb),
+        ("cassandra", Store::Cassandra),
         ("connector", Store::Connector),
     ];
 
@@ -73,7 +75,7 @@ impl Store {
 
     /// Returns whether another process reaches the store, through the connector protocol.
     pub fn has_connector(self) -> bool {
-        matches!(self, Store::Mongodb | Store::Connector)
+        matches!(self, Store::Mongodb | Store::Cassandra | Store::Connector)
     }
 
     pub fn is_sql(self) -> bool {
@@ -102,6 +104,7 @@ impl Store {
             Store::Search => "a search index",
             Store::Solr => "Solr",
             Store::Mongodb => "MongoDB",
+            Store::Cassandra => "Cassandra",
             Store::Connector => "a custom connector",
         }
     }

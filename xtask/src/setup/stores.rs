@@ -18,8 +18,9 @@ const FAKE_GCS: &str = "github.com/fsouza/fake-gcs-server@v1.56.1";
 /// The independent client with which tests inspect object stores.
 const RCLONE: &str = "rclone=1.73.3";
 const MONGODB: &str = "mongodb=8.0";
-/// The independent clients with which tests inspect MongoDB and Parquet files.
-const CONNECTOR_CLIENTS: [&str; 2] = ["pymongo>=4.10,<5", "pyarrow>=21"];
+const CASSANDRA: &str = "org.apache.cassandra:cassandra-all:5.0.5";
+/// The independent clients with which tests inspect the stores of connectors.
+const CONNECTOR_CLIENTS: [&str; 3] = ["cqlsh>=6.2,<7", "pymongo>=4.10,<5", "pyarrow>=21"];
 
 pub(super) fn sshd(host: &Host) -> Result<PathBuf> {
     host.require(&[("sshd", "openssh-server")])?;
@@ -55,6 +56,11 @@ pub(super) fn mariadb(host: &Host) -> Result<PathBuf> {
 
 pub(super) fn mongodb(host: &Host) -> Result<PathBuf> {
     Ok(packages::conda(host, &[MONGODB])?.join("bin/mongod"))
+}
+
+/// Returns the directory with Cassandra's JAR files.
+pub(super) fn cassandra(host: &Host) -> Result<PathBuf> {
+    packages::maven(host, "cassandra", &[CASSANDRA])
 }
 
 /// Returns a Python interpreter that has the clients.

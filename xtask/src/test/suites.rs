@@ -95,7 +95,7 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "remote",
-        about: "remote jobs against Livy with Spark, YARN and scripted HTTP services",
+        about: "remote jobs against Livy with Spark, YARN and scripted HTTP services, and transfers with HDFS",
         steps: &[tests("remote", &[Livy, Spark, Yarn], "integration", &["remote::"])],
     },
     Suite {
@@ -124,7 +124,7 @@ pub(super) const SUITES: &[Suite] = &[
             other("connectors: berth-connect", &[], |_| connect::build_and_test()),
             tests(
                 "connectors: transfers",
-                &[MongoDb, Postgres, ConnectorClients],
+                &[Cassandra, MongoDb, Postgres, ConnectorClients],
                 "integration",
                 &["connectors::"],
             ),

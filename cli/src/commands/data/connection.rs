@@ -111,6 +111,8 @@ pub(crate) enum Kind {
     Solr,
     /// MongoDB: mongodb://
     Mongodb,
+    /// Apache Cassandra: cassandra://
+    Cassandra,
     /// A custom connector: connector://
     Connector,
 }

@@ -9,7 +9,7 @@ use std::io::{self, BufRead};
 use berth_transfer_spec::csv::Csv;
 use csv_core::ReadFieldResult;
 
-use super::Format;
+use super::{Format, cqlsh};
 use crate::table::rows::{Row, invalid_data};
 
 /// Maximum number of fields in a record, several times what any supported database allows.
@@ -24,12 +24,13 @@ pub(crate) struct Dialect {
     escape: Option<u8>,
     /// The unquoted text that stands for NULL.
     null: String,
+    is_cqlsh: bool,
 }
 
 impl Dialect {
     /// RFC 4180, with an empty unquoted field for NULL.
     pub(crate) const STANDARD: Dialect =
-        Dialect { delimiter: b',', quote: b'"', escape: None, null: String::new() };
+        Dialect { delimiter: b',', quote: b'"', escape: None, null: String::new(), is_cqlsh: false };
 
     pub(crate) fn new(settings: &Csv, format: Format) -> Dialect {
         let quote = settings.quote.unwrap_or(b'"');
@@ -38,6 +39,7 @@ impl Dialect {
             quote,
             escape: settings.escape.filter(|escape| *escape != quote),
             null: settings.null.clone().unwrap_or_default(),
+            is_cqlsh: settings.is_cqlsh,
         }
     }
 
@@ -79,6 +81,20 @@ impl Dialect {
         into.push(self.quote);
     }
 
+    /// Returns the value of a field that is not NULL. `text` is the field as the library has parsed it.
+    fn value(&self, text: &str, is_quoted: bool) -> Result<String, Defect> {
+        if !self.is_cqlsh || !text.contains('\\') {
+            return Ok(text.to_owned());
+        }
+        let unescaped = if is_quoted {
+            // Before Python 3.10, a backslash caused quotes instead of being escaped.
+            text.contains(char::from(self.delimiter)).then(|| text.to_owned())
+        } else {
+            cqlsh::unescape_field(text, self.quote.into())
+        };
+        unescaped.and_then(|value| cqlsh::unescape_value(&value)).ok_or(Defect::NotFromCqlsh)
+    }
+
     /// Checks the bytes that follow a field's opening quote.
     fn check_quoted(&self, mut rest: &[u8]) -> Result<(), Defect> {
         loop {
@@ -114,6 +130,8 @@ pub(crate) enum Defect {
     TextAfterQuote,
     #[error("the escape character precedes an ordinary character; double it, or remove `csv.escape`")]
     UnknownEscape,
+    #[error("the escapes are not those of cqlsh; export the table with Python 3.10 or later")]
+    NotFromCqlsh,
     #[error("the text is not valid in the file's encoding; set `csv.encoding` (the default is UTF-8)")]
     InvalidEncoding,
 }
@@ -261,7 +279,8 @@ impl<R: BufRead> Parser<R> {
         let (mut row, mut start) = (Row::with_capacity(self.fields.len()), 0);
         for field in &self.fields {
             let value = str::from_utf8(&self.text[start..field.end]).map_err(|_| Defect::InvalidEncoding)?;
-            row.push((field.is_quoted || value != self.dialect.null).then(|| value.to_owned()));
+            let is_null = !field.is_quoted && value == self.dialect.null;
+            row.push((!is_null).then(|| self.dialect.value(value, field.is_quoted)).transpose()?);
             start = field.end;
         }
         Ok(row)

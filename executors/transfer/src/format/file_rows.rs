@@ -11,7 +11,7 @@ use super::csv::MAX_FIELDS;
 use super::edm::{self, EdmType};
 use super::infer::Inference;
 use super::json::{self, Object};
-use super::{Format, ReadOptions, Record, RecordReader, html};
+use super::{Format, ReadOptions, Record, RecordReader, cqlsh, html};
 use crate::error::Error;
 use crate::spec::TransferSpec;
 use crate::store::{Entry, Source};
@@ -222,6 +222,8 @@ struct Layout {
     /// The destination has a connector, which receives JSON values as JSON.
     keeps_json: bool,
     has_json: bool,
+    /// The text for NULL, if the files are from `cqlsh`.
+    cqlsh_null: Option<String>,
     /// Number of converted values, by slot and reason.
     altered: BTreeMap<(usize, &'static str), u64>,
 }
@@ -238,7 +240,9 @@ struct Slot {
 impl Layout {
     fn new(spec: &TransferSpec) -> Layout {
         let keeps_types = Store::of(&spec.to) == Some(Store::AzureTable);
-        Layout { keeps_types, keeps_json: has_connector(spec), ..Layout::default() }
+        let csv = &spec.options.csv;
+        let cqlsh_null = csv.is_cqlsh.then(|| csv.null.clone().unwrap_or_default());
+        Layout { keeps_types, keeps_json: has_connector(spec), cqlsh_null, ..Layout::default() }
     }
 
     fn add(&mut self, name: &str) {
@@ -297,6 +301,11 @@ impl Layout {
             if row[index].as_deref() == Some("") && !can_be_empty(slot.column.kind) && !is_annotated() {
                 row[index] = None;
                 *self.altered.entry((index, EMPTY_AS_NULL)).or_default() += 1;
+            }
+            if let Some((null, value)) = self.cqlsh_null.as_ref().zip(row[index].as_mut())
+                && let Some(converted) = cqlsh::convert(value, slot.column.kind, null)
+            {
+                *value = converted;
             }
         }
         self.finish(row)

@@ -3,6 +3,7 @@
 //! These tests need `berth-connect` next to `berth-transfer`, and `BERTH_TEST_MONGODB`, `BERTH_TEST_POSTGRES` and
 //! `BERTH_TEST_CLIENTS`, a Python interpreter with both libraries. `cargo xtask test connectors` provides them.
 
+mod cassandra;
 mod conformance;
 mod mongodb;
 mod parquet;

@@ -121,7 +121,7 @@ object! {
         optional delimiter: FreeText, aka "separator", aka "sep";
         /// Quote character. Defaults to a double quote.
         optional quote: FreeText, aka "quotechar";
-        /// Character that escapes a quote inside a quoted field. By default, quotes are doubled.
+        /// Character that escapes a quote inside a quoted field, or `cqlsh`. By default, quotes are doubled.
         optional escape: FreeText, aka "escapechar";
         /// Character encoding, such as `latin1` or `utf-16`. Defaults to UTF-8.
         optional encoding: FreeText, aka "charset";

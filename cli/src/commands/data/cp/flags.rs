@@ -159,7 +159,7 @@ pub(super) struct CsvFlags {
     /// Quote character [default: a double quote]
     #[arg(long = "csv-quote", value_name = "CHARACTER", help_heading = CSV)]
     quote: Option<String>,
-    /// Character that escapes a quote inside a quoted field [default: quotes are doubled]
+    /// Character that escapes a quote inside a quoted field, or `cqlsh` [default: quotes are doubled]
     #[arg(long = "csv-escape", value_name = "CHARACTER", help_heading = CSV)]
     escape: Option<String>,
     /// Character encoding, such as latin1 or utf-16 [default: utf-8]

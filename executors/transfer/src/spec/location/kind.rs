@@ -44,7 +44,7 @@ pub(super) trait Files: Source + Sink {}
 impl<T: Source + Sink> Files for T {}
 
 /// All supported store kinds. The first entry is the default for connections without a `kind`.
-pub(super) static KINDS: [Kind; 12] = [
+pub(super) static KINDS: [Kind; 13] = [
     Kind {
         scheme: "az",
         syntax: "CONNECTION/CONTAINER/PATH",
@@ -118,6 +118,14 @@ pub(super) static KINDS: [Kind; 12] = [
             Ok(Box::new(Connector::open("mongodb", name, connection, table, query)?))
         }),
         check: |name, connection, _| Connector::check("mongodb", name, connection),
+    },
+    Kind {
+        scheme: "cassandra",
+        syntax: "CONNECTION/TABLE",
+        open: Open::Table(|name, connection, table, query| {
+            Ok(Box::new(Connector::open("cassandra", name, connection, table, query)?))
+        }),
+        check: |name, connection, _| Connector::check("cassandra", name, connection),
     },
     Kind {
         scheme: "connector",

@@ -19,7 +19,7 @@ const SOURCE: &str = r#"
     CREATE TABLE expected AS TABLE source;
     CREATE TABLE returned (LIKE source)"#;
 
-fn check(fixture: &Fixture, scheme: &str, connection: &str) -> Result<()> {
+pub(super) fn check(fixture: &Fixture, scheme: &str, connection: &str) -> Result<()> {
     let table = &format!("{scheme}://{connection}/conformance");
     let ensure_expected = || {
         // A store may add a column of its own, and return dates as timestamps.
@@ -29,13 +29,18 @@ fn check(fixture: &Fixture, scheme: &str, connection: &str) -> Result<()> {
     fixture.sql(SOURCE)?;
     fixture.copy(&format!("{table}_absent"), "pg://crm/returned", "")?.expect(66, "does not exist")?;
 
-    // Values survive a round trip.
-    fixture.copy("pg://crm/source", table, "verify read_back")?.expect(0, "")?.expect_output("rows", 5003)?;
+    // Values survive a round trip. A store that cannot replace its rows must say so.
+    let can_replace = !fixture.copy("pg://crm/source", table, "")?.stderr.contains("use `rows: merge`");
+    let mode = if can_replace { "" } else { "rows merge\n" };
+    let load = |options: &str| fixture.copy("pg://crm/source", table, &format!("{mode}{options}"));
+    load("verify read_back")?.expect(0, "")?.expect_output("rows", 5003)?;
     ensure_expected()?;
 
     // A replacement removes the other rows, and a merge keeps them.
-    fixture.sql("DELETE FROM source WHERE id = 7; DELETE FROM expected WHERE id = 7")?;
-    fixture.copy("pg://crm/source", table, "")?.expect(0, "")?;
+    if can_replace {
+        fixture.sql("DELETE FROM source WHERE id = 7; DELETE FROM expected WHERE id = 7")?;
+        load("")?.expect(0, "")?;
+    }
     fixture
         .sql("UPDATE source SET note = 'new' WHERE id = 8; UPDATE expected SET note = 'new' WHERE id = 8")?;
     fixture.sql("DELETE FROM source WHERE id = 9")?;
@@ -47,9 +52,9 @@ fn check(fixture: &Fixture, scheme: &str, connection: &str) -> Result<()> {
     fixture.sql("UPDATE source SET note = 'lost'")?;
     fixture.workspace.write("notes.csv", "id,extra\n1,x\n")?;
     let unmatched = "lookup $DIR/notes.csv\nby id\ntake extra\ndrop extra\nexact true";
-    fixture.copy("pg://crm/source", table, unmatched)?.expect(79, "exact")?;
+    load(unmatched)?.expect(79, "exact")?;
     fixture.sql("TRUNCATE source")?;
-    fixture.copy("pg://crm/source", table, "")?.expect(79, "allow_empty")?;
+    if can_replace { load("")?.expect(79, "allow_empty") } else { load("")?.expect(0, "") }?;
     ensure_expected()
 }
 

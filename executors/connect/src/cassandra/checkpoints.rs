@@ -1,0 +1,62 @@
+//! Keeps checkpoints in the table `berth_checkpoints` of the keyspace.
+//!
+//! They are stored under the table's ID, so a table that is dropped and created again has none. `TRUNCATE` keeps
+//! the ID, so the callers disregard the checkpoints of an empty table, and [`delete`] them before they fill it.
+
+use berth_connector::{CheckpointUpdate, Checkpoints, Error, ErrorKind};
+use scylla::value::CqlValue;
+
+use super::client::Client;
+use super::table::Table;
+use crate::server::Result;
+
+const NAME: &str = "berth_checkpoints";
+const ROW: &str = "table_name = ? AND table_id = ?";
+
+pub(super) fn read(client: &Client, table: &Table) -> Result<Checkpoints> {
+    if Table::find(client, NAME).is_none() {
+        return Ok(Checkpoints::new());
+    }
+    let select = format!("SELECT checkpoints FROM {NAME} WHERE {ROW}");
+    let stored = client.first_value(&select, (&table.name, id(client, table)?))?;
+    let entries = stored.and_then(CqlValue::into_pair_vec).unwrap_or_default();
+    Ok(entries.into_iter().filter_map(|(name, value)| name.into_string().zip(value.into_string())).collect())
+}
+
+/// Fails unless `stored` is what the transfer has read.
+pub(super) fn ensure_current(stored: &Checkpoints, update: &CheckpointUpdate) -> Result<()> {
+    if *stored == update.previous { Ok(()) } else { Err(conflict()) }
+}
+
+/// Replaces the checkpoints in a lightweight transaction.
+pub(super) fn store(client: &Client, table: &Table, update: &CheckpointUpdate) -> Result<()> {
+    if Table::find(client, NAME).is_none() {
+        client.define(&format!(
+            "CREATE TABLE IF NOT EXISTS {NAME} (table_name text, table_id uuid, \
+             checkpoints frozen<map<text, text>>, PRIMARY KEY (table_name, table_id))"
+        ))?;
+    }
+    let [previous, next] =
+        [&update.previous, &update.next].map(|all| Some(all).filter(|all| !all.is_empty()));
+    let statement = format!("UPDATE {NAME} SET checkpoints = ? WHERE {ROW} IF checkpoints = ?");
+    let applied = client.first_value(&statement, (next, &table.name, id(client, table)?, previous))?;
+    if applied == Some(CqlValue::Boolean(true)) { Ok(()) } else { Err(conflict()) }
+}
+
+pub(super) fn delete(client: &Client, table: &Table) -> Result<()> {
+    let previous = read(client, table)?;
+    if previous.is_empty() {
+        return Ok(());
+    }
+    store(client, table, &CheckpointUpdate { previous, next: Checkpoints::new() })
+}
+
+fn id(client: &Client, table: &Table) -> Result<CqlValue> {
+    let select = "SELECT id FROM system_schema.tables WHERE keyspace_name = ? AND table_name = ?";
+    let id = client.first_value(select, (&client.keyspace, &table.name))?;
+    id.ok_or_else(|| Error::new(ErrorKind::NotFound, "it is a view, or was dropped; load a table"))
+}
+
+fn conflict() -> Error {
+    Error::new(ErrorKind::Conflict, "another transfer has loaded the table; run them one after the other")
+}

@@ -1,0 +1,248 @@
+//! A blocking session with one keyspace, and the classification of the driver's errors.
+
+use std::fmt::Display;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use berth_connector::{Connection, Error, ErrorKind};
+use scylla::client::execution_profile::ExecutionProfile;
+use scylla::client::session::Session;
+use scylla::client::session_builder::SessionBuilder;
+use scylla::cluster::metadata::Keyspace;
+use scylla::errors::{DbError, ExecutionError, NewSessionError, PrepareError, RequestAttemptError};
+use scylla::response::PagingState;
+use scylla::response::query_result::QueryResult;
+use scylla::serialize::row::SerializeRow;
+use scylla::statement::Consistency;
+use scylla::statement::prepared::PreparedStatement;
+use scylla::value::{CqlValue, Row};
+use tokio::runtime::{self, Runtime};
+
+use super::tls;
+use super::types::UserTypes;
+use crate::server::Result;
+
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The pauses in seconds before a request is repeated, after the driver's own retry has failed too.
+const BACKOFF: [u64; 4] = [1, 2, 4, 8];
+/// Pages are limited by rows, so their number follows the size of the previous page.
+const PAGE_BYTES: usize = 2 << 20;
+const FIRST_PAGE_ROWS: usize = 16;
+const MAX_PAGE_ROWS: usize = 5_000;
+
+/// The values of a row. `None` is NULL.
+pub(super) type Values = Vec<Option<CqlValue>>;
+
+pub(super) struct Client {
+    session: Session,
+    pub(super) keyspace: String,
+    /// Last, so that it outlives the session's tasks.
+    runtime: Runtime,
+}
+
+/// `HOST[:PORT][,HOST[:PORT]...]/KEYSPACE[?datacenter=NAME]`
+struct Endpoint<'a> {
+    nodes: Vec<&'a str>,
+    keyspace: &'a str,
+    datacenter: Option<&'a str>,
+}
+
+impl Endpoint<'_> {
+    fn parse(text: &str) -> Option<Endpoint<'_>> {
+        let (nodes, rest) = text.split_once('/')?;
+        let (keyspace, datacenter) = match rest.split_once('?') {
+            Some((keyspace, option)) => (keyspace, Some(option.strip_prefix("datacenter=")?)),
+            None => (rest, None),
+        };
+        (!keyspace.is_empty()).then(|| Endpoint { nodes: nodes.split(',').collect(), keyspace, datacenter })
+    }
+}
+
+impl Client {
+    pub(super) fn connect(connection: &Connection) -> Result<Client> {
+        let endpoint = connection.settings.get("endpoint").and_then(|text| Endpoint::parse(text));
+        let Endpoint { nodes, keyspace, datacenter } = endpoint.ok_or_else(|| {
+            Error::invalid("invalid `endpoint`; use HOST:PORT/KEYSPACE, optionally with `?datacenter=NAME`")
+        })?;
+        let profile =
+            ExecutionProfile::builder().consistency(Consistency::LocalQuorum).request_timeout(Some(TIMEOUT));
+        let mut builder = SessionBuilder::new()
+            .known_nodes(&nodes)
+            .keyspaces_to_fetch([keyspace])
+            .connection_timeout(TIMEOUT / 3)
+            .default_execution_profile_handle(profile.build().into_handle())
+            .tls_context(tls::config(connection, &nodes)?);
+        if let Some(datacenter) = datacenter {
+            builder = builder.prefer_datacenter(datacenter.to_owned());
+        }
+        if let Some(account) = connection.settings.get("account") {
+            builder = builder.user(account, &connection.secret);
+        } else if !connection.secret.is_empty() {
+            return Err(Error::invalid("the connection has a password but no user; set `account`"));
+        }
+        // The worker keeps the connections alive while this thread waits for the transfer.
+        let runtime = runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        let runtime = runtime.map_err(|error| Error::new(ErrorKind::Unavailable, error))?;
+        let session = runtime.block_on(builder.build()).map_err(|error| connect_failure(&error))?;
+        let client = Client { session, keyspace: keyspace.to_owned(), runtime };
+        client.ensure_one_datacenter(datacenter)?;
+        let missing =
+            || Error::new(ErrorKind::NotFound, format!("keyspace `{keyspace}` does not exist; create it"));
+        client.with_keyspace(|_| ()).ok_or_else(missing)?;
+        client.block_on(client.session.use_keyspace(keyspace, true)).map_err(|error| failure(None, error))?;
+        Ok(client)
+    }
+
+    /// `LOCAL_QUORUM` reads what it has written only if all requests go to the same data center.
+    fn ensure_one_datacenter(&self, chosen: Option<&str>) -> Result<()> {
+        let cluster = self.session.get_cluster_state();
+        let mut names: Vec<&str> =
+            cluster.get_nodes_info().iter().filter_map(|node| node.datacenter.as_deref()).collect();
+        names.sort_unstable();
+        names.dedup();
+        if chosen.map_or(names.len() <= 1, |chosen| names.contains(&chosen)) {
+            return Ok(());
+        }
+        Err(Error::invalid(format!(
+            "end `endpoint` with `?datacenter=NAME`, using one of: {}",
+            names.join(", ")
+        )))
+    }
+
+    /// Reads the keyspace's schema, which the driver refreshes after each of our changes.
+    pub(super) fn with_keyspace<T>(&self, read: impl FnOnce(&Keyspace) -> T) -> Option<T> {
+        self.session.get_cluster_state().get_keyspace(&self.keyspace).map(read)
+    }
+
+    pub(super) fn user_types(&self) -> UserTypes {
+        self.with_keyspace(|keyspace| keyspace.user_defined_types.clone()).unwrap_or_default()
+    }
+
+    pub(super) fn block_on<T>(&self, future: impl Future<Output = T>) -> T {
+        self.runtime.block_on(future)
+    }
+
+    /// Prepares a statement that may be repeated.
+    pub(super) fn prepare(&self, text: &str) -> Result<PreparedStatement> {
+        let mut statement =
+            self.block_on(self.session.prepare(text)).map_err(|error| execution_failure(error.into()))?;
+        statement.set_is_idempotent(true);
+        Ok(statement)
+    }
+
+    /// Runs a prepared statement, and returns the first row of its result, if any.
+    pub(super) async fn execute(
+        &self,
+        statement: &PreparedStatement,
+        values: impl SerializeRow,
+    ) -> Result<Option<Values>> {
+        first_row(retry(|| self.session.execute_unpaged(statement, &values)).await?)
+    }
+
+    /// Runs a statement once, and returns the first value of its result, if any.
+    pub(super) fn first_value(&self, text: &str, values: impl SerializeRow) -> Result<Option<CqlValue>> {
+        let result = self.block_on(self.session.query_unpaged(text, values)).map_err(execution_failure)?;
+        Ok(first_row(result)?.and_then(|row| row.into_iter().next().flatten()))
+    }
+
+    /// Changes the schema, and waits until all nodes agree on it.
+    pub(super) fn define(&self, text: &str) -> Result<()> {
+        self.first_value(text, ())?;
+        self.block_on(self.session.refresh_metadata()).map_err(|error| failure(None, error))
+    }
+
+    /// Calls `visit` for each row of a result of any size.
+    pub(super) fn scan(
+        &self,
+        mut select: PreparedStatement,
+        mut visit: impl FnMut(Values) -> Result<()>,
+    ) -> Result<()> {
+        let (mut position, mut page_rows) = (PagingState::start(), FIRST_PAGE_ROWS);
+        loop {
+            select.set_page_size(page_rows.try_into().unwrap_or(1));
+            let (page, next) =
+                self.block_on(retry(|| self.session.execute_single_page(&select, (), position.clone())))?;
+            let page = page.into_rows_result().map_err(malformed)?;
+            for row in page.rows::<Row>().map_err(malformed)? {
+                visit(row.map_err(malformed)?.columns)?;
+            }
+            let fitting = page.rows_num() * PAGE_BYTES / page.rows_bytes_size().max(1);
+            page_rows = fitting.clamp(1, MAX_PAGE_ROWS.min(page_rows * 4));
+            match next.into_paging_control_flow() {
+                ControlFlow::Continue(next) => position = next,
+                ControlFlow::Break(()) => return Ok(()),
+            }
+        }
+    }
+}
+
+/// Repeats a request while the cluster is overloaded or unavailable.
+async fn retry<T, F: Future<Output = Result<T, ExecutionError>>>(request: impl Fn() -> F) -> Result<T> {
+    let mut pauses = BACKOFF.into_iter();
+    loop {
+        match (request().await.map_err(execution_failure), pauses.next()) {
+            (Err(Error { kind: ErrorKind::Unavailable, .. }), Some(seconds)) => {
+                tokio::time::sleep(Duration::from_secs(seconds)).await;
+            }
+            (result, _) => return result,
+        }
+    }
+}
+
+fn first_row(result: QueryResult) -> Result<Option<Values>> {
+    if !result.is_rows() {
+        return Ok(None);
+    }
+    let row = result.into_rows_result().map_err(malformed)?.maybe_first_row::<Row>().map_err(malformed)?;
+    Ok(row.map(|row| row.columns))
+}
+
+fn malformed(error: impl Display) -> Error {
+    Error::new(
+        ErrorKind::Rejected,
+        format!("cannot decode a row: {error}; leave out the column with `query`"),
+    )
+}
+
+fn connect_failure(error: &NewSessionError) -> Error {
+    // The cause is nested in a different way for each step of connecting, and TLS errors are I/O errors.
+    let cause = error.to_string();
+    let remedy = if cause.to_lowercase().contains("authentication") {
+        "check the connection's user and password"
+    } else if cause.contains("invalid peer certificate") {
+        "set the connection's `ca`; each node's certificate must have its IP address or a host of `endpoint`"
+    } else if cause.contains("fatal alert") {
+        "check the connection's `client_cert`"
+    } else {
+        return failure(None, cause);
+    };
+    Error::new(ErrorKind::AccessDenied, format!("{cause}; {remedy}"))
+}
+
+fn execution_failure(error: ExecutionError) -> Error {
+    match error {
+        ExecutionError::LastAttemptError(RequestAttemptError::DbError(code, message))
+        | ExecutionError::PrepareError(PrepareError::AllAttemptsFailed {
+            first_attempt: RequestAttemptError::DbError(code, message),
+        }) => failure(Some(&code), message),
+        ExecutionError::BadQuery(error) => failure(Some(&DbError::Invalid), error),
+        error => failure(None, error),
+    }
+}
+
+fn failure(code: Option<&DbError>, cause: impl Display) -> Error {
+    let (kind, remedy) = match code {
+        Some(DbError::Unauthorized | DbError::AuthenticationError) => {
+            (ErrorKind::AccessDenied, "check the user's permissions")
+        }
+        Some(
+            DbError::SyntaxError | DbError::Invalid | DbError::ConfigError | DbError::FunctionFailure { .. },
+        ) => (ErrorKind::Invalid, "correct the location, `query` or `types`"),
+        Some(_) => (ErrorKind::Unavailable, "check the nodes, and the keyspace's replication"),
+        None => (
+            ErrorKind::Unavailable,
+            "check the nodes, and the connection's `endpoint`, `tls` and `client_cert`",
+        ),
+    };
+    Error::new(kind, format!("{cause}; {remedy}"))
+}

@@ -1,0 +1,279 @@
+//! Merges rows into a table.
+//!
+//! Cassandra can neither stage rows nor roll them back. So they are checked and kept on the local disk, and only the
+//! commit changes the schema and writes them. It is not atomic, but it can be repeated.
+
+use std::rc::Rc;
+
+use berth_connector::{Checkpoints, Column, Commit, Error, Rejection, Row};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use scylla::cluster::metadata::{ColumnType, NativeType};
+use scylla::statement::prepared::PreparedStatement;
+use scylla::value::{CqlValue, MaybeUnset};
+
+use super::client::{Client, Values};
+use super::spool::{Keys, Spool};
+use super::table::{Table, quoted, quoted_list};
+use super::types::{self, CqlType};
+use super::{checkpoints, value};
+use crate::server::{self, Load, Result};
+use crate::text;
+
+/// Number of rows in flight. Each is a request of its own, because servers reject batches of more than 50 kB.
+const CONCURRENCY: usize = 128;
+const MAX_KEY_BYTES: usize = u16::MAX as usize;
+
+pub(super) struct Merge {
+    client: Rc<Client>,
+    /// The table as it is, or else as it will be created, without its columns.
+    table: Table,
+    fields: Vec<Field>,
+    spool: Spool,
+    rows: u64,
+}
+
+/// A column that is written.
+struct Field {
+    name: String,
+    cql_type: CqlType,
+    role: Role,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Role {
+    PartitionKey,
+    ClusteringKey,
+    Static,
+    Regular,
+}
+
+impl Field {
+    fn is_key(&self) -> bool {
+        matches!(self.role, Role::PartitionKey | Role::ClusteringKey)
+    }
+
+    fn type_name(&self) -> String {
+        types::name(&self.cql_type, self.is_key()).unwrap_or_default()
+    }
+
+    /// Returns the reason if the value cannot be stored exactly.
+    fn encode(&self, text: Option<&str>) -> Result<Option<CqlValue>, String> {
+        // A collection has no value for JSON's null but NULL.
+        let is_json = !matches!(self.cql_type, ColumnType::Native(_));
+        let Some(text) = text.filter(|text| !is_json || *text != "null") else { return Ok(None) };
+        let value = value::from_text(text, &self.cql_type)
+            .ok_or_else(|| text::unfit(&self.name, text, &self.type_name()))?;
+        // Unless a collection is frozen, Cassandra does not distinguish an empty one from NULL.
+        let is_null = matches!(self.cql_type, ColumnType::Collection { frozen: false, .. })
+            && !self.is_key()
+            && match &value {
+                CqlValue::List(items) | CqlValue::Set(items) => items.is_empty(),
+                other => other.as_map().is_some_and(Vec::is_empty),
+            };
+        Ok(Some(value).filter(|_| !is_null))
+    }
+}
+
+impl Merge {
+    /// `columns` are the result of `map`.
+    pub(super) fn start(client: Rc<Client>, name: &str, columns: &[Column]) -> Result<Merge> {
+        let table = Table::find(&client, name).map_or_else(|| new_table(name, columns), Ok)?;
+        if let Some(missing) = table.key().find(|name| columns.iter().all(|column| column.name != **name)) {
+            let cause = format!("the source lacks the key column `{missing}`; `rename` or `add` a column");
+            return Err(Error::invalid(cause));
+        }
+        let (user_types, mut fields) = (client.user_types(), Vec::new());
+        for column @ Column { name, .. } in columns {
+            let cql_type =
+                table.type_of(name).cloned().map_or_else(|| types::for_column(column, &user_types), Ok)?;
+            let role = match name {
+                _ if table.partition_key.contains(name) => Role::PartitionKey,
+                _ if table.clustering_key.contains(name) => Role::ClusteringKey,
+                _ if table.statics.contains(name) => Role::Static,
+                _ => Role::Regular,
+            };
+            fields.push(Field { name: name.clone(), cql_type, role });
+        }
+        let declares_counter =
+            columns.iter().any(|column| column.native_type.as_deref() == Some("cassandra:counter"));
+        if declares_counter
+            || table.types.values().any(|found| *found == ColumnType::Native(NativeType::Counter))
+        {
+            return Err(Error::invalid(
+                "a counter can only be incremented, not set; use a table with `bigint`",
+            ));
+        }
+        Ok(Merge { client, table, fields, spool: Spool::new()?, rows: 0 })
+    }
+
+    fn encode(&self, row: &Row) -> Result<Values, String> {
+        self.fields.iter().zip(row).map(|(field, text)| field.encode(text.as_deref())).collect()
+    }
+
+    /// Returns the values of the fields that have a role.
+    fn select<'a>(&'a self, values: &'a Values, role: Role) -> impl Iterator<Item = Option<&'a CqlValue>> {
+        self.fields
+            .iter()
+            .zip(values)
+            .filter(move |(field, _)| field.role == role)
+            .map(|(_, value)| value.as_ref())
+    }
+
+    /// Returns why a row cannot be written, if it cannot. Otherwise, its key is added to `keys`.
+    fn defect(&self, row: &Row, keys: &mut Keys<'_>) -> Result<Option<String>> {
+        let values = match self.encode(row) {
+            Ok(values) => values,
+            Err(reason) => return Ok(Some(reason)),
+        };
+        let identity = |role| {
+            format!(
+                "{:?}",
+                self.select(&values, role).map(|value| value.map(value::identity)).collect::<Vec<_>>()
+            )
+        };
+        let length = |value: Option<&CqlValue>| match value? {
+            CqlValue::Text(text) | CqlValue::Ascii(text) => Some(text.len()),
+            other => Some(other.as_blob().map_or(1, Vec::len)),
+        };
+        let key_length = |role| self.select(&values, role).map(length).sum::<Option<usize>>();
+        let (partition, statics) = (identity(Role::PartitionKey), identity(Role::Static));
+        let cause = match key_length(Role::PartitionKey).zip(key_length(Role::ClusteringKey)) {
+            None => "contains NULL",
+            Some((0, _)) if self.table.partition_key.len() == 1 => "is empty",
+            Some((partition, clustering)) if partition.max(clustering) > MAX_KEY_BYTES => {
+                "is longer than 64 KiB"
+            }
+            _ if !self.table.statics.is_empty()
+                && keys.add(&partition, &statics)?.is_some_and(|known| known != statics) =>
+            {
+                "has other static values than an earlier row of its partition"
+            }
+            _ if keys.add(&(partition + &identity(Role::ClusteringKey)), "")?.is_some() => "is a duplicate",
+            _ => return Ok(None),
+        };
+        let key = self.fields.iter().zip(row).filter(|(field, _)| field.is_key());
+        let key: Vec<String> = key
+            .map(|(field, text)| format!("{}={:.60}", field.name, text.as_deref().unwrap_or("NULL")))
+            .collect();
+        Ok(Some(format!("the key {} {cause}; correct the row, or skip it with `bad_rows`", key.join(", "))))
+    }
+
+    /// Creates the table, or adds the columns that it lacks.
+    fn define(&self) -> Result<()> {
+        let missing = self.fields.iter().filter(|field| self.table.type_of(&field.name).is_none());
+        let missing: Vec<String> =
+            missing.map(|field| format!("{} {}", quoted(&field.name), field.type_name())).collect();
+        let (name, columns) = (self.table.quoted_name(), missing.join(", "));
+        if self.table.types.is_empty() {
+            self.client.define(&format!(
+                "CREATE TABLE {name} ({columns}, PRIMARY KEY ({}))",
+                quoted_list(self.table.key())
+            ))
+        } else if missing.is_empty() {
+            Ok(())
+        } else {
+            self.client.define(&format!("ALTER TABLE {name} ADD ({columns})"))
+        }
+    }
+
+    fn write_all(&self, was_empty: bool) -> Result<()> {
+        let (table, names) =
+            (self.table.quoted_name(), quoted_list(self.fields.iter().map(|field| &field.name)));
+        let markers = vec!["?"; self.fields.len()].join(", ");
+        let insert = self.client.prepare(&format!("INSERT INTO {table} ({names}) VALUES ({markers})"))?;
+        let key: Vec<String> = self
+            .fields
+            .iter()
+            .filter(|field| field.is_key())
+            .map(|field| quoted(&field.name) + " = ?")
+            .collect();
+        let lookup = format!("SELECT {names} FROM {table} WHERE {}", key.join(" AND "));
+        let lookup = (!was_empty).then(|| self.client.prepare(&lookup)).transpose()?;
+        self.spool.replay(|rows| {
+            let writes = stream::iter(rows)
+                .map(Ok)
+                .try_for_each_concurrent(CONCURRENCY, |row| self.write(row, &insert, lookup.as_ref()));
+            self.client.block_on(writes)
+        })
+    }
+
+    /// Writes one row. Writing NULL creates a tombstone, which slows down reads, so it is written only over a value
+    /// that `lookup` finds.
+    async fn write(
+        &self,
+        row: &Row,
+        insert: &PreparedStatement,
+        lookup: Option<&PreparedStatement>,
+    ) -> Result<()> {
+        let values = self.encode(row).map_err(Error::invalid)?;
+        let old = match lookup.filter(|_| values.contains(&None)) {
+            Some(lookup) => {
+                let key: Vec<_> = self
+                    .fields
+                    .iter()
+                    .zip(&values)
+                    .filter(|(field, _)| field.is_key())
+                    .map(|(_, value)| value)
+                    .collect();
+                self.client.execute(lookup, key).await?.unwrap_or_default()
+            }
+            None => Values::new(),
+        };
+        let bind = |(index, value): (usize, Option<CqlValue>)| {
+            // A partition can have a static value although it lacks this row.
+            let may_be_static = lookup.is_some() && old.is_empty() && self.fields[index].role == Role::Static;
+            let is_needed = value.is_some() || may_be_static || old.get(index).is_some_and(Option::is_some);
+            if is_needed { MaybeUnset::Set(value) } else { MaybeUnset::Unset }
+        };
+        let values: Vec<_> = values.into_iter().enumerate().map(bind).collect();
+        self.client.execute(insert, values).await.map(drop)
+    }
+}
+
+/// Returns the table to create. As in CQL's `PRIMARY KEY (a, b)`, the first column is the partition key.
+fn new_table(name: &str, columns: &[Column]) -> Result<Table> {
+    let mut key: Vec<&Column> = columns.iter().filter(|column| column.key.is_some()).collect();
+    key.sort_by_key(|column| column.key);
+    let mut key = key.into_iter().map(|column| column.name.clone());
+    let keyless = || {
+        Error::invalid("the table does not exist, and the source has no primary key; create the table first")
+    };
+    let partition_key = vec![key.next().ok_or_else(keyless)?];
+    Ok(Table { name: name.to_owned(), partition_key, clustering_key: key.collect(), ..Table::default() })
+}
+
+impl Load for Merge {
+    fn add(&mut self, rows: &[Row]) -> Result<Vec<Rejection>> {
+        let (mut keys, mut accepted, mut rejected) = (self.spool.keys()?, Vec::new(), Vec::new());
+        for (index, row) in rows.iter().enumerate() {
+            match self.defect(row, &mut keys)? {
+                Some(reason) => rejected.push(Rejection { index, reason }),
+                None => accepted.push(row.clone()),
+            }
+        }
+        self.rows += accepted.len() as u64;
+        self.spool.append(accepted).map(|()| rejected)
+    }
+
+    fn commit(self: Box<Self>, commit: &Commit) -> Result<()> {
+        let Merge { client, table, .. } = &*self;
+        server::ensure_complete(self.rows, commit.rows)?;
+        let exists = !table.types.is_empty();
+        let was_empty = !exists || table.is_empty(client)?;
+        if let Some(update) = &commit.checkpoints {
+            let stored = if was_empty { Checkpoints::new() } else { checkpoints::read(client, table)? };
+            checkpoints::ensure_current(&stored, update)?;
+        }
+        if exists && was_empty {
+            checkpoints::delete(client, table)?;
+        }
+        self.define()?;
+        self.write_all(was_empty).map_err(|error| {
+            Error::new(
+                error.kind,
+                format!("{}; some rows may have been written, so run it again", error.message),
+            )
+        })?;
+        commit.checkpoints.as_ref().map_or(Ok(()), |update| checkpoints::store(client, table, update))
+    }
+}

@@ -1,0 +1,154 @@
+//! The values in the CSV files of Cassandra's `cqlsh COPY TO`.
+//!
+//! `cqlsh` formats a value as it would for a terminal, with `\n` for a line break and `\\` for a backslash. Python's
+//! CSV writer then escapes quotes and backslashes once more, whether or not it quotes the field.
+
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use crate::table::column::Kind;
+
+/// Limits the recursion of the parser.
+const MAX_DEPTH: usize = 64;
+
+/// Removes the CSV writer's escapes from a field without quotes. Returns `None` if one is invalid.
+pub(super) fn unescape_field(field: &str, quote: char) -> Option<String> {
+    let (mut text, mut chars) = (String::with_capacity(field.len()), field.chars());
+    while let Some(c) = chars.next() {
+        text.push(if c == '\\' { chars.next().filter(|next| ['\\', quote].contains(next))? } else { c });
+    }
+    Some(text)
+}
+
+/// Removes the escapes of `cqlsh` itself. Returns `None` if one is invalid.
+pub(super) fn unescape_value(value: &str) -> Option<String> {
+    let (mut text, mut chars) = (String::with_capacity(value.len()), value.chars());
+    while let Some(c) = chars.next() {
+        text.push(match if c == '\\' { Some(chars.next()?) } else { None } {
+            None => c,
+            Some('\\') => '\\',
+            Some('n') => '\n',
+            Some('r') => '\r',
+            Some('t') => '\t',
+            Some('x') => char::from_u32(chars.next()?.to_digit(16)? * 16 + chars.next()?.to_digit(16)?)?,
+            Some(_) => return None,
+        });
+    }
+    Some(text)
+}
+
+/// Rewrites a blob or a collection for a column of this kind. Returns `None` for any other value. `null` is the
+/// text for NULL, which can also be a field of a user-defined type.
+pub(super) fn convert(value: &str, kind: Kind, null: &str) -> Option<String> {
+    match kind {
+        Kind::Bytes => blob(value),
+        Kind::Json | Kind::Array if value.starts_with(['[', '{', '(']) && !is_json(value) => {
+            let mut parser = Parser { rest: value, null };
+            parser.value(0).filter(|_| parser.rest.is_empty())
+        }
+        _ => None,
+    }
+}
+
+fn blob(literal: &str) -> Option<String> {
+    literal.strip_prefix("0x").map(|digits| format!("\\x{digits}"))
+}
+
+fn is_json(text: &str) -> bool {
+    serde_json::from_str::<&RawValue>(text).is_ok()
+}
+
+fn json_string(text: &str) -> String {
+    Value::from(text).to_string()
+}
+
+/// Translates a literal such as `{'a': [(1, True)]}` to JSON.
+struct Parser<'a> {
+    rest: &'a str,
+    null: &'a str,
+}
+
+impl Parser<'_> {
+    fn skip(&mut self, token: &str) -> bool {
+        self.rest.strip_prefix(token).map(|rest| self.rest = rest).is_some()
+    }
+
+    fn value(&mut self, depth: usize) -> Option<String> {
+        if let Some((_, close)) =
+            [("[", "]"), ("(", ")"), ("{", "}")].iter().find(|(open, _)| self.skip(open))
+        {
+            return (depth < MAX_DEPTH).then(|| self.collection(close, depth + 1))?;
+        }
+        if self.skip("'") {
+            return self.string();
+        }
+        // A time of day has colons, but no space after them.
+        let is_end = |(at, c): &(usize, char)| ",])}".contains(*c) || self.rest[*at..].starts_with(": ");
+        let (word, rest) = self.rest.split_at(self.rest.char_indices().find(is_end)?.0);
+        self.rest = rest;
+        Some(match word {
+            _ if word == self.null || word == "None" => "null".to_owned(),
+            "True" | "False" => word.to_lowercase(),
+            _ if word.starts_with(|c: char| c == '-' || c.is_ascii_digit()) && is_json(word) => {
+                word.to_owned()
+            }
+            _ => json_string(blob(word).as_deref().unwrap_or(word)),
+        })
+    }
+
+    /// Parses what follows an opening quote.
+    fn string(&mut self) -> Option<String> {
+        let mut text = String::new();
+        loop {
+            let (part, rest) = self.rest.split_once('\'')?;
+            text.push_str(part);
+            self.rest = rest;
+            if !self.skip("'") {
+                return Some(json_string(&text));
+            }
+            text.push('\'');
+        }
+    }
+
+    /// Parses what follows an opening bracket. A set becomes an array, and a map an object.
+    fn collection(&mut self, close: &str, depth: usize) -> Option<String> {
+        let (mut items, mut members) = (Vec::new(), Vec::new());
+        while !self.skip(close) {
+            if items.len() + members.len() > 0 && !self.skip(", ") {
+                return None;
+            }
+            let item = self.value(depth)?;
+            if self.skip(": ") {
+                let name = if item.starts_with('"') { item } else { json_string(&item) };
+                members.push(format!("{name}:{}", self.value(depth)?));
+            } else {
+                items.push(item);
+            }
+        }
+        match (items.is_empty(), members.is_empty()) {
+            (true, _) if close == "}" => Some(format!("{{{}}}", members.join(","))),
+            (_, true) => Some(format!("[{}]", items.join(","))),
+            _ => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn collections_become_json() {
+        for (literal, json) in [
+            ("{'it''s, ok': [(1.50, True, None)]}", Some(r#"{"it's, ok":[[1.50,true,null]]}"#)),
+            ("{01:02:03.000000000: {0xff, NaN}}", Some(r#"{"01:02:03.000000000":["\\xff","NaN"]}"#)),
+            ("{street: '', zip: }", Some(r#"{"street":"","zip":null}"#)),
+            (r#"{"already": "JSON"}"#, None),
+            ("['open", None),
+            ("{1, 2: 3}", None),
+            (&"[".repeat(100_000), None),
+        ] {
+            assert_eq!(convert(literal, Kind::Json, "").as_deref(), json, "{literal:.50}");
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! Starts Cassandra with passwords and mutual TLS. `BERTH_TEST_CASSANDRA` is a directory with its JAR files.
+
+use std::cell::RefCell;
+use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context as _, Result, anyhow};
+use nix::sys::signal::Signal;
+
+use crate::connectors::Fixture;
+use crate::support::{PrivateCa, Server, env_or_skip, free_port, stdout_of, wait_for};
+
+/// The packages whose internals Cassandra uses.
+const OPENED: [&str; 15] = [
+    "java.base/java.io",
+    "java.base/java.lang",
+    "java.base/java.lang.reflect",
+    "java.base/java.math",
+    "java.base/java.net",
+    "java.base/java.nio",
+    "java.base/java.util",
+    "java.base/java.util.concurrent",
+    "java.base/java.util.concurrent.atomic",
+    "java.base/jdk.internal.misc",
+    "java.base/jdk.internal.ref",
+    "java.base/sun.nio.ch",
+    "java.management/com.sun.jmx.remote.security",
+    "java.rmi/sun.rmi.registry",
+    "jdk.management/com.sun.management.internal",
+];
+const PROPERTIES: [&str; 7] = [
+    "cassandra-foreground=yes",
+    "cassandra.storagedir=cassandra",
+    "cassandra.skip_wait_for_gossip_to_settle=0",
+    "cassandra.superuser_setup_delay_ms=0",
+    "cassandra.auth_bcrypt_gensalt_log2_rounds=4",
+    "cassandra.test.flush_local_schema_changes=false",
+    "logback.configurationFile=logback.xml",
+];
+const LOGBACK: &str = r#"<configuration><appender name="out" class="ch.qos.logback.core.ConsoleAppender">
+    <encoder><pattern>%msg%n</pattern></encoder></appender><root level="WARN"><appender-ref ref="out"/></root></configuration>"#;
+const CQLSHRC: &str = "[ssl]\ncertfile = ca.pem\nusercert = client.pem\nuserkey = client.pem\n";
+
+/// A server with the keyspace `shop`, which is the fixture's connection `wide`.
+pub(super) struct Cassandra<'a> {
+    fixture: &'a Fixture,
+    pub(super) ca: PrivateCa,
+    connection: String,
+    /// The Python driver, which exits when its stdin is closed.
+    client: RefCell<Child>,
+    server: Server,
+}
+
+impl Cassandra<'_> {
+    pub(super) fn start(fixture: &Fixture) -> Result<Option<Cassandra<'_>>> {
+        let Some(jars) = env_or_skip("BERTH_TEST_CASSANDRA")? else { return Ok(None) };
+        let (home, ca, port) = (&fixture.workspace, PrivateCa::new()?, free_port()?);
+        let (node, user) = (ca.write_server_files(home.dir())?, ca.issue("user")?);
+        home.write("node.pem", [fs::read(node.key)?, fs::read(node.certificate)?].concat())?;
+        home.write("client.pem", format!("{}{}", user.key, user.certificate))?;
+        home.write("logback.xml", LOGBACK)?;
+        home.write("cqlshrc", CQLSHRC)?;
+        let settings = include_str!("cassandra.yaml").replace("$STORAGE_PORT", &free_port()?.to_string());
+        let settings = home.write("cassandra.yaml", settings.replace("$PORT", &port.to_string()))?;
+
+        let mut java = Command::new("java");
+        java.args(["-Xmx768m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp"]).arg(jars.join("*"));
+        java.arg(format!("-javaagent:{}", jars.join("jamm-0.4.0.jar").display()));
+        java.args(OPENED.map(|package| format!("--add-opens={package}=ALL-UNNAMED")));
+        java.args(PROPERTIES.map(|property| format!("-D{property}")));
+        java.arg(format!("-Dcassandra.config=file://{}", settings.display()));
+        java.arg("org.apache.cassandra.service.CassandraDaemon").current_dir(home.dir());
+        let server = Server::start(&mut java, port, &home.path("cassandra.log"), Signal::SIGKILL)?;
+
+        let mut python = Command::new(&fixture.python);
+        python.args(["-c", include_str!("client.py"), &port.to_string()]).current_dir(home.dir());
+        let client = python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?.into();
+        let (tls, key) = (ca.setting() + &user.setting(), &user.key);
+        let connection = format!(
+            "kind=cassandra\nendpoint=127.0.0.1:{port}/shop\naccount=cassandra\n{tls}\ncassandra\n{key}"
+        );
+        home.connect("wide", &connection)?;
+        let cassandra = Cassandra { fixture, ca, connection, client, server };
+        let create =
+            "CREATE KEYSPACE shop WITH replication = {'class': 'SimpleStrategy', 'replication_factor': 1}";
+        wait_for("Cassandra's superuser", || {
+            cassandra
+                .cql(create)
+                .err()
+                .is_none_or(|error| !error.to_string().contains("credentials"))
+                .then_some(())
+        })?;
+        cassandra.cql("USE shop")?;
+        Ok(Some(cassandra))
+    }
+
+    /// Returns the text of the connection `wide`.
+    pub(super) fn connection(&self) -> &str {
+        &self.connection
+    }
+
+    /// Runs a statement, and returns one line for each row, with spaces between the values.
+    pub(super) fn cql(&self, statement: &str) -> Result<String> {
+        let (mut client, mut reply) = (self.client.borrow_mut(), String::new());
+        writeln!(client.stdin.as_mut().context("no stdin")?, "{}", serde_json::to_string(statement)?)?;
+        BufReader::new(client.stdout.as_mut().context("no stdout")?).read_line(&mut reply)?;
+        serde_json::from_str::<Result<String, String>>(&reply)?
+            .map_err(|error| anyhow!("{statement}: {error}"))
+    }
+
+    /// Runs a command of `cqlsh` in the workspace.
+    pub(super) fn cqlsh(&self, command: &str) -> Result<String> {
+        let (home, mut cqlsh) =
+            (self.fixture.workspace.dir(), Command::new(self.fixture.python.with_file_name("cqlsh")));
+        cqlsh.args([
+            "--cqlshrc=cqlshrc",
+            "--ssl",
+            "-u",
+            "cassandra",
+            "-p",
+            "cassandra",
+            "-k",
+            "shop",
+            "-e",
+            command,
+        ]);
+        cqlsh.args([
+            "--connect-timeout=60",
+            "--request-timeout=60",
+            "127.0.0.1",
+            &self.server.port.to_string(),
+        ]);
+        stdout_of(cqlsh.env("HOME", home).env("TZ", "UTC").current_dir(home))
+    }
+}
+
+impl Drop for Cassandra<'_> {
+    fn drop(&mut self) {
+        let _ = self.client.get_mut().wait();
+    }
+}
