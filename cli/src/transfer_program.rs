@@ -48,6 +48,7 @@ fn connection_flags(scheme: Option<&str>) -> String {
         "pg" | "mysql" | "mongodb" => "--endpoint HOST:PORT/DATABASE --account USER",
         "es" | "hdfs" | "solr" => "--endpoint URL --account USER",
         "cassandra" => "--endpoint HOST:PORT/KEYSPACE --account USER",
+        "kafka" => "--endpoint HOST:PORT --account USER",
         "connector" => "--program NAME",
         "gs" => "< SERVICE_ACCOUNT.json",
         _ => "--account ACCOUNT",

@@ -34,6 +34,7 @@ pub(crate) enum Prerequisite {
     MariaDb,
     MongoDb,
     Cassandra,
+    Kafka,
     /// A Python interpreter with the libraries that check the results of connectors.
     ConnectorClients,
     Azurite,
@@ -121,6 +122,7 @@ impl Environment {
             PackagingTools => return dist::require(host, true),
             Postgres => ("BERTH_TEST_POSTGRES", stores::postgres(host)?),
             MariaDb => ("BERTH_TEST_MARIADB", stores::mariadb(host)?),
+            Kafka => ("BERTH_TEST_KAFKA", stores::kafka(host)?),
             MongoDb => ("BERTH_TEST_MONGODB", stores::mongodb(host)?),
             Cassandra => ("BERTH_TEST_CASSANDRA", stores::cassandra(host)?),
             ConnectorClients => ("BERTH_TEST_CLIENTS", stores::connector_clients(host)?),

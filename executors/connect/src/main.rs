@@ -3,11 +3,15 @@
 
 #[cfg(feature = "cassandra")]
 mod cassandra;
+#[cfg(feature = "kafka")]
+mod kafka;
 #[cfg(feature = "mongodb")]
 mod mongo;
 #[cfg(feature = "parquet")]
 mod parquet_file;
 mod server;
+#[cfg(any(feature = "kafka", feature = "mongodb"))]
+mod stream;
 mod text;
 
 use std::process::ExitCode;
@@ -41,6 +45,8 @@ fn open(name: &str, hello: &Hello) -> Result<Box<dyn Connector>, Error> {
     match name {
         #[cfg(feature = "cassandra")]
         "cassandra" => Ok(Box::new(cassandra::Cassandra::open(hello)?)),
+        #[cfg(feature = "kafka")]
+        "kafka" => Ok(Box::new(kafka::Kafka::open(hello)?)),
         #[cfg(feature = "mongodb")]
         "mongodb" => Ok(Box::new(mongo::Mongo::open(hello)?)),
         #[cfg(feature = "parquet")]

@@ -1,5 +1,6 @@
 //! MongoDB, through its official driver. A collection is a table whose columns are the top-level fields.
 
+mod changes;
 mod client;
 mod json;
 mod ledger;
@@ -11,12 +12,12 @@ mod value;
 use std::collections::{BTreeMap, HashMap};
 
 use berth_connector::{
-    Capability, Checkpoints, Column, Error, ErrorKind, Hello, Mode, Selection, Since, Type,
+    Batch, Capability, Checkpoints, Column, Error, ErrorKind, Hello, Mode, Range, Selection, Since, Type,
 };
 use bson::{Bson, Document, RawDocument, RawDocumentBuf, doc};
 use mongodb::sync::{Collection, Cursor};
 
-use crate::server::{Connector, Emit, Load, Result};
+use crate::server::{Connector, Emit, Load, Replay, Result};
 use client::{Databases, failure};
 use ledger::Ledger;
 use schema::Schema;
@@ -68,7 +69,10 @@ impl Connector for Mongo {
     fn capabilities(&self) -> Vec<Capability> {
         use Capability::*;
         let splits = self.pipeline.is_empty().then_some(Splits);
-        [Read, Query, Since, Replace, Merge, Append, Checkpoints].into_iter().chain(splits).collect()
+        [Read, Query, Since, Stream, Replace, Merge, Append, Delete, Checkpoints]
+            .into_iter()
+            .chain(splits)
+            .collect()
     }
 
     fn check(&self) -> Result<()> {
@@ -96,6 +100,14 @@ impl Connector for Mongo {
             Ok(())
         })?;
         Ok(count.unsigned_abs())
+    }
+
+    fn position(&self) -> Result<String> {
+        changes::position(self)
+    }
+
+    fn batch(&self, range: &Range) -> Result<(Batch, Replay)> {
+        changes::batch(self, range)
     }
 
     fn plan(&self, count: u32) -> Result<Vec<String>> {

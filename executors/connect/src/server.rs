@@ -5,8 +5,8 @@ use std::io::{self, Read, Write};
 use std::mem;
 
 use berth_connector::{
-    Capability, Checkpoints, Column, Commit, Error, ErrorKind, Frame, Hello, Mode, Rejection, Reply, Request,
-    Row, Selection, VERSION,
+    Batch, Capability, Checkpoints, Column, Commit, Error, ErrorKind, Frame, Hello, Mode, Range, Rejection,
+    Reply, Request, Row, Selection, VERSION,
 };
 
 /// A frame of rows is sent once it takes about this many bytes.
@@ -18,6 +18,9 @@ pub(crate) type Result<T, E = Error> = std::result::Result<T, E>;
 
 /// Receives the rows of a read.
 pub(crate) type Emit<'a> = dyn FnMut(Row) -> Result<()> + 'a;
+
+/// Emits the rows of a batch, the same ones on every call.
+pub(crate) type Replay = Box<dyn FnMut(&mut Emit<'_>) -> Result<()>>;
 
 /// One table of a store. The methods are the requests of the protocol.
 pub(crate) trait Connector {
@@ -33,6 +36,16 @@ pub(crate) trait Connector {
     /// Only for [`Capability::Splits`].
     fn plan(&self, _count: u32) -> Result<Vec<String>> {
         Err(unsupported("plan"))
+    }
+
+    /// Only for [`Capability::Stream`].
+    fn position(&self) -> Result<String> {
+        Err(unsupported("position"))
+    }
+
+    /// Only for [`Capability::Stream`].
+    fn batch(&self, _range: &Range) -> Result<(Batch, Replay)> {
+        Err(unsupported("batch"))
     }
 
     fn read(&self, selection: &Selection, emit: &mut Emit<'_>) -> Result<()>;
@@ -52,6 +65,11 @@ pub(crate) trait Connector {
 pub(crate) trait Load {
     /// Adds the rows that the store can hold exactly, and returns the others.
     fn add(&mut self, rows: &[Row]) -> Result<Vec<Rejection>>;
+
+    /// Only for [`Capability::Delete`].
+    fn delete(&mut self, _keys: &[Row]) -> Result<()> {
+        Err(unsupported("delete"))
+    }
 
     fn commit(self: Box<Self>, commit: &Commit) -> Result<()>;
 }
@@ -84,7 +102,7 @@ pub(crate) fn serve(
         }
     };
     let mut session = match opened {
-        Ok(connector) => Session { connector, load: None },
+        Ok(connector) => Session { connector, batch: None, load: None },
         Err(error) => return respond(Err(error), output),
     };
     respond(Ok(Reply::Hello { version: VERSION, capabilities: session.connector.capabilities() }), output)?;
@@ -100,21 +118,32 @@ fn respond(result: Result<Reply>, output: &mut impl Write) -> io::Result<()> {
 
 struct Session {
     connector: Box<dyn Connector>,
+    batch: Option<Replay>,
     load: Option<Box<dyn Load>>,
 }
 
 impl Session {
     fn handle(&mut self, frame: Frame<'_, Request>, output: &mut impl Write) -> Result<Reply> {
-        let Session { connector, load } = self;
+        let Session { connector, batch, load } = self;
         let misplaced =
             || Error::invalid("a frame is out of order; install the same release of both binaries");
         Ok(match frame {
             Frame::Control(Request::Check) => connector.check().map(|()| Reply::Done)?,
             Frame::Control(Request::Describe) => Reply::Columns { columns: connector.describe()? },
             Frame::Control(Request::Count) => Reply::Count { rows: connector.count()? },
+            Frame::Control(Request::Position) => Reply::Position { position: connector.position()? },
+            Frame::Control(Request::Batch(range)) => {
+                *batch = None;
+                let (reply, replay) = connector.batch(&range)?;
+                *batch = Some(replay);
+                Reply::Batch(reply)
+            }
             Frame::Control(Request::Read(selection)) => {
                 let mut sender = RowSender { output, rows: Vec::new(), bytes: 0, total: 0 };
-                connector.read(&selection, &mut |row| sender.push(row))?;
+                match batch {
+                    Some(replay) => replay(&mut |row| sender.push(row))?,
+                    None => connector.read(&selection, &mut |row| sender.push(row))?,
+                }
                 sender.flush()?;
                 Reply::Count { rows: sender.total }
             }
@@ -131,6 +160,9 @@ impl Session {
             }
             Frame::Rows(rows) => {
                 Reply::Written { rejected: load.as_mut().ok_or_else(misplaced)?.add(&rows)? }
+            }
+            Frame::Control(Request::Delete { keys }) => {
+                load.as_mut().ok_or_else(misplaced)?.delete(&keys).map(|()| Reply::Done)?
             }
             Frame::Control(Request::Commit(commit)) => {
                 load.take().ok_or_else(misplaced)?.commit(&commit).map(|()| Reply::Done)?

@@ -36,6 +36,16 @@ pub(crate) fn format_float<F: Copy + Into<f64> + LowerExp + ToString>(value: F) 
     }
 }
 
+/// Returns `true` if a JSON number has a fraction or an exponent, and survives as a double.
+pub(crate) fn is_double(number: &str) -> bool {
+    let significant_digits = |number: &str| {
+        let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
+        mantissa.replace(['-', '.'], "").trim_matches('0').to_owned()
+    };
+    let survives = |double: f64| significant_digits(&format!("{double:e}")) == significant_digits(number);
+    number.contains(['.', 'e', 'E']) && number.parse().is_ok_and(survives)
+}
+
 pub(crate) fn format_bytes(bytes: &[u8]) -> String {
     bytes.iter().fold("\\x".to_owned(), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");

@@ -7,6 +7,7 @@ pub mod search_index;
 pub(crate) mod compression;
 mod documents;
 pub(crate) mod pipe;
+pub mod stream;
 pub(crate) mod table_copy;
 
 use std::sync::atomic::Ordering::Relaxed;
@@ -102,6 +103,8 @@ fn dispatch(spec: &TransferSpec) -> Result<Outcome, Error> {
         return documents::stage(spec, dispatch);
     } else if let Some(command) = pipe::command(&spec.to) {
         pipe::to(spec, command)?
+    } else if stream::applies_to(spec) {
+        stream::copy(spec)?
     } else if search_index::applies_to(spec) {
         search_index::copy(spec)?
     } else if table_copy::applies_to(spec) {

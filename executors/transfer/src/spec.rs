@@ -20,8 +20,10 @@ pub use connection::Connection;
 
 use crate::error::Error;
 use crate::modes::backup::Snapshot;
+use crate::modes::stream::Batch;
 use crate::report::Report;
-use crate::spec::options::Options;
+use crate::spec::options::{Options, RowsMode};
+use crate::task;
 
 /// File name of the spec within its directory.
 pub const SPEC_FILE: &str = "order";
@@ -39,6 +41,8 @@ pub struct TransferSpec {
     pub piped_from: Option<String>,
     /// The backup generation that `restore` has selected. It is opened in place of its location.
     pub snapshot: Option<Snapshot>,
+    /// The part of a stream that is being loaded. It is opened in place of `from`.
+    pub batch: Option<Batch>,
     /// Collects what the transfer skips or alters.
     pub report: Report,
 }
@@ -53,6 +57,12 @@ impl TransferSpec {
         let text =
             fs::read_to_string(&path).map_err(|error| Error::from_disk("read the transfer spec", &error))?;
         TransferSpec::parse(&text, dir)
+    }
+
+    /// Returns the key under which the destination notes that this run has appended its rows. A stream needs none,
+    /// because it has a position.
+    pub(crate) fn receipt(&self) -> Option<String> {
+        task::run_key().filter(|_| self.options.rows == RowsMode::Append && self.batch.is_none())
     }
 
     fn parse(text: &str, dir: &Path) -> Result<TransferSpec, Error> {
@@ -72,6 +82,7 @@ impl TransferSpec {
             is_staged: false,
             piped_from: None,
             snapshot: None,
+            batch: None,
             report: Report::new(options.exact),
             options,
             dir: dir.to_owned(),

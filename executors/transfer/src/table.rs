@@ -209,8 +209,23 @@ pub(crate) struct Import {
     pub(crate) receipt: Option<String>,
     /// Set if the import was skipped because this run had already appended its rows.
     pub(crate) is_repeated: bool,
+    /// The rows that a merge deletes first.
+    pub(crate) deletions: Deletions,
     pub(crate) rejected: RejectedRows,
     pub(crate) report: Report,
+}
+
+/// The primary keys of rows that a stream has deleted. The table may lack some of them.
+#[derive(Debug, Default)]
+pub(crate) struct Deletions {
+    /// The destination's key columns.
+    pub(crate) columns: Vec<Column>,
+    pub(crate) keys: Vec<rows::Row>,
+}
+
+impl Deletions {
+    /// Number of keys that one statement deletes.
+    pub(crate) const STATEMENT_KEYS: usize = 500;
 }
 
 impl Import {

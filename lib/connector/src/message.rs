@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Column;
+use crate::{Column, Row};
 
 /// A request to a connector. Each one is answered with a [`Reply`] or an [`Error`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +21,10 @@ pub enum Request {
     Plan {
         count: u32,
     },
+    /// Asks where a stream ends now, without reading it.
+    Position,
+    /// Collects a part of a stream. Until the next one, `read` returns its rows.
+    Batch(Range),
     /// Reads rows. They precede the reply, which counts them.
     Read(Selection),
     /// Asks in which types the store would keep these columns.
@@ -35,6 +39,10 @@ pub enum Request {
     Write {
         columns: Vec<Column>,
         mode: Mode,
+    },
+    /// Adds deletions to a merge. A key has the values of the key columns, in the order of the columns.
+    Delete {
+        keys: Vec<Row>,
     },
     /// Publishes the load.
     Commit(Commit),
@@ -104,6 +112,31 @@ pub struct Since {
     pub value: String,
 }
 
+/// The part of a stream between two positions. Only the connector interprets a position.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Range {
+    /// The end of an earlier batch, or `None` for the beginning.
+    pub from: Option<String>,
+    pub to: String,
+    /// Asks for the latest state of each key instead of every record.
+    pub latest: bool,
+}
+
+/// The first part of a [`Range`], which is small enough for a connector to hold.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Batch {
+    /// The position at which the next batch starts.
+    pub end: String,
+    /// The batch reaches the end of the range.
+    pub last: bool,
+    pub columns: Vec<Column>,
+    pub rows: u64,
+    /// The keys that no longer exist, as in [`Request::Delete`].
+    pub deleted: Vec<Row>,
+    /// For each record that cannot be made into a row, where it is and why not.
+    pub rejected: Vec<String>,
+}
+
 /// What a load does with the existing rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -129,6 +162,8 @@ pub enum Capability {
     Merge,
     Append,
     Checkpoints,
+    Stream,
+    Delete,
     /// A capability of a later release.
     #[serde(other)]
     Unknown,
@@ -141,7 +176,7 @@ pub enum Reply {
         version: u32,
         capabilities: Vec<Capability>,
     },
-    /// Answers `check`, `write` and `commit`.
+    /// Answers `check`, `write`, `delete` and `commit`.
     Done,
     /// Answers `describe` and `map`. `None` means that the table does not exist.
     Columns {
@@ -154,6 +189,10 @@ pub enum Reply {
     Checkpoints {
         checkpoints: Checkpoints,
     },
+    Position {
+        position: String,
+    },
+    Batch(Batch),
     /// Answers `count`, and ends a `read`.
     Count {
         rows: u64,

@@ -39,12 +39,17 @@ const fn pem_file(name: &'static str, help: &'static str) -> Setting {
 }
 
 /// Every setting except `kind`.
-pub const SETTINGS: [Setting; 17] = [
+pub const SETTINGS: [Setting; 18] = [
     text("account", "NAME", "Azure storage account, S3 access key ID, or user name"),
     text("endpoint", "URL", "URL of the service; HOST:PORT/DATABASE for databases, HOST:PORT for SFTP"),
     text("region", "REGION", "S3 region [default: us-east-1]"),
     text("host_key", "FINGERPRINT", "SFTP host key fingerprint, as printed by `ssh-keygen -lf` (SHA256:...)"),
     text("program", "NAME", "Name of a custom connector, whose executable is berth-connect-NAME"),
+    text(
+        "sasl",
+        "MECHANISM",
+        "Kafka's SASL mechanism: plain, scram-sha-256 or scram-sha-512 [default: plain]",
+    ),
     text("auth", "PROVIDER", "Where the credentials come from, such as anonymous or node [default: key]"),
     text("identity", "NAME", "Identity in the node's policy, for --auth node"),
     text("tenant_id", "ID", "Microsoft Entra tenant"),
@@ -103,6 +108,7 @@ const DATABASES: &[Store] = &[
     Store::Solr,
     Store::Mongodb,
     Store::Cassandra,
+    Store::Kafka,
     Store::Connector,
 ];
 
@@ -150,6 +156,7 @@ fn store_settings(store: Store) -> &'static [&'static str] {
         Store::S3 => &["endpoint", "region", "tls", "ca", "client_cert"],
         Store::Gcs | Store::Hdfs | Store::Search | Store::Solr => &["endpoint", "tls", "ca", "client_cert"],
         Store::Mongodb | Store::Cassandra => &["endpoint", "tls", "ca", "client_cert"],
+        Store::Kafka => &["endpoint", "sasl", "tls", "ca", "client_cert"],
         Store::Connector => &["program", "endpoint", "tls", "ca", "client_cert"],
         Store::Sftp => &["account", "endpoint", "host_key"],
         Store::Disk | Store::Http | Store::Pipe => &[],
@@ -269,7 +276,7 @@ pub fn check(kind: &str, settings: &Settings) -> Result<(), Error> {
     let required: &[&str] = match store {
         Store::Azure | Store::AzureTable if get(settings, "endpoint").is_none() => &["account"],
         Store::Postgres | Store::Mysql | Store::Sftp => &["endpoint", "account"],
-        Store::Search | Store::Solr | Store::Mongodb => &["endpoint"],
+        Store::Search | Store::Solr | Store::Mongodb | Store::Kafka => &["endpoint"],
         Store::Hdfs | Store::Cassandra => &["endpoint"],
         Store::Connector => &["program"],
         _ => &[],

@@ -35,6 +35,8 @@ pub struct Options {
     pub query: Option<String>,
     /// If set, copy only the rows whose value in this column is newer than the newest one at the destination.
     pub newer_by: Option<String>,
+    /// Read the source as a stream of changes, from the position that the destination stores.
+    pub changes: bool,
     /// Maximum number of rejected rows that may be skipped before the transfer fails.
     pub bad_rows: u64,
     /// If set, the source table is loaded in about this many splits, even by a single task.
@@ -174,6 +176,7 @@ impl Default for Options {
             rows: RowsMode::default(),
             query: None,
             newer_by: None,
+            changes: false,
             bad_rows: 0,
             splits: None,
             transforms: Transforms::default(),
@@ -240,6 +243,7 @@ impl Options {
             "rows" => self.rows = setting.choice(&ROWS)?,
             "query" => self.query = Some(text()),
             "newer_by" => self.newer_by = Some(text()),
+            "changes" => self.changes = setting.flag()?,
             "lookback" => {
                 let expected = || setting.invalid("a number, or a duration such as 90s, 10m, 6h or 3d");
                 self.lookback = Some(Lookback::parse(value).ok_or_else(expected)?);

@@ -62,6 +62,10 @@ impl Transfer<'_> {
         self.selects_files() || self.copies_schema
     }
 
+    fn is_stream(&self) -> bool {
+        is_stream(self.from, self.options)
+    }
+
     /// Both sides can be read again for a comparison.
     fn is_repeatable(&self) -> bool {
         let stores = [self.from, self.to];
@@ -94,6 +98,7 @@ const NAMES: &str = "a source that has files to select, or a whole schema";
 const ONE_TABLE: &str = "a single table rather than a schema";
 const ROWS: &str = "a table as the source, or a table or search index as the destination";
 const LOAD: &str = "a table or search index as the destination";
+const NO_STREAM: &str = "a source and a destination other than a stream";
 const REPEATABLE: &str = "a transfer without an archive, a command, a search index or `extract` to a file";
 
 #[rustfmt::skip]
@@ -130,8 +135,8 @@ const RULES: &[Rule] = &[
     rule("newer_by", |o| o.newer_by.is_some(), |t| t.from.is_table() && t.loads_rows() && t.options.rows == RowsMode::Merge,
         "a table as the source, a table or search index as the destination, and `rows: merge`"),
     rule("lookback", |o| o.lookback.is_some(), |t| t.options.newer_by.is_some(), "`newer_by`"),
-    rule("bad_rows", |o| o.bad_rows > 0, |t| t.loads_rows() || t.writes_parquet || t.options.extract.is_some(),
-        "a table, a search index or a Parquet file as the destination, or `extract`"),
+    rule("bad_rows", |o| o.bad_rows > 0, |t| t.loads_rows() || t.writes_parquet || t.options.extract.is_some() || t.is_stream(),
+        "a table, a search index or a Parquet file as the destination, a stream as the source, or `extract`"),
     rule("lookup", |o| !o.transforms.lookups.is_empty(), |t| t.has_rows(), ROWS),
     rule("mask", |o| !o.transforms.mask.is_empty(), |t| t.has_rows(), ROWS),
     rule("mask", |o| !o.transforms.mask.is_empty(), |t| t.options.mask_key.is_some(),
@@ -176,6 +181,20 @@ const RULES: &[Rule] = &[
     rule("newer_by", |o| o.newer_by.is_some(), |t| t.to != Store::AzureTable,
         "a destination other than Azure Table Storage, which cannot store a watermark with the rows"),
 
+    // Streams.
+    rule("changes", |o| o.changes, |t| matches!(t.from, Store::Mongodb | Store::Connector) && t.options.rows == RowsMode::Merge,
+        "MongoDB or a custom connector as the source, and `rows: merge`"),
+    rule("newer_by", |o| o.newer_by.is_some(), |t| !t.is_stream(), "a source other than a stream, which continues at its position"),
+    rule("query", |o| o.query.is_some(), |t| t.from != Store::Kafka, "a source other than Kafka"),
+    rule("data_stream", |o| o.data_stream, |t| !t.is_stream() || t.options.rows == RowsMode::Append,
+        "`rows: append` if the source is a stream, because documents cannot be updated or deleted"),
+    rule("rows: replace", |o| o.rows == RowsMode::Replace, |t| t.to != Store::Kafka && !(t.is_stream() && t.loads_rows()),
+        "a source and a destination other than a stream; use `rows: append` for every record, or `rows: merge` for the latest with each key"),
+    rule("overwrite", |o| !o.replace, |t| !t.is_stream(), "a source other than a stream, whose files are never overwritten"),
+    rule("verify: read_back", |o| o.verify == Verify::ReadBack, |t| t.to != Store::Kafka, "a destination other than Kafka"),
+    rule("only verify", |o| o.mode == Mode::Verify, |t| !t.is_stream() && t.to != Store::Kafka, NO_STREAM),
+    rule("only plan", |o| o.mode == Mode::Plan, |t| !t.is_stream() && t.to != Store::Kafka, NO_STREAM),
+
     // Search indexes.
     rule("id", |o| o.id.is_some(), |t| t.to.is_index(), "a search index as the destination"),
     rule("data_stream", |o| o.data_stream, |t| t.to == Store::Search && t.options.rows != RowsMode::Replace,
@@ -201,12 +220,18 @@ pub fn is_schema(location: &str) -> bool {
 
 /// Returns whether a transfer can load its table in splits.
 pub fn can_split(from: &str, to: &str, options: &Options) -> bool {
-    Store::of(from).is_some_and(|store| store.is_sql() || store.has_connector())
+    Store::of(from)
+        .is_some_and(|store| (store.is_sql() || store.has_connector()) && !is_stream(store, options))
         && Store::of(to).is_some_and(Store::is_sql)
         && !is_schema(from)
         && options.query.is_none()
         && options.newer_by.is_none()
         && options.bad_rows == 0
+}
+
+/// Returns `true` if a source is read from a position that the destination stores.
+pub fn is_stream(from: Store, options: &Options) -> bool {
+    from == Store::Kafka || options.changes
 }
 
 /// Checks that a transfer between two locations is possible, and that each of its options has an effect.
@@ -239,6 +264,13 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
     };
     if transfer.to == Store::Http {
         return Err(Error::new("to", "an HTTP URL can only be a source"));
+    }
+    if transfer.is_stream() && matches!(to, Store::AzureTable | Store::Solr | Store::Pipe) {
+        let remedy = "copy the stream to a database, Elasticsearch or files first";
+        return Err(Error::new(
+            "to",
+            format!("{} cannot store a stream's position; {remedy}", to.description()),
+        ));
     }
     check_limits(&options.limits)?;
     options.csv.check()?;
@@ -316,6 +348,24 @@ mod tests {
         assert_eq!(rejected("/in/", "az://c/b/", &[("mirror", "10"), ("exclude", "*.tmp")]), None);
         assert_eq!(rejected("/in.csv", "pg://b/t", &[("csv.delimiter", ";")]), None);
         assert_eq!(rejected("/in.parquet", "pg://b/t", &[("csv.delimiter", ";")]).as_deref(), Some("csv"));
+    }
+
+    #[test]
+    fn stream_needs_a_destination_that_keeps_its_rows_and_its_position() {
+        let merge = ("rows", "merge");
+        for (from, to, settings, expected) in [
+            ("kafka://a/t", "/out/", &[("bad_rows", "1")][..], None),
+            ("kafka://a/t", "pg://b/t", &[], Some("rows")),
+            ("kafka://a/t", "solr://b/c", &[merge], Some("to")),
+            ("kafka://a/t", "pipe:cat", &[], Some("to")),
+            ("kafka://a/t", "pg://b/t", &[merge, ("newer_by", "at")], Some("newer_by")),
+            ("pg://a/t", "kafka://b/t", &[], Some("rows")),
+            ("mongodb://a/c", "es://b/i", &[merge, ("changes", "true")], None),
+            ("mongodb://a/c", "/out/", &[("changes", "true")], Some("changes")),
+            ("pg://a/t", "pg://b/t", &[merge, ("changes", "true")], Some("changes")),
+        ] {
+            assert_eq!(rejected(from, to, settings).as_deref(), expected, "{from} {to}");
+        }
     }
 
     #[test]

@@ -20,6 +20,7 @@ pub enum Store {
     Solr,
     Mongodb,
     Cassandra,
+    Kafka,
     /// A store that a user's own connector reaches.
     Connector,
 }
@@ -27,7 +28,7 @@ pub enum Store {
 impl Store {
     /// The stores that are reached through a connection, by URL scheme. The scheme is also the connection's
     /// `kind`.
-    pub const SCHEMES: [(&str, Store); 13] = [
+    pub const SCHEMES: [(&str, Store); 14] = [
         ("az", Store::Azure),
         ("s3", Store::S3),
         ("gs", Store::Gcs),
@@ -40,6 +41,7 @@ impl Store {
         ("solr", Store::Solr),
         ("mongodb", Store::Mongodb),
         ("cassandra", Store::Cassandra),
+        ("kafka", Store::Kafka),
         ("connector", Store::Connector),
     ];
 
@@ -75,7 +77,7 @@ impl Store {
 
     /// Returns whether another process reaches the store, through the connector protocol.
     pub fn has_connector(self) -> bool {
-        matches!(self, Store::Mongodb | Store::Cassandra | Store::Connector)
+        matches!(self, Store::Mongodb | Store::Cassandra | Store::Kafka | Store::Connector)
     }
 
     pub fn is_sql(self) -> bool {
@@ -105,6 +107,7 @@ impl Store {
             Store::Solr => "Solr",
             Store::Mongodb => "MongoDB",
             Store::Cassandra => "Cassandra",
+            Store::Kafka => "Kafka",
             Store::Connector => "a custom connector",
         }
     }

@@ -13,8 +13,10 @@ use crate::{connect, workspace};
 /// The binaries. They look for each other in their own directory.
 pub(super) const BINARIES: [&str; 4] = ["berth", "berth-transfer", "berth-search", "berth-connect"];
 /// The Cargo arguments that select the crates of the binaries, for each workspace.
-const CRATES: [&[&str]; 2] =
-    [&["--package=berth-cli", "--package=berth-transfer", "--package=berth-search"], &[connect::MANIFEST]];
+const CRATES: [&[&str]; 2] = [
+    &["--package=berth-cli", "--package=berth-transfer", "--package=berth-search"],
+    &[connect::MANIFEST, "--features=vendored"],
+];
 /// Minor version of the oldest supported glibc 2.x.
 const GLIBC_MINOR: u32 = 28;
 const ZIG: [&str; 2] = ["cargo-zigbuild==0.24.1", "ziglang==0.17.1"];

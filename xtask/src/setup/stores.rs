@@ -18,6 +18,7 @@ const FAKE_GCS: &str = "github.com/fsouza/fake-gcs-server@v1.56.1";
 /// The independent client with which tests inspect object stores.
 const RCLONE: &str = "rclone=1.73.3";
 const MONGODB: &str = "mongodb=8.0";
+const KAFKA: &str = "org.apache.kafka:kafka_2.13:4.1.1";
 const CASSANDRA: &str = "org.apache.cassandra:cassandra-all:5.0.5";
 /// The independent clients with which tests inspect the stores of connectors.
 const CONNECTOR_CLIENTS: [&str; 3] = ["cqlsh>=6.2,<7", "pymongo>=4.10,<5", "pyarrow>=21"];
@@ -61,6 +62,12 @@ pub(super) fn mongodb(host: &Host) -> Result<PathBuf> {
 /// Returns the directory with Cassandra's JAR files.
 pub(super) fn cassandra(host: &Host) -> Result<PathBuf> {
     packages::maven(host, "cassandra", &[CASSANDRA])
+}
+
+/// Returns the directory with the JAR files of the broker and of its Java client.
+pub(super) fn kafka(host: &Host) -> Result<PathBuf> {
+    host.require(&[("javac", "default-jdk-headless")])?;
+    packages::maven(host, "kafka", &[KAFKA])
 }
 
 /// Returns a Python interpreter that has the clients.

@@ -118,13 +118,13 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "connectors",
-        about: "berth-connect against MongoDB and pyarrow, and the conformance test of connectors",
+        about: "berth-connect against real servers and pyarrow, and the conformance test of connectors",
         steps: &[
             lint("connectors: lints", &[], |_| connect::lint()),
             other("connectors: berth-connect", &[], |_| connect::build_and_test()),
             tests(
                 "connectors: transfers",
-                &[Cassandra, MongoDb, Postgres, ConnectorClients],
+                &[Cassandra, MongoDb, Kafka, Postgres, MariaDb, OpenSearch, ConnectorClients],
                 "integration",
                 &["connectors::"],
             ),

@@ -113,6 +113,8 @@ pub(crate) enum Kind {
     Mongodb,
     /// Apache Cassandra: cassandra://
     Cassandra,
+    /// Apache Kafka or Azure Event Hubs: kafka://
+    Kafka,
     /// A custom connector: connector://
     Connector,
 }

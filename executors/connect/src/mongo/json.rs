@@ -3,6 +3,8 @@
 use bson::Bson;
 use serde_json::{Number, Value, json};
 
+use crate::text;
+
 /// Parses Extended JSON in either form. A number that neither an integer nor a double holds exactly becomes a
 /// Decimal128.
 ///
@@ -25,14 +27,7 @@ fn protect_digits(value: &mut Value) {
 
 /// Returns `true` if the number is a 64-bit integer, or has a fraction or exponent and survives as a double.
 fn is_native(number: &Number) -> bool {
-    let text = number.as_str();
-    let survives = |double: f64| significant_digits(&format!("{double:e}")) == significant_digits(text);
-    number.is_i64() || text.contains(['.', 'e', 'E']) && number.as_f64().is_some_and(survives)
-}
-
-fn significant_digits(number: &str) -> String {
-    let mantissa = number.split(['e', 'E']).next().unwrap_or_default();
-    mantissa.replace(['-', '.'], "").trim_matches('0').to_owned()
+    number.is_i64() || text::is_double(number.as_str())
 }
 
 #[cfg(test)]

@@ -18,6 +18,8 @@ use crate::server::{self, Load, Result};
 /// A staging collection is named `berth_staging.DESTINATION.OBJECT_ID`.
 const PREFIX: &str = "berth_staging.";
 const MAX_DOCUMENT_BYTES: usize = 16 << 20;
+/// Number of IDs that one command deletes.
+const DELETE_IDS: usize = 1000;
 /// The errors that concern one document: BadValue, Overflow, DollarPrefixedFieldName, InvalidIdField,
 /// DocumentValidationFailure and DuplicateKey.
 const DOCUMENT_ERRORS: [i32; 6] = [2, 15, 52, 53, 121, 11000];
@@ -31,6 +33,8 @@ pub(super) struct Staging {
     encoder: Encoder,
     mode: Mode,
     rows: u64,
+    /// The IDs of the documents that a merge deletes.
+    deleted: Vec<Bson>,
     /// The collection does not hold a committed append.
     is_disposable: bool,
 }
@@ -69,6 +73,7 @@ impl Staging {
             encoder,
             mode,
             rows: 0,
+            deleted: Vec::new(),
             is_disposable: true,
         };
         staging.define(existing.as_ref())?;
@@ -178,6 +183,14 @@ impl Load for Staging {
         Ok(rejected)
     }
 
+    fn delete(&mut self, keys: &[Row]) -> Result<()> {
+        for key in keys {
+            self.deleted
+                .push(self.encoder.id_of_key(key).map_err(|reason| Error::new(ErrorKind::Rejected, reason))?);
+        }
+        Ok(())
+    }
+
     fn commit(mut self: Box<Self>, commit: &Commit) -> Result<()> {
         server::ensure_complete(self.rows, commit.rows)?;
         self.ensure_intact()?;
@@ -197,6 +210,10 @@ impl Load for Staging {
                 run(&self.databases.admin, rename)
             }
             Mode::Merge => {
+                for ids in self.deleted.chunks(DELETE_IDS) {
+                    let documents = database.collection::<Document>(destination);
+                    documents.delete_many(doc! { ID: { "$in": ids } }).run().map_err(failure)?;
+                }
                 let merge = doc! { "$merge": { "into": destination, "whenMatched": "replace" } };
                 self.collection.aggregate([merge]).run().map_err(failure)?;
                 // A collection that was dropped just before is merged as an empty one.
@@ -300,6 +317,21 @@ impl Encoder {
             Ok(_) => Err("the document is larger than 16 MiB; `drop` a column, or set `bad_rows`".to_owned()),
             Err(error) => Err(format!("{error}; correct the row, or skip it with `bad_rows`")),
         }
+    }
+
+    /// Returns the ID of the document that has these values in its key columns.
+    fn id_of_key(&self, key: &Row) -> Result<Bson, String> {
+        let mut document = Document::new();
+        for (column, text) in self.columns.iter().filter(|column| column.key.is_some()).zip(key) {
+            document.insert(
+                &column.name,
+                text.as_ref().map_or(Ok(Bson::Null), |text| value::from_text(text, column))?,
+            );
+        }
+        let id = self.id(&document).ok().flatten();
+        id.ok_or_else(|| {
+            "`_id` is not the key of the source, so deletions cannot be applied; `drop` it".to_owned()
+        })
     }
 
     /// Returns the value of a single key column, or a document of several.

@@ -9,14 +9,13 @@ use bson::{RawBsonRef, RawDocument};
 use super::value::MILLIS;
 use super::{ID, malformed};
 use crate::server::Result;
+use crate::stream::{FieldType, MAX_FIELDS, widen};
 
 /// The native type of text that stands for an ObjectId.
 pub(super) const OBJECT_ID: &str = "mongodb:objectId";
 /// The native type of JSON in the canonical form of Extended JSON, which keeps all types.
 pub(super) const CANONICAL: &str = "mongodb:canonical";
 const DATE: Type = Type::TimestampTz { digits: 3 };
-/// Bounds the memory for documents that use their keys as data.
-const MAX_FIELDS: usize = 4096;
 
 /// The type of a value, or of all values of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,17 +48,21 @@ impl Shape {
 
     /// Returns the narrowest shape that holds the values of both.
     fn union(self, other: Shape) -> Shape {
-        use Type::{Float64, Int32, Int64, Json, Numeric};
         Shape::Plain(match (self, other) {
             (Shape::Null, shape) | (shape, Shape::Null) => return shape,
             _ if self == other => return self,
-            (Shape::Plain(one), Shape::Plain(other)) => match (one, other) {
-                (Int32, wider @ (Int64 | Float64)) | (wider @ (Int64 | Float64), Int32) => wider,
-                (Int32 | Int64 | Float64 | Numeric, Int32 | Int64 | Float64 | Numeric) => Numeric,
-                _ => Json,
-            },
-            _ => Json,
+            (Shape::Plain(one), Shape::Plain(other)) => widen(one, other),
+            _ => Type::Json,
         })
+    }
+}
+
+/// Returns the type of a value in a change stream, or `None` for null.
+pub(super) fn field_type(value: RawBsonRef<'_>) -> Option<FieldType> {
+    match Shape::of(value) {
+        Shape::Null => None,
+        Shape::ObjectId => Some(FieldType { kind: Type::Text, native_type: Some(OBJECT_ID.into()) }),
+        Shape::Plain(kind) => Some(kind.into()),
     }
 }
 

@@ -16,7 +16,6 @@ use crate::error::{Error, Kind};
 use crate::spec::options::RowsMode;
 use crate::spec::{Connection, TransferSpec};
 use crate::store::search::{Bulk, Index, Operation, Replacement, Search, State, Target};
-use crate::task;
 use documents::Documents;
 use load::Load;
 use mapping::Wanted;
@@ -54,11 +53,8 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
     if Store::of(&spec.to) == Some(Store::Solr) {
         return solr::copy(spec);
     }
-    let (connection, name) = Connection::of_location(&spec.dir, &spec.to)?;
-    let search = Search::new(&spec.to, &connection, &spec.options)?;
-    search.check_name(name)?;
-    let receipt = task::run_key().filter(|_| spec.options.rows == RowsMode::Append);
-    let destination = Destination { spec, search: &search, name, receipt };
+    let (search, name) = connect(spec)?;
+    let destination = Destination { spec, search: &search, name, receipt: spec.receipt() };
 
     let state = destination.find()?.map(|target| target.state).unwrap_or_default();
     if destination.receipt.as_ref().is_some_and(|receipt| state.receipts.contains(receipt)) {
@@ -74,6 +70,27 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
         destination.update(&contents, &mut load, &watermarks)?;
     }
     Ok(Summary { files: contents.files, bytes: contents.bytes, ..load.summary() })
+}
+
+/// Returns the destination's server, and its name there.
+fn connect(spec: &TransferSpec) -> Result<(Search, &str), Error> {
+    let (connection, name) = Connection::of_location(&spec.dir, &spec.to)?;
+    let search = Search::new(&spec.to, &connection, &spec.options)?;
+    search.check_name(name)?;
+    Ok((search, name))
+}
+
+/// Returns the position of a stream that the destination stores under `id`.
+pub(crate) fn position(spec: &TransferSpec, id: &str) -> Result<Option<String>, Error> {
+    let (search, name) = connect(spec)?;
+    Ok(search.target(name)?.and_then(|mut target| target.state.positions.remove(id)))
+}
+
+/// Counts the destination's documents.
+pub(crate) fn count(spec: &TransferSpec) -> Result<u64, Error> {
+    let (search, name) = connect(spec)?;
+    search.refresh(name)?;
+    search.count(name)
 }
 
 /// Fails if a replacement with this number of rows would empty the destination by accident.
@@ -169,7 +186,11 @@ impl Destination<'_> {
             self.create(&wanted)?;
         }
         let target = self.extend_mapping(self.name, &wanted, &contents.key)?;
-        let replaces_documents = options.rows == RowsMode::Merge && !options.data_stream;
+        self.ensure_position(&target.state)?;
+        self.search.delete(self.name, &contents.deleted_ids)?;
+        // A stream's record may have been written by a batch that was killed, and that had fewer columns.
+        let is_keyed = options.rows == RowsMode::Merge || self.spec.batch.is_some() && options.id.is_none();
+        let replaces_documents = is_keyed && !options.data_stream;
         let operation = if replaces_documents { Operation::Index } else { Operation::Create };
         load.run(&target, Bulk { target: self.name, operation, requires_alias: false }, contents.rows)?;
         self.spec.report.ensure_exact()?;
@@ -178,10 +199,14 @@ impl Destination<'_> {
         if !options.data_stream && current.index.setting("index.uuid") != target.index.setting("index.uuid") {
             return Err(self.search.error(Kind::Conflict, "write to", "it was replaced during the transfer"));
         }
-        if contents.watermark.is_none() && self.receipt.is_none() {
+        if contents.watermark.is_none() && self.receipt.is_none() && self.spec.batch.is_none() {
             return Ok(());
         }
         let state = &mut current.state;
+        self.ensure_position(state)?;
+        state
+            .positions
+            .extend(self.spec.batch.iter().map(|batch| (batch.id.clone(), batch.end().to_owned())));
         if let Some((load_id, watermark)) = contents.watermark.clone() {
             state.watermarks.retain(|other, _| valid.contains_key(other));
             // The next load must read rejected rows again. An empty watermark makes it read all rows.
@@ -193,6 +218,14 @@ impl Destination<'_> {
         state.receipts.extend(self.receipt.clone());
         state.receipts.drain(..state.receipts.len().saturating_sub(MAX_RECEIPTS));
         self.search.update_mapping(&current, &Map::new())
+    }
+
+    /// Fails if another transfer has moved the stream's position since this one read it.
+    fn ensure_position(&self, state: &State) -> Result<(), Error> {
+        self.spec
+            .batch
+            .iter()
+            .try_for_each(|batch| batch.ensure_start(self.spec, state.positions.get(&batch.id)))
     }
 
     fn create(&self, wanted: &Wanted<'_>) -> Result<(), Error> {

@@ -23,13 +23,15 @@ use crate::table::column::Column;
 use crate::task::progress::Counts;
 pub(crate) use file::reader;
 use source::RowSource;
+pub(crate) use split::lock;
 
+pub(crate) mod load;
 pub(crate) mod source;
 mod checkpoints;
+mod deletions;
 mod export;
 mod file;
 mod incremental;
-mod load;
 mod lookup;
 mod mapping;
 mod parquet;
@@ -55,28 +57,36 @@ fn columns_of(table: &mut dyn Table, location: &str) -> Result<Vec<Column>, Erro
 /// # Errors
 /// If this fails, the rows of an SQL destination are unchanged.
 pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
-    let to = &spec.to;
-    if let Some(mut table) = location::table(&spec.dir, to, None)? {
-        let Options { shard, splits, .. } = spec.options;
-        match table.as_sql() {
-            Some(table) if rules::is_schema(to) => return schema::copy(spec, table),
-            Some(table) if shard.is_some() || splits.is_some() => return split::run(spec, table),
-            // Lock the destination before reading, so that a slow transfer cannot overwrite newer rows with older
-            // ones.
-            Some(table) => split::lock(table)?,
-            None => {}
-        }
-        return load::run(spec, &mut *table);
+    let Some(mut table) = location::table(&spec.dir, &spec.to, None)? else {
+        return export(spec, |spec| super::files(spec, &Counts::default()));
+    };
+    let Options { shard, splits, .. } = spec.options;
+    match table.as_sql() {
+        Some(table) if rules::is_schema(&spec.to) => return schema::copy(spec, table),
+        Some(table) if shard.is_some() || splits.is_some() => return split::run(spec, table),
+        // Lock the destination before reading, so that a slow transfer cannot overwrite newer rows with older
+        // ones.
+        Some(table) => lock(table)?,
+        None => {}
     }
+    load::run(spec, &mut *table)
+}
+
+/// Writes the rows to a local file in the destination's format, and calls `publish` with the spec that copies it.
+pub(crate) fn export(
+    spec: &TransferSpec,
+    publish: impl FnOnce(&TransferSpec) -> Result<Summary, Error>,
+) -> Result<Summary, Error> {
+    let to = &spec.to;
     if berth_transfer_spec::parquet::is_named(to) {
-        return export::to_parquet(spec, |spec| super::files(spec, &Counts::default()));
+        return export::to_parquet(spec, publish);
     }
     if !is_row_format(to) {
         return Err(Error::invalid(format!(
             "tables can only be exported as CSV, JSON or Parquet, so {to} must end in .csv, .tsv, .ndjson, .json or .parquet"
         )));
     }
-    export::to_file(spec, to, |spec| super::files(spec, &Counts::default()))
+    export::to_file(spec, to, publish)
 }
 
 /// Returns `true` if the file name indicates a row format. A directory or a name without an extension means

@@ -230,6 +230,11 @@ pub(crate) fn open_destination(spec: &TransferSpec) -> Result<Box<dyn Source>, E
     destination(&from, to).source(&TransferSpec { is_staged: false, ..spec.clone() })
 }
 
+/// Opens a directory for writing.
+pub(crate) fn directory_sink(spec: &TransferSpec, location: &str) -> Result<Box<dyn Sink>, Error> {
+    Location::parse(location)?.into_dir().sink(spec, true)
+}
+
 /// Resolves the destination. A directory is copied to a directory. A file gets the destination's name, or
 /// keeps its own name if the destination is a directory.
 fn destination(from: &Location, to: Location) -> Location {

@@ -24,6 +24,7 @@ use process::{Process, Program};
 
 mod columns;
 mod process;
+mod stream;
 
 /// A frame of rows ends when it has this many rows, or this many bytes of values.
 const FRAME_ROWS: usize = 2_000;
@@ -317,6 +318,7 @@ impl Table for Connector {
         }?;
         self.accepted = 0;
         self.run("write to", Request::Write { columns: self.columns.clone().unwrap_or_default(), mode })?;
+        self.delete(&options.deletions)?;
         let mut from = Reader::new(BufReader::with_capacity(BUFFER_SIZE, from));
         from.read_header().map_err(Error::from_read)?;
         loop {

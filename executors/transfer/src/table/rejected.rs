@@ -1,7 +1,7 @@
 //! Handles rows that the destination table rejects. Up to a limit, they are skipped and written to a file
 //! along with the reason.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -86,6 +86,12 @@ impl RejectedRows {
     }
 }
 
+/// Renames the file of a stream's batch, which the next batch would overwrite.
+pub(crate) fn keep_for_batch(batch: u32) -> Result<(), Error> {
+    let name = FILE.replace('.', &format!("-{batch}."));
+    fs::rename(FILE, &name).map_err(|error| Error::from_disk(format!("write {name}"), &error))
+}
+
 /// Inserts rows as one batch, bisecting it on rejection to isolate the bad rows. `put_all` must be atomic.
 pub(crate) fn insert_bisecting(
     rows: &[Row],
@@ -125,7 +131,7 @@ mod tests {
         };
         assert!(try_with(9).0.unwrap_err().message.contains("more than 9 rows"));
         assert_eq!(try_with(10), (Ok(90), 10, 90));
-        let left = std::fs::read_to_string(home.path().join(FILE)).unwrap();
+        let left = fs::read_to_string(home.path().join(FILE)).unwrap();
         assert!(left.starts_with("id,reason\n7,no sevens\n17,") && left.lines().count() == 11, "{left}");
     }
 }

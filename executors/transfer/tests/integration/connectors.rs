@@ -4,15 +4,18 @@
 //! `BERTH_TEST_CLIENTS`, a Python interpreter with both libraries. `cargo xtask test connectors` provides them.
 
 mod cassandra;
+mod changes;
 mod conformance;
+mod kafka;
 mod mongodb;
 mod parquet;
 mod protocol;
 mod splits;
 
 use std::path::PathBuf;
-use std::process::{Child, Command};
-use std::{env, fs};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{env, fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
 use nix::sys::signal::{Signal, kill};
@@ -30,6 +33,18 @@ fn kill_with_connectors(mut transfer: Child) -> Result<()> {
         let _ = kill(Pid::from_raw(pid.parse()?), Signal::SIGKILL);
     }
     Ok(transfer.wait().map(drop)?)
+}
+
+/// Starts a transfer, and kills it as soon as a condition holds. It may also succeed before that.
+fn kill_when(command: &mut Command, mut condition: impl FnMut() -> bool) -> Result<()> {
+    let (mut child, started) = (command.stderr(Stdio::null()).spawn()?, Instant::now());
+    // The moments of interest are shorter than the interval of `wait_for`.
+    while child.try_wait()?.is_none() && !condition() && started.elapsed() < Duration::from_secs(180) {
+        thread::sleep(Duration::from_millis(10));
+    }
+    let Some(status) = child.try_wait()? else { return kill_with_connectors(child) };
+    ensure!(status.success(), "{command:?} ended with {status}");
+    Ok(())
 }
 
 /// A workspace with the connection `crm` to PostgreSQL, and optionally `docs` to MongoDB.
@@ -110,7 +125,7 @@ impl Fixture {
             || "import pyarrow as pa, pyarrow.parquet as pq".to_owned(),
             |mongod| {
                 format!(
-                    "import pymongo; from bson import *; db = pymongo.MongoClient(port={}).shop",
+                    "import pymongo; from bson import *; db = pymongo.MongoClient(port={}, directConnection=True).shop",
                     mongod.port
                 )
             },

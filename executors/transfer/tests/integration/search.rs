@@ -15,7 +15,7 @@ macro_rules! cases {
 mod exports;
 mod faults;
 mod files;
-mod server;
+pub(crate) mod server;
 mod solr;
 mod tables;
 

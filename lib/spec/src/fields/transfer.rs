@@ -45,6 +45,9 @@ object! {
         /// Field to use as the document ID when writing to a search index. Defaults to the source's primary
         /// key.
         optional id: FreeText, aka "key", aka "document_id", aka "primary_key";
+        /// Reads a MongoDB collection once, and from then on only its inserts, updates and deletions. Requires
+        /// `rows: merge`.
+        optional changes: Flag = "false";
         /// Writes to a data stream instead of a search index.
         optional data_stream: Flag = "false";
         /// Write mode for a table or search index. `replace` replaces the existing rows. `append` adds the rows,

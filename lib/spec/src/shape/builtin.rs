@@ -101,6 +101,7 @@ fn transfer(fields: &TransferFields) -> Option<Transfer> {
         ("allow_empty", &fields.allow_empty),
         ("take_over", &fields.take_over),
         ("row_security", &fields.row_security),
+        ("changes", &fields.changes),
         ("data_stream", &fields.data_stream),
     ] {
         if flag.value()?.0 {

@@ -122,6 +122,9 @@ pub(super) struct RowFlags {
     /// Field that holds the document ID in a search index [default: the primary key]
     #[arg(long, value_name = "FIELD", help_heading = ROWS)]
     id: Option<String>,
+    /// Copy a MongoDB collection once, and from then on only its changes
+    #[arg(long, help_heading = ROWS)]
+    changes: bool,
     /// Write to a data stream instead of a search index
     #[arg(long, help_heading = ROWS)]
     data_stream: bool,
@@ -147,6 +150,7 @@ impl RowFlags {
         spec.add("rename", &self.rename);
         spec.add("extract", &self.extract);
         spec.add("id", &self.id);
+        spec.add("changes", self.changes.then_some(true));
         spec.add("data_stream", self.data_stream.then_some(true));
     }
 }

@@ -19,7 +19,7 @@ use crate::spec::location;
 use crate::spec::options::{Options, RowsMode};
 use crate::store::search::ID_FIELD;
 use crate::table::column::{self, Column, Kind};
-use crate::table::rows;
+use crate::table::rows::{self, Row};
 use crate::task::shutdown;
 
 /// The server's limit for a document ID.
@@ -37,6 +37,8 @@ pub(super) struct Contents {
     pub(super) shape: Shape,
     /// For an incremental load, its ID and the watermark for the next load.
     pub(super) watermark: Option<(String, String)>,
+    /// The documents that a stream has deleted.
+    pub(super) deleted_ids: Vec<String>,
 }
 
 /// Reads the whole source or, with `newer_by`, what is new since its entry in `watermarks`. If the rows have no
@@ -70,7 +72,8 @@ impl Collector<'_, '_> {
         let TransferSpec { to, options, .. } = self.spec;
         let mut key =
             options.id.as_ref().map_or(primary_key.to_vec(), |id| id.split(',').map(str::trim).collect());
-        if key.is_empty() && options.rows == RowsMode::Merge {
+        // A stream's records are written again if their position was not stored.
+        if key.is_empty() && (options.rows == RowsMode::Merge || self.spec.batch.is_some()) {
             let cause = "the source has no primary key; set `id` to the fields that identify a row";
             key.push(
                 self.unique_key.ok_or_else(|| Error::invalid(format!("cannot merge into {to}: {cause}")))?,
@@ -95,18 +98,27 @@ impl Collector<'_, '_> {
         self.rejects.set_columns(&names);
         self.contents.shape = Shape::of_table(columns.iter().filter(|column| column.name != ID_FIELD));
         let mut writer = ObjectWriter::new(&columns);
-        let read = table.read(watermarks, |row| {
+        let mut to_document = |row: &Row| {
             let mut text = Vec::new();
-            writer.write(&row, &mut text);
-            let (origin, text) = (format!("row {}", self.contents.rows + 1), String::from_utf8_lossy(&text));
-            match Json::parse(&text) {
-                Ok(mut document) => {
-                    encode_bytes(&mut document, &columns);
-                    self.add(origin, document, false)
-                }
-                Err(reason) => {
-                    self.add_malformed(text.into_owned(), &format!("cannot index {origin}: {reason}"))
-                }
+            writer.write(row, &mut text);
+            let text = String::from_utf8_lossy(&text);
+            let mut document = Json::parse(&text).map_err(|reason| (text.into_owned(), reason))?;
+            encode_bytes(&mut document, &columns);
+            Ok::<_, (String, String)>(document)
+        };
+        for row in table.deleted_rows() {
+            let id = to_document(&row).ok().and_then(|mut key| take_id(&self.contents.key, &mut key).ok()?);
+            self.contents.deleted_ids.push(id.ok_or_else(|| {
+                let cause =
+                    "the document ID is not the key of the source; remove `id`, or set it to that key";
+                Error::invalid(format!("cannot delete documents from {}: {cause}", self.spec.to))
+            })?);
+        }
+        let read = table.read(watermarks, |row| {
+            let origin = format!("row {}", self.contents.rows + 1);
+            match to_document(&row) {
+                Ok(document) => self.add(origin, document, false),
+                Err((text, reason)) => self.add_malformed(text, &format!("cannot index {origin}: {reason}")),
             }
         })?;
         (self.contents.files, self.contents.bytes, self.contents.watermark) = (1, read.bytes, read.watermark);

@@ -6,9 +6,8 @@ use super::source::TableSource;
 use crate::copy::Summary;
 use crate::error::Error;
 use crate::spec::TransferSpec;
-use crate::spec::options::{RowsMode, Verify};
+use crate::spec::options::Verify;
 use crate::table::Table;
-use crate::task;
 
 /// The checkpoint that lists the runs that have appended their rows, one per line, from the oldest to the newest.
 const RECEIPTS: &str = "receipts";
@@ -18,9 +17,7 @@ const MIN_ROWS: &str = "min_rows";
 
 /// Makes the next load store the run's receipt, if it appends. Returns `false` if an earlier attempt has done so.
 pub(super) fn add_receipt(spec: &TransferSpec, table: &mut dyn Table) -> Result<bool, Error> {
-    let Some(receipt) = task::run_key().filter(|_| spec.options.rows == RowsMode::Append) else {
-        return Ok(true);
-    };
+    let Some(receipt) = spec.receipt() else { return Ok(true) };
     let mut checkpoints = table.checkpoints()?;
     let stored = checkpoints.remove(RECEIPTS).unwrap_or_default();
     let mut receipts: Vec<&str> = stored.lines().collect();

@@ -3,22 +3,23 @@
 use std::path::Path;
 
 use super::checkpoints::{self, Increment};
-use super::columns_of;
 use super::incremental::Checkpoint;
 use super::mapping::{self, Mapping};
 use super::source::{self, RowSource};
 use super::verify::{self, Difference};
+use super::{columns_of, deletions};
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
+use crate::modes::stream;
 use crate::spec::TransferSpec;
 use crate::spec::options::{NewColumns, RowsMode, Verify};
 use crate::table::column::{self, Column};
 use crate::table::rejected::RejectedRows;
-use crate::table::{Import, SqlTable, Table, rows};
-use crate::task::{self, progress};
+use crate::table::{Deletions, Import, SqlTable, Table, rows};
+use crate::task::progress;
 
 /// Loads the source into a table, which the caller has locked.
-pub(super) fn run(spec: &TransferSpec, table: &mut dyn Table) -> Result<Summary, Error> {
+pub(crate) fn run(spec: &TransferSpec, table: &mut dyn Table) -> Result<Summary, Error> {
     let (files, existing) = (source::file_source(spec)?, table.import_columns()?);
     let (source, definitions) = mapping::open_source(spec, files.as_deref(), table, existing.as_deref())?;
     let Some(table) = table.as_sql() else {
@@ -113,6 +114,7 @@ fn load_sql(spec: &TransferSpec, source: RowSource<'_>, table: &mut dyn SqlTable
     }
     load.report(&summary);
     spec.report.ensure_exact()?;
+    stream::table::advance(spec, table)?;
     table.commit()?;
     Ok(summary)
 }
@@ -149,6 +151,7 @@ impl<'a> Load<'a> {
             source.resume(None);
         }
         self.spec.report.ensure_exact()?;
+        stream::table::advance(self.spec, table)?;
         table.publish().map(|()| summary)
     }
 
@@ -160,7 +163,8 @@ impl<'a> Load<'a> {
 
     /// Replaces the rows of a staging table with those of the selected split, which may be empty.
     pub(super) fn write_split(&mut self, staging: &mut dyn SqlTable) -> Result<Summary, Error> {
-        let import = Import { rows: RowsMode::Replace, ..self.import(self.mapping.written_columns()) };
+        let import =
+            Import { rows: RowsMode::Replace, receipt: None, ..self.import(self.mapping.written_columns()) };
         self.write_with(staging, import, true)
     }
 
@@ -226,7 +230,8 @@ impl<'a> Load<'a> {
             rows: options.rows,
             columns,
             binary: false,
-            receipt: task::run_key(),
+            receipt: self.spec.receipt(),
+            deletions: Deletions::default(),
             is_repeated: false,
             rejected: RejectedRows::new(options.bad_rows, Path::new("")),
             report: self.spec.report.clone(),
@@ -278,10 +283,13 @@ impl<'a> Load<'a> {
         written: &mut u64,
         check_total: &dyn Fn(u64) -> Result<(), Error>,
     ) -> Result<u64, Error> {
-        let Load { source, mapping, .. } = self;
+        let Load { spec, source, mapping } = self;
         let names = column::names(&mapping.written_columns());
         import.rejected.set_columns(&names);
         let (mut malformed, mut unconvertible) = (import.rejected.clone(), import.rejected.clone());
+        if let Some(source) = source.as_table() {
+            import.deletions = deletions::collect(spec, source, mapping, import.rejected.clone())?;
+        }
         let mut sent = 0;
         mapping.reset();
         *written = source.with_rows(&mut |row, error| malformed.skip(row, &error.message), |next| {
@@ -341,7 +349,8 @@ fn ensure_stored(spec: &TransferSpec, stored: u64, sent: u64) -> Result<(), Erro
 
 /// Keeps a truncated export or a wrong filter from emptying a table.
 pub(super) fn refuse_empty(spec: &TransferSpec, rows: u64) -> Result<(), Error> {
-    if rows > 0 || spec.options.rows != RowsMode::Replace || spec.options.allow_empty {
+    if rows > 0 || spec.options.rows != RowsMode::Replace || spec.options.allow_empty || spec.batch.is_some()
+    {
         return Ok(());
     }
     let cause = "the source is empty or has no valid rows; set `allow_empty` to empty the table";

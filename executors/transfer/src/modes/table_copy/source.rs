@@ -14,6 +14,7 @@ use super::{columns_of, parquet};
 use crate::error::{Error, Kind};
 use crate::format::FileRows;
 use crate::modes::compression;
+use crate::modes::stream::Batch;
 use crate::report::Report;
 use crate::spec::options::{Lookup, Verify};
 use crate::spec::{TransferSpec, location};
@@ -162,7 +163,11 @@ impl<'a> TableSource<'a> {
     /// # Errors
     /// Returns an error if the table does not exist, or lacks a column that the spec names.
     pub(crate) fn open(spec: &'a TransferSpec) -> Result<Option<TableSource<'a>>, Error> {
-        let table = match open_table(spec, &spec.from, spec.options.query.as_deref())? {
+        let opened: Option<Box<dyn Table>> = match &spec.batch {
+            Some(batch) => Some(Box::new(batch.clone())),
+            None => open_table(spec, &spec.from, spec.options.query.as_deref())?,
+        };
+        let table = match opened {
             Some(table) => table,
             None if parquet::is_source(spec) => parquet::open(spec)?,
             None => return Ok(None),
@@ -208,6 +213,11 @@ impl<'a> TableSource<'a> {
     pub(super) fn splittable(&mut self) -> Result<&mut dyn Splittable, Error> {
         self.begin()?;
         self.table.as_splittable().ok_or_else(|| Error::invalid(format!("cannot split {}", self.spec.from)))
+    }
+
+    /// Returns a row for each key that a stream has deleted. Only what follows from the key is not NULL.
+    pub(crate) fn deleted_rows(&self) -> impl Iterator<Item = Row> {
+        self.spec.batch.iter().flat_map(Batch::deleted_rows).map(|row| self.transformer.apply(row))
     }
 
     /// Calls `visit` for all rows or, with `newer_by`, for those since this load's entry in `watermarks`.

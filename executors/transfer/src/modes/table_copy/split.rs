@@ -31,7 +31,7 @@ const SPLITS_PER_TASK: u32 = 8;
 
 /// Locks a table for a load that is not split. Waits for other loads, and discards the splits of an abandoned one,
 /// whose rows would be older.
-pub(super) fn lock(table: &mut dyn SqlTable) -> Result<(), Error> {
+pub(crate) fn lock(table: &mut dyn SqlTable) -> Result<(), Error> {
     Ledger::new(table).lock_when(|ledger| Ok(ledger.clear()?.then_some(())))
 }
 

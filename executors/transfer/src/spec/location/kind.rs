@@ -44,7 +44,7 @@ pub(super) trait Files: Source + Sink {}
 impl<T: Source + Sink> Files for T {}
 
 /// All supported store kinds. The first entry is the default for connections without a `kind`.
-pub(super) static KINDS: [Kind; 13] = [
+pub(super) static KINDS: [Kind; 14] = [
     Kind {
         scheme: "az",
         syntax: "CONNECTION/CONTAINER/PATH",
@@ -126,6 +126,14 @@ pub(super) static KINDS: [Kind; 13] = [
             Ok(Box::new(Connector::open("cassandra", name, connection, table, query)?))
         }),
         check: |name, connection, _| Connector::check("cassandra", name, connection),
+    },
+    Kind {
+        scheme: "kafka",
+        syntax: "CONNECTION/TOPIC",
+        open: Open::Table(|name, connection, table, query| {
+            Ok(Box::new(Connector::open("kafka", name, connection, table, query)?))
+        }),
+        check: |name, connection, _| Connector::check("kafka", name, connection),
     },
     Kind {
         scheme: "connector",

@@ -9,7 +9,7 @@ use crate::error::{Error, Kind};
 use crate::spec::options::RowsMode;
 use crate::table::column::{self, Column};
 use crate::table::rows::{Reader, Row};
-use crate::table::{self, Import, RECEIPTS_TABLE, STAGING_TABLE, Table, rejected};
+use crate::table::{self, Deletions, Import, RECEIPTS_TABLE, STAGING_TABLE, Table, rejected};
 
 /// A query that finds another table with a cascading foreign key to this one. It sees only tables that the
 /// account can read.
@@ -69,7 +69,7 @@ fn with_writer(
         );
         return Err(Error::new(Kind::Rejected, why));
     }
-    let receipt = options.receipt.as_ref().filter(|_| options.rows == RowsMode::Append);
+    let receipt = options.receipt.as_ref();
     if receipt.is_some() {
         let columns = "receipt varchar(500) PRIMARY KEY, at timestamp NOT NULL DEFAULT CURRENT_TIMESTAMP";
         table.ensure_table(RECEIPTS_TABLE, columns)?;
@@ -97,6 +97,7 @@ fn with_writer(
     if local_zone.is_some() {
         switch_to_utc(table, options)?;
     }
+    delete(table, &options.deletions)?;
     let mut writer = Writer { table, columns, merge, max_packet, batch: 0, written: 0 };
     let count = write(&mut writer, options);
     if let Some(zone) = local_zone.filter(|_| count.is_ok()) {
@@ -143,6 +144,28 @@ fn delete_all(table: &mut Mysql) -> Result<(), Error> {
         return Err(Error::new(Kind::Rejected, why));
     }
     table.execute(&format!("DELETE FROM {}", table.name()))
+}
+
+fn delete(table: &mut Mysql, Deletions { columns, keys }: &Deletions) -> Result<(), Error> {
+    for keys in keys.chunks(Deletions::STATEMENT_KEYS) {
+        let mut text = format!("DELETE FROM {} WHERE ({}) IN (", table.name(), list(columns, |name| name));
+        for key in keys {
+            write_values(columns, key, &mut text).map_err(|reason| {
+                Error::new(Kind::Rejected, format!("cannot delete from {}: {reason}", table.display_name))
+            })?;
+            text.push_str("),");
+        }
+        table.execute(&format!("{})", text.trim_end_matches(',')))?;
+    }
+    Ok(())
+}
+
+/// Appends an opening parenthesis and the values of a row.
+fn write_values(columns: &[Column], row: &Row, text: &mut String) -> Result<(), String> {
+    columns.iter().zip(row).enumerate().try_for_each(|(number, (column, value))| {
+        text.push(if number == 0 { '(' } else { ',' });
+        values::write(column, value.as_deref(), text)
+    })
 }
 
 /// Records, as part of the import transaction, that this run has appended its rows. Returns `false` if that
@@ -292,11 +315,7 @@ impl Writer<'_> {
         let (mut text, mut count) = (prefix.clone(), 0);
         for row in rows {
             let start = text.len();
-            for (number, (column, value)) in self.columns.iter().zip(row).enumerate() {
-                text.push(if number == 0 { '(' } else { ',' });
-                values::write(column, value.as_deref(), &mut text)
-                    .map_err(|reason| self.rejection(&reason))?;
-            }
+            write_values(&self.columns, row, &mut text).map_err(|reason| self.rejection(&reason))?;
             text.extend([batch.as_str(), "),"]);
             if prefix.len() + text.len() - start >= self.max_packet {
                 let limit = self.max_packet;

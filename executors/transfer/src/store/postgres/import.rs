@@ -7,7 +7,7 @@ use super::{BUFFER_SIZE, Postgres, convert_error, convert_io_error, literal, nam
 use crate::error::{Error, Kind};
 use crate::spec::options::RowsMode;
 use crate::table::rows::{self, Reader, Row};
-use crate::table::{Import, RECEIPTS_TABLE, STAGING_TABLE, rejected};
+use crate::table::{Deletions, Import, RECEIPTS_TABLE, STAGING_TABLE, rejected};
 
 /// SQL query for a reason why deleting the rows of a table and its partitions could change other tables.
 const REPLACE_HAZARD: &str = "WITH own (id) AS (SELECT to_regclass($1) UNION SELECT relid FROM pg_partition_tree(to_regclass($1))) \
@@ -28,7 +28,7 @@ const SEQUENCES: &str = "SELECT attname::text, seqrelid::regclass::text, seqincr
 
 /// Opens a transaction and writes the rows. Returns the number of rows that the database has stored.
 pub(super) fn import(table: &mut Postgres, from: &mut dyn Read, options: &mut Import) -> Result<u64, Error> {
-    let receipt = options.receipt.as_ref().filter(|_| options.rows == RowsMode::Append);
+    let receipt = options.receipt.as_ref();
     if receipt.is_some() {
         table.ensure_table(
             RECEIPTS_TABLE,
@@ -44,6 +44,7 @@ pub(super) fn import(table: &mut Postgres, from: &mut dyn Read, options: &mut Im
         options.is_repeated = true;
         return Ok(0);
     }
+    delete(table, &options.deletions)?;
     let merge = prepare(table, options)?;
     let target = if merge.is_some() { STAGING_TABLE } else { &table.name };
     let format = if options.binary { "binary" } else { "csv" };
@@ -107,6 +108,16 @@ fn delete_all(table: &mut Postgres) -> Result<(), Error> {
         ));
     }
     Ok(())
+}
+
+fn delete(table: &mut Postgres, Deletions { columns, keys }: &Deletions) -> Result<(), Error> {
+    let tuple = |key: &Row| {
+        format!("({})", Vec::from_iter(key.iter().flatten().map(|value| literal(value))).join(", "))
+    };
+    keys.chunks(Deletions::STATEMENT_KEYS).try_for_each(|keys| {
+        let (names, tuples) = (name_list(columns), Vec::from_iter(keys.iter().map(tuple)).join(", "));
+        table.execute(&format!("DELETE FROM {} WHERE ({names}) IN ({tuples})", table.own_rows))
+    })
 }
 
 /// Records the run's receipt (its idempotency key) in the import transaction. Returns `false` if the receipt

@@ -16,6 +16,8 @@ use crate::task::shutdown;
 
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(10);
+/// Number of IDs that one request deletes.
+const DELETE_IDS: usize = 1_000;
 
 /// A document, ready to be sent.
 #[derive(Debug, Clone, Copy)]
@@ -40,6 +42,7 @@ pub(crate) enum Operation {
     Index,
     /// Adds the document unless its ID exists.
     Create,
+    Delete,
 }
 
 /// The result of writing one document.
@@ -134,15 +137,33 @@ impl Search {
         Ok(outcomes)
     }
 
+    /// Deletes the documents with these IDs, if they exist.
+    pub(crate) fn delete(&self, target: &str, ids: &[String]) -> Result<(), Error> {
+        let bulk = Bulk { target, operation: Operation::Delete, requires_alias: false };
+        for ids in ids.chunks(DELETE_IDS) {
+            let documents: Vec<Document<'_>> = ids.iter().map(|id| Document { id, source: "" }).collect();
+            for outcome in self.write(bulk, &documents)? {
+                if let Outcome::Rejected(reason) = outcome {
+                    return Err(self.error(Kind::Rejected, "delete from", reason));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Sends documents once, in as many requests as the server's size limit requires.
     fn send(&self, bulk: Bulk<'_>, documents: &[Document<'_>]) -> Result<Vec<Answer>, Error> {
         let operation = match bulk.operation {
             Operation::Index => "index",
             Operation::Create => "create",
+            Operation::Delete => "delete",
         };
         let mut body = String::new();
         for Document { id, source } in documents {
-            body.extend([&json!({ operation: { "_id": id } }).to_string(), "\n", source, "\n"]);
+            body.extend([&json!({ operation: { "_id": id } }).to_string(), "\n"]);
+            if bulk.operation != Operation::Delete {
+                body.extend([source, "\n"]);
+            }
         }
         let query = if bulk.requires_alias { "?require_alias=true" } else { "" };
         let path = format!("/{}/_bulk{query}", encode(bulk.target));
@@ -174,6 +195,7 @@ impl Search {
                 Outcome::Rejected("an ingest pipeline dropped it".to_owned())
             }
             200..300 => Outcome::Written,
+            404 if item.result.as_deref() == Some("not_found") => Outcome::Written,
             409 if operation == Operation::Create => Outcome::Exists,
             401 | 403 => return Err(self.error(Kind::AccessDenied, "write to", describe(&item.error))),
             404 => {

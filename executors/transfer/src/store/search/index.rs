@@ -46,6 +46,8 @@ pub(crate) struct State {
     pub(crate) derived: BTreeMap<String, String>,
     /// The watermark of each source of an incremental load.
     pub(crate) watermarks: BTreeMap<String, String>,
+    /// The position of each stream that is loaded.
+    pub(crate) positions: BTreeMap<String, String>,
     /// Number of documents after the latest incremental load. It is 0 for a data stream, whose documents expire.
     pub(crate) documents: u64,
     /// The latest runs that have appended their rows, oldest first.

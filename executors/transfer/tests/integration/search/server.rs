@@ -14,13 +14,13 @@ use crate::support::{PrivateCa, Server, Workspace, env_or_skip, free_port, stdou
 const ROLES: &str = "loader: { cluster: [manage_index_templates], indices: [{ names: ['*'], privileges: [manage, read, write] }] }";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Product {
+pub(crate) enum Product {
     /// It requires TLS with a private CA, and a password.
     Elasticsearch,
     OpenSearch,
 }
 
-pub(super) struct SearchServer {
+pub(crate) struct SearchServer {
     pub(super) url: String,
     /// The connection's `ca` setting, if the server requires TLS and a password.
     pub(super) ca: Option<String>,
@@ -30,7 +30,7 @@ pub(super) struct SearchServer {
 }
 
 impl SearchServer {
-    pub(super) fn start(product: Product) -> Result<Option<SearchServer>> {
+    pub(crate) fn start(product: Product) -> Result<Option<SearchServer>> {
         let variable = match product {
             Product::Elasticsearch => "BERTH_TEST_ELASTICSEARCH",
             Product::OpenSearch => "BERTH_TEST_OPENSEARCH",
@@ -60,7 +60,7 @@ impl SearchServer {
         Ok(workspace)
     }
 
-    pub(super) fn connection(&self, password: &str) -> String {
+    pub(crate) fn connection(&self, password: &str) -> String {
         match &self.ca {
             Some(ca) => format!("kind=es\nendpoint={}\naccount=loader\n{ca}\n{password}\n", self.url),
             None => format!("kind=es\nendpoint={}\n\n", self.url),
@@ -100,7 +100,7 @@ impl SearchServer {
         Ok(serde_json::from_str(&text)?)
     }
 
-    pub(super) fn get(&self, path: &str) -> Result<Value> {
+    pub(crate) fn get(&self, path: &str) -> Result<Value> {
         self.call("GET", path, &Value::Null)
     }
 
@@ -109,7 +109,7 @@ impl SearchServer {
     }
 
     /// Counts the documents that match a query string.
-    pub(super) fn count(&self, index: &str, query: &str) -> Result<u64> {
+    pub(crate) fn count(&self, index: &str, query: &str) -> Result<u64> {
         let body = json!({ "query": { "query_string": { "query": query } } });
         self.call("POST", &format!("/{index}/_count"), &body)?["count"].as_u64().context("no count")
     }

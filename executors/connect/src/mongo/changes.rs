@@ -1,0 +1,333 @@
+//! A collection as a stream: all its documents first, and then those that a [change stream] names (ADR 96).
+//!
+//! Only the keys are taken from the events. Each is looked up, and is a deletion if it is not found. A batch can
+//! therefore be newer than its position, which is harmless: the next one names the same keys again.
+//!
+//! [change stream]: https://www.mongodb.com/docs/manual/changeStreams/
+
+use std::collections::{BTreeSet, HashMap};
+
+use berth_connector::{Batch, Column, Error, ErrorKind, Range, Type};
+use bson::{Bson, Document, RawDocument, RawDocumentBuf, Timestamp, doc};
+use mongodb::change_stream::event::ResumeToken;
+use mongodb::error;
+use mongodb::options::{ReadConcern, ReadPreference, SelectionCriteria};
+use serde::{Deserialize, Serialize};
+
+use super::client::failure;
+use super::load::catalog_entry;
+use super::schema::{self, Schema};
+use super::{ID, Mongo, malformed, value};
+use crate::server::{Replay, Result};
+use crate::stream::{self, Fields, KEY_OVERHEAD, KnownFields, MAX_KEY_BYTES, Spool};
+
+/// Number of keys that one query looks up.
+const LOOKUP_KEYS: usize = 1000;
+const HISTORY_LOST: i32 = 286;
+/// Bounds the memory for the reasons, because the first batch has all documents.
+const MAX_REJECTED: usize = 100_000;
+const PRIMARY: SelectionCriteria = SelectionCriteria::ReadPreference(ReadPreference::Primary);
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Position {
+    /// The collection's UUID, which changes when it is dropped or replaced.
+    collection: String,
+    /// The cluster time up to which all changes were read: seconds in the upper half, and a counter in the lower.
+    time: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    fields: KnownFields,
+}
+
+/// An event, as far as it is requested.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Event {
+    operation_type: String,
+    cluster_time: Timestamp,
+    document_key: Option<Document>,
+}
+
+/// Returns the time of the last change that a majority of the replica set has.
+pub(super) fn position(mongo: &Mongo) -> Result<String> {
+    let collection = collection_id(mongo)?;
+    let probe = doc! { "find": mongo.collection.name(), "limit": 1, "projection": { ID: 1 }, "readConcern": { "level": "majority" } };
+    let reply = mongo.databases.own.run_command(probe).selection_criteria(PRIMARY).run().map_err(failure)?;
+    let time = reply.get_timestamp("operationTime").map_err(|_| {
+        Error::invalid(
+            "a standalone server has no change streams; run it as a replica set, or remove `changes`",
+        )
+    })?;
+    stream::format_position(&Position { collection, time: pack(time), fields: Vec::new() })
+}
+
+fn collection_id(mongo: &Mongo) -> Result<String> {
+    let entry = catalog_entry(&mongo.databases.own, mongo.collection.name())?;
+    let entry = entry
+        .ok_or_else(|| Error::new(ErrorKind::NotFound, "the collection does not exist; check its name"))?;
+    match entry.get_document("info").ok().and_then(|info| info.get("uuid")) {
+        Some(Bson::Binary(id)) => Ok(id.to_uuid().map_err(malformed)?.to_string()),
+        _ => Err(Error::invalid("a view or a time series has no change stream; remove `changes`")),
+    }
+}
+
+pub(super) fn batch(mongo: &Mongo, range: &Range) -> Result<(Batch, Replay)> {
+    if !range.latest || !mongo.pipeline.iter().all(keeps_documents_apart) {
+        let supported =
+            "`rows: merge`, and no stages in `query` but `$match`, `$project` and `$unset` that keep `_id`";
+        return Err(Error::invalid(format!("`changes` requires {supported}")));
+    }
+    let from: Option<Position> = range.from.as_deref().map(stream::parse_position).transpose()?;
+    let to: Position = stream::parse_position(&range.to)?;
+    let known = from.as_ref().map(|from| from.fields.clone()).unwrap_or_default();
+    let mut collector = Collector::new(mongo, known)?;
+    let ensure_same_collection = || {
+        let current = collection_id(mongo)?;
+        let is_same = from.iter().chain([&to]).all(|position| position.collection == current);
+        if is_same {
+            Ok(())
+        } else {
+            Err(stream::lost("the collection was dropped or replaced since it was last read"))
+        }
+    };
+    ensure_same_collection()?;
+    let (keys, time) = match &from {
+        Some(from) => changed_keys(mongo, from.time, to.time)?,
+        None => collector.find(doc! {}, |_| {}).map(|()| (BTreeSet::new(), to.time))?,
+    };
+    let keys = Vec::from_iter(keys);
+    keys.chunks(LOOKUP_KEYS).try_for_each(|keys| collector.look_up(keys))?;
+    // In a collection that was dropped in the meantime, every key would look deleted.
+    ensure_same_collection()?;
+    collector
+        .finish(Position { collection: to.collection.clone(), time, fields: Vec::new() }, time >= to.time)
+}
+
+/// Returns `true` if a stage turns each document into at most one, with the same `_id`.
+fn keeps_documents_apart(stage: &Document) -> bool {
+    let is_id = |path: &str| path.split('.').next() == Some(ID);
+    stage.iter().all(|(name, argument)| match (name.as_str(), argument) {
+        ("$match", _) => true,
+        ("$project", Bson::Document(fields)) => fields.iter().all(|(path, how)| {
+            !is_id(path) || path == ID && matches!(how, Bson::Int32(1) | Bson::Boolean(true))
+        }),
+        ("$unset", Bson::Array(paths)) => !paths.iter().filter_map(Bson::as_str).any(is_id),
+        ("$unset", Bson::String(path)) => !is_id(path),
+        _ => false,
+    })
+}
+
+/// A document that has only `_id`, in BSON.
+type Key = Vec<u8>;
+
+fn key_of(id: Bson) -> Result<Key> {
+    Ok(RawDocumentBuf::try_from(&doc! { ID: id }).map_err(malformed)?.into_bytes())
+}
+
+/// Returns the keys of the documents that changed after `from`, and the time up to which they are complete.
+fn changed_keys(mongo: &Mongo, from: u64, to: u64) -> Result<(BTreeSet<Key>, u64)> {
+    let (mut keys, mut memory, mut reached) = (BTreeSet::new(), 0, from);
+    if from >= to {
+        return Ok((keys, from));
+    }
+    let project = doc! { "$project": { "operationType": 1, "clusterTime": 1, "documentKey": 1 } };
+    let watch = mongo.collection.watch().pipeline([project]).selection_criteria(PRIMARY);
+    let watch =
+        watch.start_at_operation_time(unpack(from + 1)).max_await_time(std::time::Duration::from_millis(100));
+    let mut events = watch.run().map_err(stream_failure)?.with_type::<Event>();
+    loop {
+        let Some(event) = events.next_if_any().map_err(stream_failure)? else {
+            if time_of(events.resume_token()).ok_or_else(unknown_token)? >= to {
+                return Ok((keys, to));
+            }
+            continue;
+        };
+        let time = pack(event.cluster_time);
+        if time > to {
+            return Ok((keys, to));
+        }
+        // The events of a transaction have the same time, so they stay together.
+        if time > reached && memory > MAX_KEY_BYTES {
+            return Ok((keys, reached));
+        }
+        let Some(id) = event.document_key.and_then(|mut key| key.remove(ID)) else {
+            let operation = event.operation_type;
+            return Err(stream::lost(&format!(
+                "the event `{operation}` has ended the collection's change stream"
+            )));
+        };
+        let key = key_of(id)?;
+        let size = key.len() + KEY_OVERHEAD;
+        (memory, reached) = (memory + if keys.insert(key) { size } else { 0 }, time);
+    }
+}
+
+/// Returns the cluster time that a stream has reached. A token starts with it, after the type byte 0x82.
+fn time_of(token: Option<ResumeToken>) -> Option<u64> {
+    let token = bson::serialize_to_document(&token?).ok()?;
+    u64::from_str_radix(token.get_str("_data").ok()?.strip_prefix("82")?.get(..16)?, 16).ok()
+}
+
+fn unknown_token() -> Error {
+    Error::invalid("the server's resume tokens have an unknown format; remove `changes`")
+}
+
+fn pack(Timestamp { time, increment }: Timestamp) -> u64 {
+    u64::from(time) << 32 | u64::from(increment)
+}
+
+fn unpack(time: u64) -> Timestamp {
+    let [a, b, c, d, e, f, g, h] = time.to_be_bytes();
+    Timestamp { time: u32::from_be_bytes([a, b, c, d]), increment: u32::from_be_bytes([e, f, g, h]) }
+}
+
+fn stream_failure(error: error::Error) -> Error {
+    match &*error.kind {
+        error::ErrorKind::Command(failed) if failed.code == HISTORY_LOST => stream::lost(
+            "the oplog no longer has the changes since the last run; enlarge it, or run more often",
+        ),
+        _ => failure(error),
+    }
+}
+
+/// Finds the columns of a batch.
+enum Columns {
+    /// For another collection, which takes any types and replaces whole documents.
+    Exact(Schema),
+    Lasting(Fields),
+}
+
+struct Collector<'a> {
+    mongo: &'a Mongo,
+    spool: Spool,
+    rows: u64,
+    columns: Columns,
+    deleted: Vec<Key>,
+    rejected: Vec<String>,
+}
+
+impl<'a> Collector<'a> {
+    fn new(mongo: &'a Mongo, known: KnownFields) -> Result<Collector<'a>> {
+        let columns = if mongo.is_exact {
+            Columns::Exact(Schema::default())
+        } else {
+            Columns::Lasting(Fields::new(known))
+        };
+        Ok(Collector {
+            mongo,
+            spool: Spool::new()?,
+            rows: 0,
+            columns,
+            deleted: Vec::new(),
+            rejected: Vec::new(),
+        })
+    }
+
+    /// Adds the documents that match a filter and the query, and passes their `_id` to `found`.
+    fn find(&mut self, filter: Document, mut found: impl FnMut(Bson)) -> Result<()> {
+        let pipeline = [doc! { "$match": filter }].into_iter().chain(self.mongo.pipeline.iter().cloned());
+        // Anything less could miss changes before the position, or see some that are rolled back.
+        let query = self.mongo.collection.aggregate(pipeline).read_concern(ReadConcern::majority());
+        let mut cursor = query.selection_criteria(PRIMARY).run().map_err(failure)?;
+        while cursor.advance().map_err(failure)? {
+            let document = cursor.current();
+            let id = document
+                .get(ID)
+                .map_err(malformed)?
+                .map_or(Ok(Bson::Null), Bson::try_from)
+                .map_err(malformed)?;
+            match self.add_columns(document)? {
+                None => self.spool.push(document.as_bytes()).map(|()| self.rows += 1)?,
+                Some(reason) if self.rejected.len() < MAX_REJECTED => {
+                    self.rejected.push(format!("document {id}: {reason}"))
+                }
+                Some(reason) => {
+                    return Err(stream::lost(&format!("too many documents do not fit: {reason}")));
+                }
+            }
+            found(id);
+        }
+        Ok(())
+    }
+
+    fn look_up(&mut self, keys: &[Key]) -> Result<()> {
+        let id = |key: &Key| Ok(Document::from_reader(&key[..]).map_err(malformed)?.remove(ID));
+        let ids = keys.iter().map(id).collect::<Result<Vec<Option<Bson>>>>()?;
+        let mut found = BTreeSet::new();
+        self.find(doc! { ID: { "$in": ids } }, |id| found.extend(key_of(id)))?;
+        for key in keys.iter().filter(|key| !found.contains(*key)) {
+            // A key that does not fit its column has never been delivered.
+            if self.add_columns(RawDocument::from_bytes(key).map_err(malformed)?)?.is_none() {
+                self.deleted.push(key.clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the columns hold a document, or returns why they cannot.
+    fn add_columns(&mut self, document: &RawDocument) -> Result<Option<String>> {
+        let fields = match &mut self.columns {
+            Columns::Exact(schema) => return schema.add(document).map(|()| None),
+            Columns::Lasting(fields) => fields,
+        };
+        let mut types = Vec::new();
+        for field in document {
+            let (name, value) = field.map_err(malformed)?;
+            types.extend(schema::field_type(value).map(|found| (name.as_str(), found)));
+        }
+        let mut names: Vec<&str> = types.iter().map(|(name, _)| *name).collect();
+        names.sort_unstable();
+        Ok(match names.windows(2).find(|pair| pair[0] == pair[1]) {
+            Some(pair) => Some(format!("it has the field `{}` twice", pair[0])),
+            None => fields.add(&types).err(),
+        })
+    }
+
+    fn finish(self, mut end: Position, last: bool) -> Result<(Batch, Replay)> {
+        let Collector { mut spool, rows, columns, deleted, rejected, .. } = self;
+        let mut columns = match columns {
+            Columns::Exact(schema) => schema.columns(true, true),
+            Columns::Lasting(fields) => {
+                let columns = fields.columns();
+                end.fields = fields.into_known();
+                columns
+            }
+        };
+        let id = columns.iter().position(|column| column.name == ID).unwrap_or_else(|| {
+            columns.push(Column::new(ID, Type::Text));
+            columns.len() - 1
+        });
+        columns[id].key = Some(0);
+        let row_of = |key: &Key| to_row(key, &columns[id..=id], &HashMap::from([(ID, 0)]));
+        let deleted = deleted.iter().map(row_of).collect::<Result<_>>()?;
+        let batch = Batch {
+            end: stream::format_position(&end)?,
+            last,
+            columns: columns.clone(),
+            rows,
+            deleted,
+            rejected,
+        };
+        let replay: Replay = Box::new(move |emit| {
+            let indexes = columns.iter().map(|column| column.name.as_str()).zip(0..).collect();
+            spool.for_each(|document| emit(to_row(document, &columns, &indexes)?))
+        });
+        Ok((batch, replay))
+    }
+}
+
+/// Converts a document that the columns hold. A field that has only ever been null has no column.
+fn to_row(
+    document: &[u8],
+    columns: &[Column],
+    indexes: &HashMap<&str, usize>,
+) -> Result<berth_connector::Row> {
+    let mut row = vec![None; columns.len()];
+    for field in RawDocument::from_bytes(document).map_err(malformed)? {
+        let (name, value) = field.map_err(malformed)?;
+        if let Some(&index) = indexes.get(name.as_str()) {
+            row[index] =
+                value::to_text(value, &columns[index]).ok_or_else(|| super::changed(name.as_str()))?;
+        }
+    }
+    Ok(row)
+}

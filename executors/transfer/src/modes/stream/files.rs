@@ -1,0 +1,167 @@
+//! Keeps the batches of a stream as numbered files.
+//!
+//! ```text
+//! orders-0000000007.parquet
+//! _positions/orders.parquet/0000000007.json
+//! ```
+//! A transfer claims a number by creating its position file, which fails if that exists. This fixes the records of
+//! the data file, so if the data file is missing, any transfer can write it.
+
+use std::io;
+
+use serde::{Deserialize, Serialize};
+
+use super::Batch;
+use crate::copy::Summary;
+use crate::error::{Error, Kind};
+use crate::modes::{self, compression, table_copy};
+use crate::report::Report;
+use crate::spec::options::Options;
+use crate::spec::{TransferSpec, location};
+use crate::store::{Entry, Prune, Source, empty_if_missing};
+use crate::task::progress::Counts;
+
+/// The content of a position file.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Claim {
+    source: String,
+    start: Option<String>,
+    end: String,
+    /// A batch without rows has no data file.
+    has_rows: bool,
+}
+
+pub(super) struct Directory {
+    /// The location, with a trailing slash unless it is empty.
+    location: String,
+    /// The data files' name before and after their number.
+    stem: String,
+    extension: String,
+    /// The number and the claim of the newest batch.
+    newest: Option<(u64, Claim)>,
+    /// The data file of the newest batch is missing.
+    is_unfinished: bool,
+}
+
+impl Directory {
+    pub(super) fn open(spec: &TransferSpec) -> Result<Directory, Error> {
+        let (location, name) = match location::name_of(&spec.to) {
+            Some(name) => (spec.to.strip_suffix(&name).unwrap_or_default().to_owned(), name),
+            None => {
+                let topic = spec.from.rsplit('/').next().unwrap_or_default();
+                (format!("{}/", spec.to.trim_end_matches('/')), format!("{topic}.ndjson"))
+            }
+        };
+        let dot = compression::inner_name(&name).unwrap_or(&name).rfind('.').ok_or_else(|| {
+            Error::invalid(format!(
+                "cannot tell the format of {}; end it in a slash, or in an extension",
+                spec.to
+            ))
+        })?;
+        let (stem, extension) = (name[..dot].to_owned(), name[dot..].to_owned());
+        let mut directory = Directory { location, stem, extension, newest: None, is_unfinished: false };
+        directory.find_newest(spec)?;
+        Ok(directory)
+    }
+
+    fn find_newest(&mut self, spec: &TransferSpec) -> Result<(), Error> {
+        let mut newest = None;
+        for entry in empty_if_missing(open(spec, self.positions())?.list(Prune::default())) {
+            newest = newest.max(entry?.path.strip_suffix(".json").and_then(|number| number.parse().ok()));
+        }
+        let Some(number) = newest else { return Ok(()) };
+        let claim = self.read_claim(spec, number)?;
+        if claim.source != spec.from {
+            let cause = format!("it has the records of {}; choose another name", claim.source);
+            return Err(Error::new(Kind::Conflict, format!("cannot write to {}: {cause}", spec.to)));
+        }
+        self.is_unfinished = claim.has_rows && find(&*open(spec, self.data_file(number))?)?.is_none();
+        self.newest = Some((number, claim));
+        Ok(())
+    }
+
+    /// Returns the position up to which the data files are complete.
+    pub(super) fn position(&self) -> Option<String> {
+        let (_, claim) = self.newest.as_ref()?;
+        if self.is_unfinished { claim.start.clone() } else { Some(claim.end.clone()) }
+    }
+
+    pub(super) fn unfinished_end(&self) -> Option<&str> {
+        self.newest.as_ref().filter(|_| self.is_unfinished).map(|(_, claim)| claim.end.as_str())
+    }
+
+    /// Writes the next data file, or the unfinished one. `batch` is the source of `spec`.
+    pub(super) fn write(&self, spec: &TransferSpec, batch: &Batch) -> Result<Summary, Error> {
+        let number = self.newest.as_ref().map_or(0, |(number, _)| *number) + u64::from(!self.is_unfinished);
+        if self.is_unfinished && !batch.is_last() {
+            let cause = "its records no longer fit in one batch; run the transfer again";
+            return Err(Error::new(
+                Kind::Unavailable,
+                format!("cannot write {}: {cause}", self.data_file(number)),
+            ));
+        }
+        let claim = || if self.is_unfinished { Ok(()) } else { self.claim(spec, number, batch) };
+        if !batch.has_rows() && !self.is_unfinished {
+            return claim().map(|()| Summary::default());
+        }
+        table_copy::export(&TransferSpec { to: self.data_file(number), ..spec.clone() }, |local| {
+            claim()?;
+            // If another transfer was faster, its file has the same records, perhaps in another order.
+            let options = Options { replace: false, ..local.options.clone() };
+            modes::files(
+                &TransferSpec { options, report: Report::default(), ..local.clone() },
+                &Counts::default(),
+            )
+        })
+    }
+
+    /// Creates a position file, unless another transfer has created it for other records.
+    fn claim(&self, spec: &TransferSpec, number: u64, batch: &Batch) -> Result<(), Error> {
+        let (source, start, end) = (spec.from.clone(), batch.start.clone(), batch.end().to_owned());
+        let claim = Claim { source, start, end, has_rows: batch.has_rows() };
+        let text = serde_json::to_vec(&claim).map_err(|error| Error::invalid(error.to_string()))?;
+        let entry = Entry { size: text.len() as u64, ..Entry::at(position_name(number).into_bytes()) };
+        location::directory_sink(spec, &self.positions())?.put(&entry, &text, None)?;
+        if self.read_claim(spec, number)? == claim {
+            return Ok(());
+        }
+        let cause = "another transfer has written the next file; run them one after the other";
+        Err(Error::new(Kind::Conflict, format!("cannot write to {}: {cause}", spec.to)))
+    }
+
+    fn read_claim(&self, spec: &TransferSpec, number: u64) -> Result<Claim, Error> {
+        let location = self.positions() + &position_name(number);
+        let damaged = |cause: &dyn std::fmt::Display| {
+            Error::new(
+                Kind::Rejected,
+                format!("cannot read {location}: {cause}; restore it, or write to a new directory"),
+            )
+        };
+        let file = open(spec, location.clone())?;
+        let entry = find(&*file)?.ok_or_else(|| damaged(&"it is missing"))?;
+        serde_json::from_reader(table_copy::reader(&*file, entry)).map_err(|error| {
+            if error.is_io() { Error::from_read(io::Error::from(error)) } else { damaged(&error) }
+        })
+    }
+
+    fn positions(&self) -> String {
+        format!("{}_positions/{}{}/", self.location, self.stem, self.extension)
+    }
+
+    fn data_file(&self, number: u64) -> String {
+        format!("{}{}-{number:010}{}", self.location, self.stem, self.extension)
+    }
+}
+
+fn position_name(number: u64) -> String {
+    format!("{number:010}.json")
+}
+
+fn open(spec: &TransferSpec, location: String) -> Result<Box<dyn Source>, Error> {
+    location::source(&TransferSpec { from: location, ..spec.clone() })
+}
+
+/// Returns the entry of a single file, if it exists.
+fn find(file: &dyn Source) -> Result<Option<Entry>, Error> {
+    empty_if_missing(file.list(Prune::default())).next().transpose()
+}

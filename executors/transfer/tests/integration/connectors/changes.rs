@@ -1,0 +1,142 @@
+//! MongoDB's change streams, on a replica set.
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::json;
+
+use super::{Fixture, kill_when};
+use crate::databases::servers::Databases;
+use crate::search::server::{Product, SearchServer};
+use crate::support::wait_for;
+
+const CHANGES: &str = "rows merge\nchanges true";
+
+fn replica_set() -> Result<Option<Fixture>> {
+    let arguments = ["--replSet=rs", "--oplogSize=1", "--syncdelay=1"].map(String::from);
+    let Some(fixture) = Fixture::start()?.map_or(Ok(None), |fixture| fixture.start_mongodb(&arguments))?
+    else {
+        return Ok(None);
+    };
+    let port = fixture.mongod.as_ref().context("no server")?.port;
+    let members = format!("[{{'_id': 0, 'host': '127.0.0.1:{port}'}}]");
+    fixture.python(&format!(
+        "db.client.admin.command('replSetInitiate', {{'_id': 'rs', 'members': {members}}})"
+    ))?;
+    wait_for("a primary", || fixture.python("assert db.command('hello')['isWritablePrimary']").ok())?;
+    Ok(Some(fixture))
+}
+
+#[test]
+fn every_kind_of_change_reaches_every_kind_of_destination() -> Result<()> {
+    let (Some(fixture), Some(databases), Some(search)) =
+        (replica_set()?, Databases::start()?, SearchServer::start(Product::OpenSearch)?)
+    else {
+        return Ok(());
+    };
+    fixture.workspace.connect("search", &search.connection(""))?;
+    let maria = format!("kind=mysql\nendpoint=127.0.0.1:{}/shop\naccount=berth", databases.mariadb.port);
+    fixture.workspace.connect("maria", &format!("{maria}\n\nit's \\ secret\n"))?;
+    let copy_all = |rows: u32, deleted: u32| {
+        ["pg://crm/a", "mysql://maria/a", "es://search/a", "mongodb://docs/b"].into_iter().try_for_each(
+            |to| {
+                let options = format!("{CHANGES}\nverify read_back\nquery {{\"n\": {{\"$gte\": 0}}}}");
+                fixture
+                    .copy("mongodb://docs/a", to, &options)?
+                    .expect(0, "")?
+                    .expect_output("rows", rows)?
+                    .expect_output("deleted", deleted)
+                    .map(drop)
+            },
+        )
+    };
+    fixture
+        .python("db.a.insert_many([{'_id': n, 'n': n, 'note': 'x', 'never': None} for n in range(1, 7)])")?;
+    copy_all(6, 0)?;
+    fixture.python(
+        "with db.client.start_session() as session, session.start_transaction():
+            db.a.update_one({'_id': 1}, {'$inc': {'n': 2**40}, '$unset': {'note': 1}}, session=session)
+            db.a.delete_one({'_id': 2}, session=session)
+        db.a.replace_one({'_id': 3}, {'n': 30})
+        db.a.update_one({'_id': 4}, {'$set': {'n': -1}})
+        db.a.delete_one({'_id': 5})
+        db.a.insert_many([{'_id': 5, 'n': 50}, {'_id': 7, 'n': 7}])
+        db.other.insert_one({})",
+    )?;
+    copy_all(4, 2)?;
+    copy_all(0, 0)?;
+
+    let expected = "1:1099511627777 3:30 5:50 6:6:x 7:7";
+    ensure!(
+        fixture.sql("SELECT string_agg(concat_ws(':', _id, n, note), ' ' ORDER BY _id) FROM a")? == expected
+    );
+    let found = databases
+        .maria("SELECT group_concat(concat_ws(':', _id, n, note) ORDER BY _id SEPARATOR ' ') FROM a")?;
+    ensure!(found == expected, "{found}");
+    ensure!(search.count("a", "*")? == 5 && search.count("a", "note:x")? == 1);
+    ensure!(search.get("/a/_source/3")?["n"] == json!(30));
+    fixture
+        .python("assert list(db.b.find().sort('_id')) == list(db.a.find({'n': {'$gte': 0}}).sort('_id'))")
+        .map(drop)
+}
+
+#[test]
+fn broken_history_is_an_error_until_the_table_is_dropped() -> Result<()> {
+    let Some(fixture) = replica_set()? else { return Ok(()) };
+    let copy = || fixture.copy("mongodb://docs/a", "pg://crm/a", CHANGES);
+    let start_over =
+        || fixture.sql("DROP TABLE a").and_then(|_| copy()?.expect(0, "")?.expect_output("rows", 1));
+    fixture.python("db.a.insert_one({'n': 1})")?;
+    copy()?.expect(0, "")?;
+    fixture.python("db.a.update_one({}, {'$set': {'n': 'one'}})")?;
+    copy()?.expect(79, "`n` is text, but was int32 before")?;
+    start_over()?;
+    fixture.python("db.a.rename('b'); db.b.rename('a')")?;
+    copy()?.expect(79, "the event `rename` has ended")?;
+    start_over()?;
+    fixture.python("db.a.drop()")?;
+    copy()?.expect(66, "the collection does not exist")?;
+    fixture.python("db.a.insert_one({'n': 1})")?;
+    copy()?.expect(79, "was dropped or replaced")?;
+    start_over()?;
+
+    let now = fixture.python("print(repr(db.command('ping')['operationTime']), end='')")?;
+    let fill = format!(
+        "db.filler.insert_one({{'x': 'x' * 2**20}}); assert db.client.local.oplog.rs.find_one()['ts'] > {now}"
+    );
+    wait_for("the oplog to roll over", || fixture.python(&fill).ok())?;
+    copy()?.expect(79, "the oplog no longer has the changes")?;
+    start_over().map(drop)
+}
+
+#[test]
+fn killed_loads_leave_nothing_missing_or_stale() -> Result<()> {
+    let Some(fixture) = replica_set()? else { return Ok(()) };
+    fixture.python("db.a.insert_many([{'_id': n, 'round': -1} for n in range(500)])")?;
+    fixture.sql("CREATE TABLE a (_id bigint PRIMARY KEY, round bigint)")?;
+    for round in 0..20 {
+        fixture.python(&format!(
+            "db.a.delete_one({{'_id': {round}}}); db.a.insert_one({{'_id': 500 + {round}}})
+        db.a.update_many({{'_id': {{'$gte': {round} * 20}}}}, {{'$set': {{'round': {round}}}}})"
+        ))?;
+        let (slow, moment) = match round % 3 {
+            2 => ("", format!("SELECT count(*) FROM a WHERE round = {round}")),
+            _ => {
+                ("max_rate 1000", "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'COPY%'".to_owned())
+            }
+        };
+        let mut command =
+            fixture.workspace.command(&format!("from mongodb://docs/a\nto pg://crm/a\n{CHANGES}\n{slow}"))?;
+        kill_when(&mut command, || fixture.sql(&moment).is_ok_and(|count| count != "0"))?;
+    }
+    fixture.copy("mongodb://docs/a", "pg://crm/a", CHANGES)?.expect(0, "")?;
+    let expected =
+        fixture.python("print(*(f\"{d['_id']}:{d['round']}\" for d in db.a.find().sort('_id')), end='')")?;
+    ensure!(fixture.sql("SELECT string_agg(concat(_id, ':', round), ' ' ORDER BY _id) FROM a")? == expected);
+    Ok(())
+}
+
+#[test]
+fn standalone_server_is_rejected() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.python("db.a.insert_one({})")?;
+    fixture.copy("mongodb://docs/a", "pg://crm/a", CHANGES)?.expect(64, "run it as a replica set").map(drop)
+}

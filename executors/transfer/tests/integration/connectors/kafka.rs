@@ -1,0 +1,320 @@
+//! Kafka as a source and a destination, checked with its Java client.
+//!
+//! `BERTH_TEST_KAFKA` is the directory of the JAR files. One test runs all cases against one broker, or those whose
+//! name contains `BERTH_TEST_CASE`.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::ops::Range;
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+
+use super::{Fixture, kill_when};
+use crate::support::{PrivateCa, Run};
+use broker::Broker;
+
+mod broker;
+
+type Case = fn(&Fixture, &Broker) -> Result<()>;
+
+#[test]
+fn transfers_with_kafka() -> Result<()> {
+    let cases: [(&str, Case); 11] = [
+        ("committed", only_committed_records_are_appended_once),
+        ("merge", merge_keeps_the_latest_record_and_applies_tombstones),
+        ("malformed", malformed_records_are_skipped_only_with_bad_rows),
+        ("lost", lost_position_is_an_error_until_the_table_is_dropped),
+        ("files", files_continue_after_the_newest_position),
+        ("batches", large_range_is_committed_in_batches),
+        ("killed reads", killed_reads_leave_nothing_missing_or_duplicated),
+        ("rows", rows_become_keyed_records_once_per_run),
+        ("killed writes", killed_writes_leave_nothing_missing_or_duplicated),
+        ("relay", topic_keeps_the_position_of_another_stream),
+        ("security", authenticates_and_verifies_the_broker),
+    ];
+    let (Some(fixture), Some(broker)) = (Fixture::start()?, Broker::start()?) else { return Ok(()) };
+    broker.connect(&fixture.workspace)?;
+    let filter = std::env::var("BERTH_TEST_CASE").unwrap_or_default();
+    let cases = cases.iter().filter(|(name, _)| name.contains(&filter));
+    let failures: Vec<String> = cases
+        .filter_map(|(name, case)| Some(format!("{name}: {:?}", case(&fixture, &broker).err()?)))
+        .collect();
+    ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
+    Ok(())
+}
+
+/// Returns records with the key `n` and the value `{"n": n}`, spread over some partitions.
+fn numbered(numbers: Range<u32>, partitions: u32) -> Value {
+    numbers.map(|n| json!([n % partitions, n.to_string(), json!({ "n": n }).to_string()])).collect()
+}
+
+/// Checks that a table has each number below `count` once.
+fn ensure_numbers(fixture: &Fixture, table: &str, count: u32) -> Result<()> {
+    let found = fixture
+        .sql(&format!("SELECT concat_ws(' ', count(*), count(DISTINCT n), max(n) + 1) FROM {table}"))?;
+    ensure!(found == format!("{count} {count} {count}"), "{table} has {found} instead of {count}");
+    Ok(())
+}
+
+fn only_committed_records_are_appended_once(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    let copy = || fixture.copy("kafka://bus/events", "pg://crm/events", "rows append\nverify read_back");
+    copy()?.expect(66, "the topic does not exist")?;
+    broker.call(&json!(["create", "events", 2]))?;
+    copy()?.expect(0, "")?.expect_output("rows", 0)?;
+    let value =
+        r#"{"n": 0, "price": 0.5, "big": 12345678901234567890.5, "ok": true, "tags": ["a"], "_key": "x"}"#;
+    broker.send("events", &json!([[0, "a\0", value]]))?;
+    broker.call(&json!(["begin", "events", numbered(100..110, 2)]))?;
+    broker.call(&json!(["abort", "events"]))?;
+    broker.call(&json!(["begin", "events", numbered(1..5, 2)]))?;
+    copy()?.expect(0, "")?.expect_output("rows", 1)?;
+    let row = fixture
+        .sql("SELECT to_jsonb(e) - '_timestamp' FROM events e WHERE _timestamp > now() - interval '1 day'")?;
+    let expected = r#"{"n": 0, "ok": true, "big": 12345678901234567890.5, "_key": "\\x6100", "tags": ["a"], "price": 0.5, "_offset": 0, "_headers": [["origin", "test"]], "_partition": 0, "value._key": "x"}"#;
+    ensure!(row == expected, "{row}");
+
+    broker.call(&json!(["commit", "events"]))?;
+    broker.call(&json!(["grow", "events", 3]))?;
+    broker.send("events", &numbered(5..11, 3))?;
+    // This gives the table new files, but keeps its rows.
+    fixture.sql("VACUUM FULL events")?;
+    copy()?.expect(0, "")?.expect_output("rows", 10)?;
+    copy()?.expect(0, "")?.expect_output("rows", 0)?;
+    ensure_numbers(fixture, "events", 11)
+}
+
+fn merge_keeps_the_latest_record_and_applies_tombstones(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    let copy = || fixture.copy("kafka://bus/users", "pg://crm/users", "rows merge\nrename _key=id");
+    let users = || fixture.sql("SELECT string_agg(concat(id, n, note), ' ' ORDER BY id) FROM users");
+    broker.call(&json!(["create", "users", 1]))?;
+    let first = r#"{"n": 1, "note": "x"}"#;
+    broker.send(
+        "users",
+        &json!([[0, "a", r#"{"n": 0}"#], [0, "a", first], [0, "b'", first], [0, "c", first], [0, "c", null]]),
+    )?;
+    copy()?.expect(0, "")?;
+    ensure!(users()? == "a1x b'1x");
+    broker
+        .send("users", &json!([[0, "a", r#"{"n": 2}"#], [0, "b'", null], [0, "d", null], [0, "d", first]]))?;
+    copy()?.expect(0, "1 deleted")?.expect_output("rows", 2)?;
+    ensure!(users()? == "a2 d1x");
+
+    fixture.sql("CREATE TABLE by_n (n bigint PRIMARY KEY)")?;
+    let by_value = fixture.copy("kafka://bus/users", "pg://crm/by_n", "rows merge\nnew_columns ignore")?;
+    by_value.expect(64, "its primary key is not the key of the source").map(drop)
+}
+
+fn malformed_records_are_skipped_only_with_bad_rows(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    let copy = |limit: u32| {
+        fixture.copy("kafka://bus/mixed", "pg://crm/mixed", &format!("rows append\nbad_rows {limit}"))
+    };
+    broker.call(&json!(["create", "mixed", 1]))?;
+    broker.send("mixed", &numbered(0..1, 1))?;
+    copy(0)?.expect(0, "")?;
+    let values = [
+        json!("{"),
+        json!("[1]"),
+        Value::Null,
+        json!(r#"{"n": "1"}"#),
+        json!(r#"{"n": 0.5}"#),
+        json!(r#"{"n": 1}"#),
+    ];
+    broker.send("mixed", &values.iter().map(|value| json!([0, null, value])).collect())?;
+    copy(0)?.expect(79, "offset 2 of partition 0: the value is not JSON")?;
+    copy(4)?.expect(79, "0.5")?;
+    copy(5)?.expect(0, "tombstone")?.expect_output("rows", 1)?;
+    copy(0)?.expect(0, "")?;
+    ensure_numbers(fixture, "mixed", 2)
+}
+
+fn lost_position_is_an_error_until_the_table_is_dropped(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    let copy = || fixture.copy("kafka://bus/short", "pg://crm/short", "rows append");
+    broker.call(&json!(["create", "short", 1]))?;
+    broker.send("short", &numbered(0..2, 1))?;
+    copy()?.expect(0, "")?;
+    // Deleting what was read, including the commit marker, is harmless.
+    broker.call(&json!(["truncate", "short", 3]))?;
+    broker.send("short", &numbered(2..4, 1))?;
+    copy()?.expect(0, "")?.expect_output("rows", 2)?;
+    broker.send("short", &numbered(4..8, 1))?;
+    broker.call(&json!(["truncate", "short", 8]))?;
+    copy()?.expect(79, "offsets 6 to 7 of partition 0 were deleted before they were read")?;
+    fixture.sql("DROP TABLE short")?;
+    copy()?.expect(0, "")?.expect_output("rows", 2)?;
+
+    broker.call(&json!(["drop", "short"]))?;
+    broker.call(&json!(["create", "short", 1]))?;
+    broker.send("short", &numbered(0..20, 1))?;
+    copy()?.expect(79, "the topic was created again")?;
+    fixture.sql("TRUNCATE short")?;
+    copy()?.expect(0, "")?;
+    ensure_numbers(fixture, "short", 20)
+}
+
+fn files_continue_after_the_newest_position(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    broker.call(&json!(["create", "logs", 2]))?;
+    for round in 0..3 {
+        broker.send("logs", &numbered(round * 10..round * 10 + 10, 2))?;
+        for to in ["$DIR/lake/", "$DIR/lake/part.csv.gz", "$DIR/parquet/part.parquet"] {
+            fixture.copy("kafka://bus/logs", to, "verify read_back")?.expect(0, "")?;
+        }
+        if round == 1 {
+            // As if the transfer had been killed between the position and the data.
+            fs::remove_file(fixture.workspace.path("lake/logs-0000000002.ndjson"))?;
+        }
+    }
+    fixture.copy("kafka://bus/logs", "$DIR/lake/", "")?.expect(0, "")?.expect_output("rows", 0)?;
+    broker.call(&json!(["create", "other", 1]))?;
+    fixture.copy("kafka://bus/other", "$DIR/lake/logs.ndjson", "")?.expect(73, "choose another name")?;
+    let check = "import csv, glob, gzip, json
+        lines = [sorted(json.loads(line)['n'] for line in open(f)) for f in sorted(glob.glob('lake/*.ndjson'))]
+        assert lines == [list(range(n, n + 10)) for n in (0, 10, 20)], lines
+        rows = [row for f in glob.glob('lake/part-*.csv.gz') for row in csv.DictReader(gzip.open(f, 'rt'))]
+        assert sorted(int(row['n']) for row in rows) == list(range(30))
+        assert sorted(pq.read_table('parquet')['n'].to_pylist()) == list(range(30))";
+    fixture.python(check).map(drop)
+}
+
+fn large_range_is_committed_in_batches(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    // Long keys fill a batch quickly. Each of them is deleted, so that only the last records become rows.
+    let tombstones = (0..400).map(|n| json!([0, format!("{n}{}", "k".repeat(50_000)), null]));
+    broker.call(&json!(["create", "large", 1]))?;
+    broker.send("large", &numbered(0..5, 1))?;
+    broker.send("large", &tombstones.collect())?;
+    broker.send("large", &numbered(3..8, 1))?;
+    // Two keys are in both batches.
+    let copy = fixture.copy("kafka://bus/large", "pg://crm/large", "rows merge")?;
+    copy.expect(0, "400 deleted")?.expect_output("rows", 10)?;
+    ensure_numbers(fixture, "large", 8)
+}
+
+fn killed_reads_leave_nothing_missing_or_duplicated(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    const STEP: u32 = 200;
+    let (to_table, to_files) = ("to pg://crm/killed\nrows append\nnew_columns ignore", "to $DIR/killed/");
+    let command = |to: &str| fixture.workspace.command(&format!("from kafka://bus/killed\n{to}\n"));
+    // Without a primary key, nothing but the position prevents duplicates.
+    fixture.sql("CREATE TABLE killed (n bigint)")?;
+    broker.call(&json!(["create", "killed", 3]))?;
+    for round in 0..20 {
+        broker.send("killed", &numbered(round * STEP..(round + 1) * STEP, 3))?;
+        let moment = match round % 2 {
+            0 => "SELECT count(*) FROM pg_locks WHERE relation = 'killed'::regclass AND mode = 'RowExclusiveLock'".to_owned(),
+            _ => format!("SELECT count(*) FROM killed WHERE n = {}", round * STEP),
+        };
+        let slow = if round % 2 == 0 { "\nmax_rate 5000" } else { "" };
+        kill_when(&mut command(&format!("{to_table}{slow}"))?, || {
+            fixture.sql(&moment).is_ok_and(|count| count != "0")
+        })?;
+        let claim = fixture.workspace.path(format!("killed/_positions/killed.ndjson/{:010}.json", round + 1));
+        kill_when(&mut command(to_files)?, || claim.exists())?;
+    }
+    for to in [to_table, to_files] {
+        Run::of(&mut command(to)?)?.expect(0, "")?;
+    }
+    ensure_numbers(fixture, "killed", 20 * STEP)?;
+    fixture.copy("$DIR/killed/", "pg://crm/killed", "include *.ndjson\nnew_columns ignore")?.expect(0, "")?;
+    ensure_numbers(fixture, "killed", 20 * STEP)
+}
+
+fn rows_become_keyed_records_once_per_run(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    fixture.sql(
+        "CREATE TABLE orders (id int PRIMARY KEY, at timestamptz, total numeric, paid bool, data jsonb, ratio float8);
+        INSERT INTO orders VALUES (1, '2026-01-31 02:00:00.5+00', 1.50, true, '{\"a\": 1}', NULL), (2, NULL, 0, NULL, NULL, 'NaN')",
+    )?;
+    let run = |id: &str, options: &str| {
+        let spec = format!("from pg://crm/orders\nto kafka://bus/orders\nrows append\n{options}");
+        Run::of(fixture.workspace.command(&spec)?.env("BERTH_RUN_ID", id))
+    };
+    run("1", "")?.expect(79, "`NaN` in column `ratio` does not fit JSON")?;
+    run("1", "bad_rows 1")?.expect(0, "")?.expect_output("rows", 1)?;
+    run("1", "bad_rows 1")?.expect(0, "")?.expect_output("rows", 0)?;
+    let value =
+        r#"{"id":1,"at":"2026-01-31T02:00:00.5Z","total":1.50,"paid":true,"data":{"a": 1},"ratio":null}"#;
+    let found = broker.read("orders")?;
+    ensure!(found == [(Some("1".to_owned()), Some(value.to_owned()))], "{found:?}");
+    run("2", "bad_rows 1")?.expect(0, "")?;
+    ensure!(broker.read("orders")?.len() == 2);
+
+    let incremental = "rows merge\nnewer_by id\nlookback 0\ndrop ratio";
+    for rows in [2, 1] {
+        fixture
+            .copy("pg://crm/orders", "kafka://bus/latest", incremental)?
+            .expect(0, "")?
+            .expect_output("rows", rows)?;
+    }
+
+    // That topic is compacted, so the broker refuses records without a key.
+    let keyless = fixture.copy("pg://crm", "kafka://bus/latest", "rows append\nquery SELECT 1 AS n")?;
+    keyless.expect(79, "whether it requires keys")?;
+
+    // The receipts end with the topic.
+    broker.call(&json!(["drop", "orders"]))?;
+    broker.call(&json!(["create", "orders", 1]))?;
+    run("1", "bad_rows 1")?.expect(0, "")?.expect_output("rows", 1).map(drop)
+}
+
+fn killed_writes_leave_nothing_missing_or_duplicated(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    const ROWS: usize = 6_000;
+    fixture.sql(&format!(
+        "CREATE TABLE source AS SELECT n, repeat('x', 100) AS note FROM generate_series(1, {ROWS}) n;
+        ALTER TABLE source ADD PRIMARY KEY (n)"
+    ))?;
+    broker.call(&json!(["create", "sink", 3]))?;
+    let command = || {
+        let mut command =
+            fixture.workspace.command("from pg://crm/source\nto kafka://bus/sink\nrows append\n")?;
+        command.env("BERTH_RUN_ID", "1");
+        anyhow::Ok(command)
+    };
+    let size =
+        || broker.call(&json!(["size", "sink"])).ok().and_then(|size| size.as_u64()).unwrap_or_default();
+    for _ in 0..20 {
+        // The markers that abort the previous attempt take an offset in each partition.
+        let before = size() + 3;
+        kill_when(&mut command()?, || size() > before)?;
+    }
+    Run::of(&mut command()?)?.expect(0, "")?;
+    let records = broker.read("sink")?;
+    ensure!(size() > 2 * ROWS as u64, "no attempt was killed in its transaction");
+    ensure!(
+        records.len() == ROWS && BTreeSet::from_iter(&records).len() == ROWS,
+        "{} records",
+        records.len()
+    );
+    Ok(())
+}
+
+fn topic_keeps_the_position_of_another_stream(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    let options = "rows merge\ndrop _partition\ndrop _offset\ndrop _timestamp\ndrop _headers\nrename _key=id";
+    let copy = || fixture.copy("kafka://bus/first", "kafka://bus/second", options);
+    broker.call(&json!(["create", "first", 1]))?;
+    broker.send("first", &numbered(0..1, 1))?;
+    copy()?.expect(0, "")?;
+    broker.send("first", &json!([[0, "0", null]]))?;
+    copy()?.expect(0, "1 deleted")?;
+    copy()?.expect(0, "")?;
+    let found = json!(broker.read("second")?);
+    ensure!(found == json!([["0", r#"{"id":"0","n":0}"#], ["0", null]]), "{found}");
+    Ok(())
+}
+
+fn authenticates_and_verifies_the_broker(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    broker.call(&json!(["create", "private", 1]))?;
+    broker.send("private", &numbered(0..1, 1))?;
+    let copy = |settings: &str, password: &str| {
+        let endpoint = format!("127.0.0.1:{}", broker.secure_port);
+        fixture
+            .workspace
+            .connect("secure", &format!("kind=kafka\nendpoint={endpoint}\n{settings}\n{password}"))?;
+        fixture.copy("kafka://secure/private", "pg://crm/private", "rows append")
+    };
+    let (ann, bob) = ("account=ann\n", "account=bob\nsasl=scram-sha-512\n");
+    let trusted = broker.ca.setting();
+    copy(&format!("{ann}{trusted}"), "secret")?.expect(0, "")?.expect_output("rows", 1)?;
+    fixture.workspace.test_connection("secure")?.expect(0, "")?;
+    copy(&format!("{bob}{trusted}"), "secret")?.expect(0, "")?;
+    copy(&format!("{bob}{trusted}"), "wrong")?.expect(77, "password")?;
+    copy(&format!("{ann}{}", PrivateCa::new()?.setting()), "secret")?.expect(69, "certificate")?;
+    copy(&format!("{ann}tls=require\n"), "secret")?.expect(0, "").map(drop)
+}
