@@ -45,7 +45,8 @@ fn connection_flags(scheme: Option<&str>) -> String {
     let settings = match scheme {
         "s3" => "--account ACCESS_KEY_ID",
         "sftp" => "--endpoint HOST:PORT --account USER --host-key FINGERPRINT",
-        "pg" | "mysql" | "mongodb" => "--endpoint HOST:PORT/DATABASE --account USER",
+        "oracle" => "--endpoint HOST:PORT/SERVICE --account USER",
+        "pg" | "mysql" | "mssql" | "mongodb" => "--endpoint HOST:PORT/DATABASE --account USER",
         "es" | "hdfs" | "solr" => "--endpoint URL --account USER",
         "cassandra" => "--endpoint HOST:PORT/KEYSPACE --account USER",
         "kafka" => "--endpoint HOST:PORT --account USER",

@@ -9,6 +9,8 @@ use crate::command::{cargo, run};
 use crate::workspace;
 
 pub(crate) const MANIFEST: &str = "--manifest-path=executors/connect/Cargo.toml";
+/// The feature with which tests run the code for SQL Server and Oracle against PostgreSQL.
+const STAND_IN: &str = "--features=sql-stand-in";
 
 /// Returns the variable that makes Cargo put the binary next to `berth-transfer`.
 pub(crate) fn target_dir() -> [(&'static str, OsString); 1] {
@@ -17,13 +19,13 @@ pub(crate) fn target_dir() -> [(&'static str, OsString); 1] {
 
 pub(crate) fn lint() -> Result<()> {
     run(&mut command("fmt", &["--", "--check"]))?;
-    run(&mut command("clippy", &["--all-targets", "--", "-D", "warnings"]))
+    run(&mut command("clippy", &[STAND_IN, "--all-targets", "--", "-D", "warnings"]))
 }
 
 /// Builds the binary, and runs its unit tests.
 pub(crate) fn build_and_test() -> Result<()> {
-    run(&mut command("build", &[]))?;
-    run(&mut command("test", &[]))
+    run(&mut command("build", &[STAND_IN]))?;
+    run(&mut command("test", &[STAND_IN]))
 }
 
 fn command(subcommand: &str, arguments: &[&str]) -> Command {

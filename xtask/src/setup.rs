@@ -32,6 +32,8 @@ pub(crate) enum Prerequisite {
     Docker,
     Postgres,
     MariaDb,
+    /// Microsoft's mock of SQL Server.
+    MockMssql,
     MongoDb,
     Cassandra,
     Kafka,
@@ -123,6 +125,7 @@ impl Environment {
             Postgres => ("BERTH_TEST_POSTGRES", stores::postgres(host)?),
             MariaDb => ("BERTH_TEST_MARIADB", stores::mariadb(host)?),
             Kafka => ("BERTH_TEST_KAFKA", stores::kafka(host)?),
+            MockMssql => ("BERTH_TEST_MOCK_MSSQL", stores::mock_mssql(host)?),
             MongoDb => ("BERTH_TEST_MONGODB", stores::mongodb(host)?),
             Cassandra => ("BERTH_TEST_CASSANDRA", stores::cassandra(host)?),
             ConnectorClients => ("BERTH_TEST_CLIENTS", stores::connector_clients(host)?),

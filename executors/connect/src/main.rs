@@ -9,9 +9,13 @@ mod kafka;
 mod mongo;
 #[cfg(feature = "parquet")]
 mod parquet_file;
+#[cfg(any(feature = "mongodb", feature = "mssql", feature = "oracle"))]
+mod pem;
 mod server;
 #[cfg(any(feature = "kafka", feature = "mongodb"))]
 mod stream;
+#[cfg(feature = "sql")]
+mod sql;
 mod text;
 
 use std::process::ExitCode;
@@ -27,7 +31,7 @@ fn main() -> ExitCode {
         return ExitCode::FAILURE;
     };
     // The drivers enable two crypto providers, and rustls panics if it has to choose.
-    #[cfg(feature = "cassandra")]
+    #[cfg(any(feature = "cassandra", feature = "oracle"))]
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     match server::serve(|hello| open(&name, hello), &mut io::stdin().lock(), &mut io::stdout().lock()) {
         Ok(()) => ExitCode::SUCCESS,
@@ -49,6 +53,12 @@ fn open(name: &str, hello: &Hello) -> Result<Box<dyn Connector>, Error> {
         "kafka" => Ok(Box::new(kafka::Kafka::open(hello)?)),
         #[cfg(feature = "mongodb")]
         "mongodb" => Ok(Box::new(mongo::Mongo::open(hello)?)),
+        #[cfg(feature = "mssql")]
+        "mssql" => sql::mssql::open(hello),
+        #[cfg(feature = "oracle")]
+        "oracle" => sql::oracle::open(hello),
+        #[cfg(feature = "sql-stand-in")]
+        "sql-stand-in" => sql::stand_in::open(hello),
         #[cfg(feature = "parquet")]
         "parquet" => Ok(Box::new(parquet_file::Parquet::open(hello))),
         _ => Err(Error::invalid(format!("berth-connect lacks `{name}`; install the build of this release"))),

@@ -127,7 +127,7 @@ const PROVIDERS: [Provider; 20] = {
         row(Auth::Key, "key", AZURE, &[], &[]),
         row(Auth::Key, "key", AWS, &["account"], &[]),
         row(Auth::Key, "key", DATABASES, &[], &["account"]),
-        row(Auth::Key, "key", &[Store::Sftp], &[], &[]),
+        row(Auth::Key, "key", &[Store::Sftp, Store::SqlServer, Store::Oracle], &[], &[]),
         row(Auth::ClientSecret, "client-secret", AZURE, &["tenant_id", "client_id"], &["authority"]),
         row(Auth::WorkloadIdentity, "workload-identity", AZURE, &[], &["tenant_id", "client_id", "token_file", "authority"]),
         row(Auth::ManagedIdentity, "managed-identity", AZURE, &[], &["client_id", "authority"]),
@@ -150,9 +150,12 @@ const PROVIDERS: [Provider; 20] = {
 /// Returns the settings that locate a store, whatever the provider.
 fn store_settings(store: Store) -> &'static [&'static str] {
     match store {
-        Store::Azure | Store::AzureTable | Store::Postgres | Store::Mysql => {
-            &["account", "endpoint", "tls", "ca", "client_cert"]
-        }
+        Store::Azure
+        | Store::AzureTable
+        | Store::Postgres
+        | Store::Mysql
+        | Store::SqlServer
+        | Store::Oracle => &["account", "endpoint", "tls", "ca", "client_cert"],
         Store::S3 => &["endpoint", "region", "tls", "ca", "client_cert"],
         Store::Gcs | Store::Hdfs | Store::Search | Store::Solr => &["endpoint", "tls", "ca", "client_cert"],
         Store::Mongodb | Store::Cassandra => &["endpoint", "tls", "ca", "client_cert"],
@@ -275,7 +278,9 @@ pub fn check(kind: &str, settings: &Settings) -> Result<(), Error> {
     let auth = check_provider(store, settings)?;
     let required: &[&str] = match store {
         Store::Azure | Store::AzureTable if get(settings, "endpoint").is_none() => &["account"],
-        Store::Postgres | Store::Mysql | Store::Sftp => &["endpoint", "account"],
+        Store::Postgres | Store::Mysql | Store::SqlServer | Store::Oracle | Store::Sftp => {
+            &["endpoint", "account"]
+        }
         Store::Search | Store::Solr | Store::Mongodb | Store::Kafka => &["endpoint"],
         Store::Hdfs | Store::Cassandra => &["endpoint"],
         Store::Connector => &["program"],

@@ -14,6 +14,9 @@ pub enum Store {
     Hdfs,
     Postgres,
     Mysql,
+    /// SQL Server or Azure SQL.
+    SqlServer,
+    Oracle,
     AzureTable,
     /// Elasticsearch or OpenSearch.
     Search,
@@ -28,7 +31,7 @@ pub enum Store {
 impl Store {
     /// The stores that are reached through a connection, by URL scheme. The scheme is also the connection's
     /// `kind`.
-    pub const SCHEMES: [(&str, Store); 14] = [
+    pub const SCHEMES: [(&str, Store); 16] = [
         ("az", Store::Azure),
         ("s3", Store::S3),
         ("gs", Store::Gcs),
@@ -36,6 +39,8 @@ impl Store {
         ("hdfs", Store::Hdfs),
         ("pg", Store::Postgres),
         ("mysql", Store::Mysql),
+        ("mssql", Store::SqlServer),
+        ("oracle", Store::Oracle),
         ("aztable", Store::AzureTable),
         ("es", Store::Search),
         ("solr", Store::Solr),
@@ -77,7 +82,15 @@ impl Store {
 
     /// Returns whether another process reaches the store, through the connector protocol.
     pub fn has_connector(self) -> bool {
-        matches!(self, Store::Mongodb | Store::Cassandra | Store::Kafka | Store::Connector)
+        matches!(
+            self,
+            Store::SqlServer
+                | Store::Oracle
+                | Store::Mongodb
+                | Store::Cassandra
+                | Store::Kafka
+                | Store::Connector
+        )
     }
 
     pub fn is_sql(self) -> bool {
@@ -102,6 +115,8 @@ impl Store {
             Store::Hdfs => "HDFS",
             Store::Postgres => "PostgreSQL",
             Store::Mysql => "MySQL",
+            Store::SqlServer => "SQL Server",
+            Store::Oracle => "Oracle",
             Store::AzureTable => "Azure Table Storage",
             Store::Search => "a search index",
             Store::Solr => "Solr",

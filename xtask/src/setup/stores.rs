@@ -1,12 +1,12 @@
 //! Finds or installs the servers that the transfer tests run against. The tests start the servers themselves.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result};
 
 use super::{Venv, packages};
-use crate::command::{command, find, quiet};
+use crate::command::{cargo, command, find, quiet};
 use crate::host::Host;
 
 /// The Azure Storage emulator.
@@ -20,8 +20,8 @@ const RCLONE: &str = "rclone=1.73.3";
 const MONGODB: &str = "mongodb=8.0";
 const KAFKA: &str = "org.apache.kafka:kafka_2.13:4.1.1";
 const CASSANDRA: &str = "org.apache.cassandra:cassandra-all:5.0.5";
-/// The independent clients with which tests inspect the stores of connectors.
-const CONNECTOR_CLIENTS: [&str; 3] = ["cqlsh>=6.2,<7", "pymongo>=4.10,<5", "pyarrow>=21"];
+/// The independent clients with which tests inspect the stores of connectors, and a parser of SQL.
+const CONNECTOR_CLIENTS: [&str; 4] = ["cqlsh>=6.2,<7", "pymongo>=4.10,<5", "pyarrow>=21", "sqlfluff>=4.5,<5"];
 
 pub(super) fn sshd(host: &Host) -> Result<PathBuf> {
     host.require(&[("sshd", "openssh-server")])?;
@@ -53,6 +53,18 @@ pub(super) fn mariadb(host: &Host) -> Result<PathBuf> {
         ("my_print_defaults", "mariadb-client-core"),
     ])?;
     find("mariadbd").context("cannot find mariadbd")
+}
+
+/// Builds the program that serves canned responses with Microsoft's mock of SQL Server.
+pub(super) fn mock_mssql(host: &Host) -> Result<PathBuf> {
+    host.require(&[("pkg-config", "pkg-config")])?;
+    if !Path::new("/usr/include/openssl/ssl.h").exists() {
+        host.install("OpenSSL's headers", &["libssl-dev"])?;
+    }
+    let dir = packages::cache().join("mock-mssql");
+    let manifest = "--manifest-path=executors/connect/tests/mock-mssql/Cargo.toml";
+    quiet(cargo(&["build", "--locked", manifest, "--target-dir"]).arg(&dir))?;
+    Ok(dir.join("debug/mock-mssql"))
 }
 
 pub(super) fn mongodb(host: &Host) -> Result<PathBuf> {

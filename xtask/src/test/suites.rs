@@ -124,7 +124,7 @@ pub(super) const SUITES: &[Suite] = &[
             other("connectors: berth-connect", &[], |_| connect::build_and_test()),
             tests(
                 "connectors: transfers",
-                &[Cassandra, MongoDb, Kafka, Postgres, MariaDb, OpenSearch, ConnectorClients],
+                &[Cassandra, MockMssql, MongoDb, Kafka, Postgres, MariaDb, OpenSearch, ConnectorClients],
                 "integration",
                 &["connectors::"],
             ),

@@ -103,6 +103,10 @@ pub(crate) enum Kind {
     Pg,
     /// MySQL or MariaDB: mysql://
     Mysql,
+    /// SQL Server or Azure SQL (preview, never run against a real server): mssql://
+    Mssql,
+    /// Oracle (preview, never run against a real server): oracle://
+    Oracle,
     /// Azure Table Storage: aztable://
     Aztable,
     /// Elasticsearch or OpenSearch: es://

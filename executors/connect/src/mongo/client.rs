@@ -1,16 +1,13 @@
 //! Connects to MongoDB, and classifies the driver's errors.
 
-use std::io::Write as _;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD as BASE64;
 use berth_connector::{Connection, Error, ErrorKind};
 use mongodb::error::{self, WriteFailure};
 use mongodb::options::{AuthMechanism, ClientOptions, Credential, Tls, TlsOptions, WriteConcern};
 use mongodb::sync::{Client, Database};
-use tempfile::NamedTempFile;
 
+use crate::pem;
 use crate::server::Result;
 
 /// The options of a connection string that may follow the endpoint. The others contradict a setting or a guarantee.
@@ -35,8 +32,9 @@ pub(super) fn connect(connection: &Connection) -> Result<Databases> {
     options.credential = credential(connection)?;
 
     // The driver reads certificates only from files, and does so when the client is created.
-    let ca = setting("ca").map(|ca| pem_file(ca, "")).transpose()?;
-    let identity = setting("client_cert").map(|chain| pem_file(chain, &connection.client_key)).transpose()?;
+    let ca = setting("ca").map(|ca| pem::file(ca, "")).transpose()?;
+    let identity =
+        setting("client_cert").map(|chain| pem::file(chain, &connection.client_key)).transpose()?;
     let mut tls = TlsOptions::default();
     tls.allow_invalid_certificates = Some(setting("tls") == Some("require"));
     tls.ca_file_path = ca.as_ref().map(|file| file.path().to_owned());
@@ -82,16 +80,6 @@ fn credential(Connection { settings, secret, .. }: &Connection) -> Result<Option
         return Ok(None);
     }
     Ok(Some(credential))
-}
-
-/// Writes certificates, which are in base64, and a key to a file that only this user can read.
-fn pem_file(certificates: &str, key: &str) -> Result<NamedTempFile> {
-    let certificates = BASE64.decode(certificates).map_err(|_| {
-        Error::invalid("a certificate is malformed; set it again with `berth connection set`")
-    })?;
-    let written = NamedTempFile::new()
-        .and_then(|mut file| file.write_all(&[&certificates, key.as_bytes()].join(&b'\n')).map(|()| file));
-    written.map_err(|error| Error::new(ErrorKind::Disk, format!("cannot write a temporary file: {error}")))
 }
 
 /// Converts an error of the driver. See <https://www.mongodb.com/docs/manual/reference/error-codes/>.

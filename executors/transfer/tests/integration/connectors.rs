@@ -8,9 +8,12 @@ mod changes;
 mod conformance;
 mod kafka;
 mod mongodb;
+mod mssql;
+mod oracle;
 mod parquet;
 mod protocol;
 mod splits;
+mod sql;
 
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -89,11 +92,17 @@ impl Fixture {
         Ok(Some(Fixture { mongod: Some(mongod), ..self }))
     }
 
-    /// Runs a transfer. Connectors in the workspace and the example are on its `PATH`.
     fn copy(&self, from: &str, to: &str, options: &str) -> Result<Run> {
+        Run::of(&mut self.command(from, to, options)?)
+    }
+
+    /// Prepares a transfer. Connectors in the workspace and the example are on its `PATH`.
+    fn command(&self, from: &str, to: &str, options: &str) -> Result<Command> {
         let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/connector");
         let path = format!("{}:{example}:{}", self.workspace.dir().display(), env::var("PATH")?);
-        Run::of(self.workspace.command(&format!("from {from}\nto {to}\n{options}"))?.env("PATH", path))
+        let mut command = self.workspace.command(&format!("from {from}\nto {to}\n{options}"))?;
+        command.env("PATH", path);
+        Ok(command)
     }
 
     /// Runs SQL, and returns the first value of the first row.

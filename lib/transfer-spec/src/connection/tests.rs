@@ -24,6 +24,7 @@ fn accepts_complete_connections() {
         "kind=es endpoint=https://search tls=require",
         "kind=sftp account=u endpoint=h host_key=SHA256:x",
         "kind=hdfs account=u endpoint=http://a:9870,http://b:9870",
+        "kind=mssql account=u endpoint=db:1433/erp tls=require",
         "kind=mongodb account=u endpoint=a:1,b:2/crm?replicaSet=rs",
         "kind=connector program=sqlite auth=anonymous",
     ] {
@@ -54,6 +55,7 @@ fn rejects_settings_that_are_missing_or_would_be_ignored() {
         ("kind=sftp account=u endpoint=h tls=verify", "tls"),
         ("kind=hdfs account=u endpoint=https://a,http://b", "tls"),
         ("kind=hdfs auth=delegation-token endpoint=http://localhost,http://b", "endpoint"),
+        ("kind=oracle endpoint=db/ledger", "account"),
         ("kind=mongodb endpoint=user:password@db/crm", "endpoint"),
         ("kind=mongodb account=u endpoint=db/crm tls=prefer", "tls"),
         ("kind=connector program=../../bin/sh", "program"),

@@ -44,7 +44,7 @@ pub(super) trait Files: Source + Sink {}
 impl<T: Source + Sink> Files for T {}
 
 /// All supported store kinds. The first entry is the default for connections without a `kind`.
-pub(super) static KINDS: [Kind; 14] = [
+pub(super) static KINDS: [Kind; 16] = [
     Kind {
         scheme: "az",
         syntax: "CONNECTION/CONTAINER/PATH",
@@ -100,6 +100,22 @@ pub(super) static KINDS: [Kind; 14] = [
             Ok(Box::new(Mysql::open(name, connection, table, query)?))
         }),
         check: |name, connection, _| mysql::connect(connection, &format!("mysql://{name}")).map(drop),
+    },
+    Kind {
+        scheme: "mssql",
+        syntax: "CONNECTION/SCHEMA.TABLE",
+        open: Open::Table(|name, connection, table, query| {
+            Ok(Box::new(Connector::open("mssql", name, connection, table, query)?))
+        }),
+        check: |name, connection, _| Connector::check("mssql", name, connection),
+    },
+    Kind {
+        scheme: "oracle",
+        syntax: "CONNECTION/SCHEMA.TABLE",
+        open: Open::Table(|name, connection, table, query| {
+            Ok(Box::new(Connector::open("oracle", name, connection, table, query)?))
+        }),
+        check: |name, connection, _| Connector::check("oracle", name, connection),
     },
     Kind {
         scheme: "aztable",

@@ -1,6 +1,7 @@
 //! What every connector must do. To test your own, put it on `PATH` and set `BERTH_TEST_CONNECTION` to its
 //! connection file. The test overwrites the table `conformance`.
 
+use std::io::{self, Write as _};
 use std::{env, fs};
 
 use anyhow::Result;
@@ -26,7 +27,12 @@ pub(super) fn check(fixture: &Fixture, scheme: &str, connection: &str) -> Result
         fixture.copy(table, "pg://crm/returned", "new_columns ignore\ncast day=zone=UTC")?.expect(0, "")?;
         fixture.ensure_equal("expected", "returned")
     };
-    fixture.sql(SOURCE)?;
+    // These stores cannot hold some of the values, and reject their rows.
+    fixture.sql(&match scheme {
+        "mssql" => SOURCE.replace("'-Infinity'", "-1e-300"),
+        "oracle" => SOURCE.replace("'', ''", "' ', '\\x00'"),
+        _ => SOURCE.to_owned(),
+    })?;
     fixture.copy(&format!("{table}_absent"), "pg://crm/returned", "")?.expect(66, "does not exist")?;
 
     // Values survive a round trip. A store that cannot replace its rows must say so.
@@ -71,4 +77,33 @@ fn custom() -> Result<()> {
         .workspace
         .connect("own", &env::var_os("BERTH_TEST_CONNECTION").map_or_else(example, fs::read_to_string)?)?;
     check(&fixture, "connector", "own")
+}
+
+#[test]
+fn sql_stand_in() -> Result<()> {
+    super::sql::start()?.map_or(Ok(()), |fixture| check(&fixture, "connector", "sql"))
+}
+
+#[test]
+fn sql_server() -> Result<()> {
+    check_own_server("mssql", "BERTH_TEST_MSSQL")
+}
+
+#[test]
+fn oracle() -> Result<()> {
+    check_own_server("oracle", "BERTH_TEST_ORACLE")
+}
+
+/// Tests a server that the suite cannot install, if `variable` names its connection file. CI may skip this too.
+fn check_own_server(scheme: &str, variable: &str) -> Result<()> {
+    let Some(file) = env::var_os(variable) else {
+        // Unlike `eprintln!`, this is shown for a test that passes.
+        return Ok(writeln!(
+            io::stderr(),
+            "SKIPPED: conformance of {scheme}://; set {variable} to a connection file"
+        )?);
+    };
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    fixture.workspace.connect("own", &fs::read_to_string(file)?)?;
+    check(&fixture, scheme, "own")
 }

@@ -1,0 +1,273 @@
+//! A blocking session on `tiberius`, and the classification of its errors.
+
+use std::cell::RefCell;
+use std::io;
+use std::time::Duration;
+
+use berth_connector::{Connection, Error, ErrorKind, Row};
+use futures_util::TryStreamExt as _;
+use socket2::{SockRef, TcpKeepalive};
+use tiberius::error::Error as DriverError;
+use tiberius::{AuthMethod, ColumnData, Config, EncryptionLevel, QueryStream, ToSql};
+use tokio::net::TcpStream;
+use tokio::runtime::{self, Runtime};
+use tokio_util::compat::{Compat, TokioAsyncWriteCompatExt as _};
+
+use crate::server::{Emit, Result};
+use crate::sql::dialect::Session;
+use crate::sql::endpoint::{Endpoint, LOGIN_TIMEOUT};
+use crate::sql::unexpected;
+use crate::sql::value::Value;
+use crate::{pem, text};
+
+const DEFAULT_PORT: u16 = 1433;
+/// Requests have no timeout, so only probes reveal that the server is gone.
+const KEEPALIVE: Duration = Duration::from_secs(30);
+/// Overrides the server's defaults. With these, truncation and overflow are errors, and an error ends a transaction.
+const SETTINGS: &str = "SET ANSI_NULLS, ANSI_PADDING, ANSI_WARNINGS, ARITHABORT, CONCAT_NULL_YIELDS_NULL, \
+    QUOTED_IDENTIFIER, XACT_ABORT ON; SET IMPLICIT_TRANSACTIONS, NUMERIC_ROUNDABORT OFF; SET TEXTSIZE 2147483647";
+/// The function reports errors as rows.
+const DESCRIBE: &str = "SELECT name, COALESCE(system_type_name, user_type_name), collation_name, \
+    IIF(is_nullable = 0, 1, 0), error_number, error_message \
+    FROM sys.dm_exec_describe_first_result_set(@P1, NULL, 0) ORDER BY column_ordinal";
+
+type Client = tiberius::Client<Compat<TcpStream>>;
+
+pub(super) struct Tds {
+    client: RefCell<Client>,
+    runtime: Runtime,
+}
+
+pub(super) fn connect(connection: &Connection) -> Result<Tds> {
+    let setting = |name: &str| connection.settings.get(name).map(String::as_str);
+    let endpoint = Endpoint::of(connection, DEFAULT_PORT)?;
+    let mut config = Config::new();
+    config.host(endpoint.host);
+    config.port(endpoint.port);
+    config.database(endpoint.database);
+    config.authentication(AuthMethod::sql_server(endpoint.user, &connection.secret));
+    config.application_name("berth");
+    config.handshake_timeout(None);
+    // Publishing a large load takes longer than any fixed limit.
+    config.command_timeout(None);
+    match (setting("tls"), setting("ca")) {
+        (Some("disable"), _) => config.encryption(EncryptionLevel::NotSupported),
+        (Some("require"), _) => config.trust_cert(),
+        (_, Some(ca)) => config.trust_cert_ca_bundle(pem::decode(ca)?),
+        (_, None) => {}
+    }
+    let identity =
+        setting("client_cert").map(|chain| pem::file(chain, &connection.client_key)).transpose()?;
+    if let Some(file) = &identity {
+        config.client_certificate(file.path(), file.path());
+    }
+
+    let runtime =
+        runtime::Builder::new_current_thread().enable_all().build().map_err(|error| failure(error.into()))?;
+    let client = runtime.block_on(async {
+        let login = tokio::time::timeout(LOGIN_TIMEOUT, log_in(config, &endpoint)).await;
+        login.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()))
+    });
+    let session = Tds { client: RefCell::new(client.map_err(failure)?), runtime };
+    session.execute(SETTINGS)?;
+    Ok(session)
+}
+
+/// Follows one redirection, which is how the gateway of Azure SQL hands over to a database's node.
+async fn log_in(mut config: Config, endpoint: &Endpoint<'_>) -> tiberius::Result<Client> {
+    match log_in_at(config.clone(), endpoint.host, endpoint.port).await {
+        Err(DriverError::Routing { host, port }) => {
+            // The name of an instance may follow the host's.
+            let host = host.split('\\').next().unwrap_or_default();
+            config.host(host);
+            config.port(port);
+            log_in_at(config, host, port).await
+        }
+        result => result,
+    }
+}
+
+async fn log_in_at(config: Config, host: &str, port: u16) -> tiberius::Result<Client> {
+    let stream = TcpStream::connect((host, port)).await?;
+    stream.set_nodelay(true)?;
+    SockRef::from(&stream).set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
+    Client::connect(config, stream.compat_write()).await
+}
+
+impl Tds {
+    fn request<'a>(
+        &self,
+        sql: &str,
+        values: impl IntoIterator<Item = &'a Value>,
+        emit: &mut Emit<'_>,
+    ) -> Result<()> {
+        let parameters: Vec<&dyn ToSql> = values.into_iter().map(|value| value as &dyn ToSql).collect();
+        let client = &mut *self.client.borrow_mut();
+        self.runtime.block_on(async { drain(client.query(sql, &parameters).await, emit).await })
+    }
+}
+
+/// Reads a response to its end, because the driver reports an error only there.
+async fn drain(response: tiberius::Result<QueryStream<'_>>, emit: &mut Emit<'_>) -> Result<()> {
+    let mut rows = response.map_err(failure)?.into_row_stream();
+    while let Some(row) = rows.try_next().await.map_err(failure)? {
+        emit(row.into_iter().map(to_text).collect::<Result<_>>()?)?;
+    }
+    Ok(())
+}
+
+fn to_text(value: ColumnData<'_>) -> Result<Option<String>> {
+    Ok(match value {
+        ColumnData::Bit(value) => value.map(|value| u8::from(value).to_string()),
+        ColumnData::U8(value) => value.map(|value| value.to_string()),
+        ColumnData::I16(value) => value.map(|value| value.to_string()),
+        ColumnData::I32(value) => value.map(|value| value.to_string()),
+        ColumnData::I64(value) => value.map(|value| value.to_string()),
+        ColumnData::F32(value) => value.map(text::format_float),
+        ColumnData::F64(value) => value.map(text::format_float),
+        ColumnData::String(value) => value.map(String::from),
+        ColumnData::Binary(value) => value.map(|bytes| text::format_bytes(&bytes)),
+        _ => return Err(unexpected("a value that was not converted to text")),
+    })
+}
+
+impl ToSql for Value {
+    fn to_sql(&self) -> ColumnData<'_> {
+        match self {
+            Value::Text(text) => ColumnData::String(text.as_deref().map(Into::into)),
+            Value::Bytes(bytes) => ColumnData::Binary(bytes.as_deref().map(Into::into)),
+            Value::Float32(number) => ColumnData::F32(*number),
+            Value::Float64(number) => ColumnData::F64(*number),
+        }
+    }
+}
+
+impl Session for Tds {
+    /// Sends a batch. A request with parameters would end its temporary tables and settings with it.
+    fn execute(&self, sql: &str) -> Result<()> {
+        let client = &mut *self.client.borrow_mut();
+        self.runtime.block_on(async { drain(client.simple_query(sql).await, &mut |_| Ok(())).await })
+    }
+
+    fn modify(&self, sql: &str, rows: &[&[Value]]) -> Result<u64> {
+        // The driver's own counts include the statements of triggers, whose results also precede this one.
+        let mut count = None;
+        self.request(
+            &format!("{sql}; SELECT ROWCOUNT_BIG()"),
+            rows.iter().copied().flatten(),
+            &mut |mut row| {
+                count = row.pop().flatten();
+                Ok(())
+            },
+        )?;
+        count.and_then(|count| count.parse().ok()).ok_or_else(|| unexpected("no count of affected rows"))
+    }
+
+    fn query(&self, sql: &str, parameters: &[Value], emit: &mut Emit<'_>) -> Result<()> {
+        self.request(sql, parameters, emit)
+    }
+
+    fn describe(&self, sql: &str) -> Result<Vec<Row>> {
+        let rows = self.rows(DESCRIBE, &[Value::text(sql)])?;
+        match rows.first().map(Vec::as_slice) {
+            Some([.., Some(number), Some(message)]) => {
+                Err(server_failure(number.parse().unwrap_or(0), 0, message))
+            }
+            _ => Ok(rows),
+        }
+    }
+
+    fn begin(&self) -> Result<()> {
+        self.execute("BEGIN TRANSACTION")
+    }
+
+    fn commit(&self) -> Result<()> {
+        self.execute("COMMIT TRANSACTION")
+    }
+
+    fn roll_back(&self) -> Result<()> {
+        self.execute("IF @@TRANCOUNT > 0 ROLLBACK TRANSACTION")
+    }
+}
+
+fn failure(error: DriverError) -> Error {
+    let cause = match error {
+        DriverError::Server(error) => return server_failure(error.code(), error.class(), error.message()),
+        // The rest of the message is advice for programmers.
+        DriverError::Tls(message) => {
+            message.split(". To connect anyway").next().unwrap_or_default().to_owned()
+        }
+        DriverError::Io { message, .. } => message,
+        DriverError::Protocol(message) if message.contains("invalid UTF-16") => {
+            return Error::new(
+                ErrorKind::Rejected,
+                "a string is not valid Unicode; correct it in the source",
+            );
+        }
+        other => other.to_string(),
+    };
+    Error::new(
+        ErrorKind::Unavailable,
+        format!("{cause}; check the server, and the connection's `endpoint`, `tls` and `ca`"),
+    )
+}
+
+/// See "Database Engine events and errors", and "Troubleshoot connectivity issues" for Azure SQL.
+fn server_failure(number: u32, severity: u8, message: &str) -> Error {
+    const UNAVAILABLE: (ErrorKind, &str) = (ErrorKind::Unavailable, "check the server, and run it again");
+    let (kind, remedy) = match number {
+        // Conversions, overflows and lengths; constraints; invalid XML and JSON.
+        220
+        | 232
+        | 235
+        | 241
+        | 242
+        | 244
+        | 248
+        | 245
+        | 293..=296
+        | 298
+        | 511
+        | 1946
+        | 2628
+        | 8023
+        | 8114
+        | 8115
+        | 8152
+        | 8169
+        | 515
+        | 547
+        | 2601
+        | 2627
+        | 9400..=9499
+        | 13609 => (ErrorKind::Rejected, "correct the row, or change the column"),
+        229
+        | 230
+        | 262
+        | 297
+        | 300
+        | 916
+        | 1088
+        | 2760
+        | 4060
+        | 15247
+        | 18452
+        | 18456
+        | 18470
+        | 18486..=18488
+        | 40532
+        | 40615 => (
+            ErrorKind::AccessDenied,
+            "check the connection's user, password and database, and the user's permissions",
+        ),
+        208 => (ErrorKind::NotFound, "check the name"),
+        2714 => (ErrorKind::Conflict, "run it again"),
+        1101 | 1105 | 9002 | 40544 => (ErrorKind::Disk, "free space in the database, its log or `tempdb`"),
+        // Deadlocks, lock timeouts, schema changes under a snapshot, failovers and throttling.
+        1205 | 1222 | 3961 | 4221 | 10928 | 10929 | 40197 | 40501 | 40613 | 49918..=49920 => UNAVAILABLE,
+        // From 17 on, the cause is the server's resources or state.
+        _ if severity >= 17 => UNAVAILABLE,
+        _ => (ErrorKind::Invalid, "correct the location, the `query` or the `types`"),
+    };
+    Error::new(kind, format!("{} (error {number}); {remedy}", message.trim_end_matches('.')))
+}

@@ -1,0 +1,177 @@
+//! Reads a table or a query, whole or in ranges of the first column of its primary key.
+
+use berth_connector::{Column, Error, ErrorKind, Row, Selection, Type};
+use serde_json::json;
+
+use super::catalog::{self, Field, TableName};
+use super::dialect::Dialect;
+use super::value::{self, Value};
+use super::{Database, join, unexpected};
+use crate::server::{Emit, Result};
+
+/// The longest `IN` list that Oracle accepts.
+const MAX_SPLITS: u32 = 1000;
+
+/// A column, and the values from which on and below which it is read. The only split of a table has none of them.
+type Split = (Option<String>, Option<String>, Option<String>);
+
+pub(super) struct Source<'a, D> {
+    database: &'a Database<D>,
+    /// The `FROM` clause.
+    from: String,
+    fields: Vec<Field>,
+}
+
+impl<'a, D: Dialect> Source<'a, D> {
+    pub(super) fn of_table(database: &'a Database<D>, name: &TableName) -> Result<Option<Self>> {
+        let Some(table) = database.table(name)? else { return Ok(None) };
+        Ok(Some(Source { database, from: table.name.to_string(), fields: database.fields(&table)? }))
+    }
+
+    pub(super) fn of_query(database: &'a Database<D>, query: &str) -> Result<Self> {
+        // The line break ends a comment.
+        let from = format!("({query}\n) q");
+        let rows = database.session.describe(&format!("SELECT * FROM {from} WHERE 1 = 0"))?;
+        Ok(Source {
+            database,
+            from,
+            fields: rows.iter().map(Field::from_catalog::<D>).collect::<Result<_>>()?,
+        })
+    }
+
+    pub(super) fn columns(&self) -> Vec<Column> {
+        self.fields.iter().map(Field::to_column::<D>).collect()
+    }
+
+    pub(super) fn count(&self) -> Result<u64> {
+        self.database.count(&self.from)
+    }
+
+    /// Returns ranges with about the same number of rows. The first and the last one are open.
+    pub(super) fn plan(&self, count: u32) -> Result<Vec<String>> {
+        let key = catalog::primary_key(&self.fields).into_iter().next().filter(|field| is_ordered(field));
+        let bounds = match key {
+            Some(key) => self.bounds(key, count.min(MAX_SPLITS).into())?,
+            None => {
+                eprintln!(
+                    "berth-connect: the source has no primary key that can be split, so it is read whole"
+                );
+                Vec::new()
+            }
+        };
+        let inner = || bounds.iter().map(Some);
+        let ranges = [None].into_iter().chain(inner()).zip(inner().chain([None]));
+        Ok(ranges.map(|(from, below)| json!([key.map(|key| &key.name), from, below]).to_string()).collect())
+    }
+
+    /// Returns the ascending values that divide the rows into `count` parts.
+    fn bounds(&self, key: &Field, count: u64) -> Result<Vec<String>> {
+        if count < 2 {
+            return Ok(Vec::new());
+        }
+        let rows = self.count()?;
+        let step = rows.div_ceil(count);
+        let positions = join((1..count).map(|part| (part * step + 1).to_string()), ", ");
+        // Text is compared with Unicode parameters, which SQL Server may order differently from the column's own type.
+        let order = if key.kind == Some(Type::Text) { D::select(key) } else { key.quoted() };
+        let numbered = format!("SELECT {}, ROW_NUMBER() OVER (ORDER BY {order}) berth_row", key.quoted());
+        let sql = format!(
+            "SELECT {} FROM ({numbered} FROM {}) n WHERE berth_row IN ({positions}) ORDER BY berth_row",
+            D::select(key),
+            self.from
+        );
+        let mut bounds = Vec::new();
+        for row in self.database.session.rows(&sql, &[])? {
+            bounds.extend(decode(&[key], row)?.into_iter().flatten());
+        }
+        bounds.dedup();
+        Ok(bounds)
+    }
+
+    pub(super) fn read(&self, selection: &Selection, emit: &mut Emit<'_>) -> Result<()> {
+        let fields = selection.columns.iter().map(|column| {
+            let field = self.field(&column.name)?;
+            if selection.mapped || field.kind == Some(column.kind) {
+                Ok(field)
+            } else {
+                Err(changed(&column.name))
+            }
+        });
+        let fields = fields.collect::<Result<Vec<_>>>()?;
+
+        let (mut conditions, mut parameters) = (Vec::new(), Vec::new());
+        let mut compare = |field: &Field, operator: &str, bound: &str| {
+            let bound = value::normalize(field, bound).ok_or_else(|| {
+                Error::invalid(format!(
+                    "`{bound}` is not a value of column `{}`; reload the table",
+                    field.name
+                ))
+            })?;
+            parameters.push(Value::of(field, Some(&bound)));
+            Ok(format!("{} {operator} {}", field.quoted(), D::parameter(field, parameters.len())))
+        };
+        if let Some(since) = &selection.since {
+            let field = self.field(&since.column)?;
+            conditions.push(format!(
+                "({} IS NULL OR {})",
+                field.quoted(),
+                compare(field, ">=", &since.value)?
+            ));
+        }
+        if let Some(split) = &selection.split {
+            let (name, from, below): Split = serde_json::from_str(split)
+                .map_err(|_| Error::invalid("a split is malformed; start a new run"))?;
+            let name = name.unwrap_or_default();
+            for (operator, bound) in [(">=", from), ("<", below)] {
+                let Some(bound) = bound else { continue };
+                // A column that is no longer required may have NULLs, which no range includes.
+                let key = self.fields.iter().find(|field| field.name == name && field.is_required);
+                conditions.push(compare(key.ok_or_else(|| changed(&name))?, operator, &bound)?);
+            }
+        }
+
+        let values = join(fields.iter().map(|field| D::select(field)), ", ");
+        let filter = if conditions.is_empty() {
+            String::new()
+        } else {
+            format!(" WHERE {}", conditions.join(" AND "))
+        };
+        let sql = format!("{}SELECT {values} FROM {}{filter}", D::BEFORE_READ, self.from);
+        self.database.session.query(&sql, &parameters, &mut |row| emit(decode(&fields, row)?))
+    }
+
+    fn field(&self, name: &str) -> Result<&Field> {
+        let field = catalog::find::<D>(&self.fields, name).ok_or_else(|| changed(name))?;
+        if field.kind.is_some() {
+            return Ok(field);
+        }
+        let cause = format!("column `{name}` has the unsupported type {}", field.native);
+        Err(Error::invalid(format!("{cause}; use a `query` that converts it or leaves it out")))
+    }
+}
+
+/// Returns `true` if comparing the field with parameters agrees with its sort order.
+fn is_ordered(field: &Field) -> bool {
+    !field.native.is_padded() && !matches!(field.kind, None | Some(Type::Float32 | Type::Float64))
+}
+
+/// Converts a row of [`Dialect::select`] expressions.
+pub(super) fn decode(fields: &[&Field], row: Row) -> Result<Row> {
+    if row.len() != fields.len() {
+        return Err(unexpected("a row with the wrong number of values"));
+    }
+    let decode = |field: &Field, value: String| {
+        value::normalize(field, &value).ok_or_else(|| {
+            let cause = format!("cannot read `{value:.60}` in column `{}` as {}", field.name, field.native);
+            Error::new(ErrorKind::Rejected, format!("{cause}; correct it, or convert it in a `query`"))
+        })
+    };
+    fields.iter().zip(row).map(|(field, value)| value.map(|value| decode(field, value)).transpose()).collect()
+}
+
+fn changed(column: &str) -> Error {
+    Error::new(
+        ErrorKind::Conflict,
+        format!("column `{column}` is missing or has changed; run the transfer again"),
+    )
+}

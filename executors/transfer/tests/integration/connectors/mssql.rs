@@ -1,0 +1,105 @@
+//! The SQL Server connector against Microsoft's mock server, which accepts any password and has canned responses.
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use crate::support::{PrivateCa, Server, Workspace, env_or_skip, free_port};
+
+/// Parts of the statements that look up a table, list its columns, describe a query, and read rows.
+const TABLE: &str = "IN ('U', 'V')";
+const COLUMNS: &str = "CONCAT('(', ";
+const DESCRIBE: &str = "(@P1, NULL, 0)";
+const READ: &str = "LEVEL SNAPSHOT; SELECT";
+
+fn start_mock(program: &Path, workspace: &Workspace, mut settings: Value) -> Result<Server> {
+    let port = free_port()?;
+    settings["port"] = port.into();
+    let log = workspace.path(format!("mock-{port}.log"));
+    Server::start(Command::new(program).arg(settings.to_string()), port, &log, Signal::SIGKILL)
+}
+
+fn connect(workspace: &Workspace, port: u16, settings: &str) -> Result<()> {
+    workspace.connect(
+        "erp",
+        &format!("kind=mssql\nendpoint=127.0.0.1:{port}/erp\naccount=ann\n{settings}\nsecret"),
+    )
+}
+
+#[test]
+fn verifies_the_server_and_never_falls_back_to_plaintext() -> Result<()> {
+    let Some(program) = env_or_skip("BERTH_TEST_MOCK_MSSQL")? else { return Ok(()) };
+    let (workspace, ca) = (Workspace::new()?, PrivateCa::new()?);
+    let files = ca.write_server_files(workspace.dir())?;
+    let secure = start_mock(&program, &workspace, json!({"tls": [files.certificate, files.key]}))?;
+    let plain = start_mock(&program, &workspace, json!({}))?;
+    // After a login, the mock has no tables.
+    for (port, settings, code, text) in [
+        (secure.port, ca.setting().as_str(), 66, "does not exist"),
+        (secure.port, &PrivateCa::new()?.setting(), 69, "certificate"),
+        (secure.port, "tls=verify\n", 69, "certificate"),
+        (secure.port, "tls=require\n", 66, "does not exist"),
+        (plain.port, "tls=require\n", 69, "encryption"),
+        (plain.port, "", 66, "does not exist"),
+        (free_port()?, "", 69, "refused"),
+    ] {
+        connect(&workspace, port, settings)?;
+        workspace.run("from mssql://erp/dbo.t\nto $DIR/t.csv\n")?.expect(code, text)?;
+    }
+    connect(&workspace, secure.port, &ca.setting())?;
+    workspace.test_connection("erp")?.expect(0, "").map(drop)
+}
+
+#[test]
+fn reads_a_table_behind_a_gateway() -> Result<()> {
+    let Some(program) = env_or_skip("BERTH_TEST_MOCK_MSSQL")? else { return Ok(()) };
+    let workspace = Workspace::new()?;
+    let responses = json!({
+        TABLE: [["orders", "7", 1]],
+        COLUMNS: [
+            ["id", "bigint"], ["note", "nvarchar(max)"], ["code", "char(3)"], ["data", "varbinary(max)"], ["paid", "bit"],
+            ["price", "money"], ["at", "datetimeoffset(7)"], ["token", "uniqueidentifier"],
+        ],
+        READ: [
+            [i64::MAX, "é 😀", "DE ", [0, 255], 1, ".5000", "2026-01-31 02:00:00.1234560", "00000000-0000-4000-8000-0000000000FF"],
+            [-1, "", null, [], 0, null, null, null],
+        ],
+    });
+    let node = start_mock(&program, &workspace, json!({"responses": responses}))?;
+    let gateway = start_mock(&program, &workspace, json!({"redirect": node.port}))?;
+    connect(&workspace, gateway.port, "")?;
+    workspace.run("from mssql://erp/dbo.orders\nto $DIR/orders.json\n")?.expect(0, "")?;
+    let rows: Value = serde_json::from_slice(&workspace.read("orders.json")?)?;
+    let expected = r#"[
+        {"id": 9223372036854775807, "note": "é 😀", "code": "DE", "data": "\\x00ff", "paid": true, "price": 0.5000,
+            "at": "2026-01-31T02:00:00.123456+00:00", "token": "00000000-0000-4000-8000-0000000000ff"},
+        {"id": -1, "note": "", "code": null, "data": "\\x", "paid": false, "price": null, "at": null, "token": null}]"#;
+    ensure!(rows == serde_json::from_str::<Value>(expected)?, "{rows}");
+    Ok(())
+}
+
+#[test]
+fn errors_are_classified_and_nothing_is_exported() -> Result<()> {
+    let Some(program) = env_or_skip("BERTH_TEST_MOCK_MSSQL")? else { return Ok(()) };
+    let workspace = Workspace::new()?;
+    let table =
+        |native: &str, rows: Value| json!({TABLE: [["t", "7", 1]], COLUMNS: [["a", native]], READ: rows});
+    let failing = |number: u32| table("int", json!({"number": number, "message": "No."}));
+    for (responses, options, code, text) in [
+        (json!({}), "", 66, "does not exist"),
+        (failing(229), "", 77, "No (error 229); check the connection's user"),
+        (failing(1205), "", 69, "run it again"),
+        (table("geography", json!([])), "", 64, "unsupported type geography"),
+        (table("date", json!([["Jan 31 2026"]])), "", 79, "cannot read `Jan 31 2026`"),
+        (json!({DESCRIBE: [[null, null, null, 0, 207, "No."]]}), "query SELECT b FROM t\n", 64, "error 207"),
+    ] {
+        let server = start_mock(&program, &workspace, json!({"responses": responses}))?;
+        connect(&workspace, server.port, "")?;
+        workspace.run(&format!("from mssql://erp/dbo.t\nto $DIR/t.csv\n{options}"))?.expect(code, text)?;
+        ensure!(!workspace.path("t.csv").exists());
+    }
+    Ok(())
+}

@@ -1,0 +1,52 @@
+//! The Oracle connector's failures to connect, which need no server.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpListener;
+use std::thread;
+
+use anyhow::Result;
+
+use crate::support::{PrivateCa, Workspace, free_port};
+
+/// Returns a port that answers the first request of one client with these bytes.
+fn answer_once(answer: Vec<u8>) -> Result<u16> {
+    let listener = TcpListener::bind("127.0.0.1:0")?;
+    let port = listener.local_addr()?.port();
+    thread::spawn(move || {
+        let (mut stream, _) = listener.accept()?;
+        let _ = stream.read(&mut [0; 4096])?;
+        stream.write_all(&answer)?;
+        stream.shutdown(std::net::Shutdown::Write)?;
+        stream.read_to_end(&mut Vec::new())
+    });
+    Ok(port)
+}
+
+/// Returns the packet with which a listener refuses a connection.
+fn refusal(code: u32) -> Result<Vec<u8>> {
+    let text = format!("(DESCRIPTION=(ERR={code}))");
+    let length = u8::try_from(text.len())?;
+    Ok([&[0, length + 12, 0, 0, 4, 0, 0, 0, 0, 0, 0, length], text.as_bytes()].concat())
+}
+
+#[test]
+fn failures_to_connect_name_a_remedy() -> Result<()> {
+    let (workspace, ca) = (Workspace::new()?, PrivateCa::new()?.setting());
+    let local = |port: u16| format!("127.0.0.1:{port}/sales");
+    let web_server = || answer_once(b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec());
+    for (endpoint, settings, code, text) in [
+        (local(free_port()?), "", 69, "refused"),
+        (local(answer_once(refusal(12514)?)?), "", 64, "sales"),
+        (local(answer_once(refusal(12516)?)?), "", 69, "12516"),
+        (local(web_server()?), "", 69, "`endpoint`"),
+        (local(web_server()?), ca.as_str(), 69, "`tls`"),
+        (local(1), "tls=require\n", 64, "tls=verify"),
+        ("a..b:1521/sales".to_owned(), "", 64, "HOST:PORT/SERVICE"),
+        ("127.0.0.1:1521/a)(b".to_owned(), "", 64, "HOST:PORT/SERVICE"),
+    ] {
+        workspace
+            .connect("erp", &format!("kind=oracle\nendpoint={endpoint}\naccount=ann\n{settings}\nsecret"))?;
+        workspace.run("from oracle://erp/sales.orders\nto $DIR/orders.csv\n")?.expect(code, text)?;
+    }
+    Ok(())
+}
