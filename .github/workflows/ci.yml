@@ -33,10 +33,15 @@ jobs:
   advisories:
     runs-on: ubuntu-24.04
     timeout-minutes: 10
+    strategy:
+      fail-fast: false
+      matrix:
+        manifest: [Cargo.toml, executors/connect/Cargo.toml]
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
+          manifest-path: ${{ matrix.manifest }}
           command: check advisories
