@@ -96,7 +96,7 @@ pub(super) const SUITES: &[Suite] = &[
     Suite {
         name: "remote",
         about: "remote jobs against Livy with Spark, YARN and scripted HTTP services, and transfers with HDFS",
-        steps: &[tests("remote", &[Livy, Spark, Yarn], "integration", &["remote::"])],
+        steps: &[tests("remote", &[Livy, Postgres, Spark, Yarn], "integration", &["remote::"])],
     },
     Suite {
         name: "search",

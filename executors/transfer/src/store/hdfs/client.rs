@@ -149,6 +149,10 @@ impl Client {
     }
 
     pub(super) fn read_once(&self, path: &str, offset: u64, buffer: &mut [u8]) -> Result<(), Error> {
+        // The NameNode rejects an offset at the end of the file, even for no bytes.
+        if buffer.is_empty() {
+            return Ok(());
+        }
         let operation = Operation::get("OPEN", path).with("offset", offset).with("length", buffer.len());
         let response = self.ask_name_nodes(&operation, Some(buffer))?;
         // A gateway sends the data itself.

@@ -71,9 +71,10 @@ impl<'a> Upload<'a> {
         if let Some((parent, _)) = self.path.rsplit_once('/').filter(|(parent, _)| parent.contains(',')) {
             self.store.create_dir(parent, None)?;
         }
-        let outcome = self.store.publish(&whole, &self.path, &self.source, self.replaces)?;
-        self.store.delete_partial(&self.dir)?;
-        Ok(outcome)
+        let published = self.store.publish(&whole, &self.path, &self.source, self.replaces);
+        // Whatever the outcome, no parts are left for another attempt.
+        let deleted = self.store.delete_partial(&self.dir);
+        published.and_then(|outcome| deleted.map(|()| outcome))
     }
 }
 

@@ -13,6 +13,7 @@ use serde_json::json;
 
 use super::service::{Request, Response, respond, serve, serve_tls};
 use super::{JVM_OPTIONS, exclusive_jvm};
+use crate::databases::servers::start_postgres;
 use crate::support::{Server, Workspace, env_or_skip, free_port, random_bytes, wait_for};
 
 const PART_SIZE: usize = 8 << 20;
@@ -103,8 +104,10 @@ fn files_are_copied_to_and_from_a_cluster() -> Result<()> {
     tree_survives_a_round_trip(&cluster)?;
     only_changes_are_copied(&cluster)?;
     archives_and_backups_work(&cluster)?;
+    tables_are_exported_and_loaded(&cluster)?;
     errors_name_a_remedy(&cluster)?;
-    killed_uploads_resume(&cluster)
+    completed_parts_are_kept(&cluster)?;
+    killed_uploads_leave_nothing_missing(&cluster)
 }
 
 fn tree_survives_a_round_trip(cluster: &Cluster) -> Result<()> {
@@ -162,6 +165,40 @@ fn archives_and_backups_work(cluster: &Cluster) -> Result<()> {
     workspace.sh("diff -r in out >&2").map(drop)
 }
 
+fn tables_are_exported_and_loaded(cluster: &Cluster) -> Result<()> {
+    let Some(programs) = env_or_skip("BERTH_TEST_POSTGRES")? else { return Ok(()) };
+    let workspace = cluster.workspace()?;
+    let postgres = start_postgres(&programs, workspace.dir())?;
+    let endpoint = format!("127.0.0.1:{}/postgres", postgres.port);
+    workspace.connect("crm", &format!("kind=pg\nendpoint={endpoint}\naccount=postgres\n\n"))?;
+    wait_for("PostgreSQL", || workspace.test_connection("crm").ok().filter(|run| run.code == 0))?;
+    let rows = "id,name\n1,Ann\n";
+    cluster.shell(&["-put", &workspace.write("a.csv", rows)?.to_string_lossy(), "/a.csv"])?;
+    workspace.run("from hdfs://lake/a.csv\nto pg://crm/a\n")?.expect(0, "")?;
+    workspace.run("from pg://crm/a\nto hdfs://lake/export/a.csv\nverify read_back")?.expect(0, "")?;
+    ensure!(cluster.shell(&["-cat", "/export/*"])? == rows);
+    Ok(())
+}
+
+fn completed_parts_are_kept(cluster: &Cluster) -> Result<()> {
+    let workspace = cluster.workspace()?;
+    let spec = "from in/\nto hdfs://lake/resumed/\nat_once 1\n";
+    workspace.write("in/large", random_bytes(3 * PART_SIZE))?;
+    let mut child = workspace.command(&format!("{spec}max_rate 2000000"))?.stderr(Stdio::null()).spawn()?;
+    let first_part = "/resumed/.*.berth-part/* 0 *";
+    let written = wait_for("the first part", || {
+        cluster.shell(&["-stat", "%b", first_part]).ok().filter(|size| size.trim() == PART_SIZE.to_string())
+    });
+    child.kill()?;
+    child.wait()?;
+    written?;
+    // The first part becomes the file, so its group shows whether it was written again.
+    cluster.shell(&["-chgrp", "marked", first_part])?;
+    workspace.run(spec)?.expect(0, "")?;
+    ensure!(cluster.shell(&["-stat", "%g", "/resumed/large"])? == "marked\n");
+    cluster.ensure_equal("/resumed", &workspace, "in")
+}
+
 fn errors_name_a_remedy(cluster: &Cluster) -> Result<()> {
     let workspace = cluster.workspace()?;
     let copy = |from: &str, to: &str| workspace.run(&format!("from {from}\nto {to}\n"));
@@ -183,7 +220,7 @@ fn errors_name_a_remedy(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn killed_uploads_resume(cluster: &Cluster) -> Result<()> {
+fn killed_uploads_leave_nothing_missing(cluster: &Cluster) -> Result<()> {
     let workspace = cluster.workspace()?;
     let spec = "from in/\nto hdfs://lake/killed/\nat_once 2\n";
     workspace.write("in/0-large", random_bytes(4 * PART_SIZE + 1))?;
@@ -212,7 +249,7 @@ fn killed_uploads_resume(cluster: &Cluster) -> Result<()> {
 /// A real cluster issues delegation tokens only with Kerberos, so scripted services stand in for it.
 #[test]
 fn token_goes_only_to_the_name_node_and_never_leaves_tls() -> Result<()> {
-    let (sender, targets) = mpsc::channel();
+    let (sender, targets) = mpsc::sync_channel(8);
     let data_node = serve(move |request| {
         sender.send(format!("{} {:?}", request.target, request.headers)).ok()?;
         respond(200, "data")
