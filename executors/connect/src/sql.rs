@@ -11,6 +11,7 @@ pub(crate) mod mssql;
 #[cfg(feature = "oracle")]
 pub(crate) mod oracle;
 mod read;
+mod staging;
 #[cfg(feature = "sql-stand-in")]
 pub(crate) mod stand_in;
 #[cfg(all(test, feature = "mssql", feature = "oracle"))]
@@ -77,7 +78,7 @@ impl<D: Dialect> Sql<D> {
 impl<D: Dialect> Connector for Sql<D> {
     fn capabilities(&self) -> Vec<Capability> {
         use Capability::*;
-        vec![Read, Query, Since, Splits, Schema, Replace, Merge, Append, Checkpoints]
+        vec![Read, Query, Since, Splits, Schema, Replace, Merge, Delete, Append, Checkpoints]
     }
 
     /// Does nothing, because the session has logged in.

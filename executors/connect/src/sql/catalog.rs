@@ -154,7 +154,7 @@ pub(super) fn missing(table: &str) -> Error {
     )
 }
 
-fn quote(name: &str) -> String {
+pub(super) fn quote(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 

@@ -101,8 +101,8 @@ pub(super) trait Dialect: 'static {
     fn rows_per_insert(width: usize) -> usize;
 
     /// Returns the name of a staging table, and the statement that creates it. Its rows are private to the session,
-    /// and survive a commit. `hash` identifies the destination and the definition.
-    fn staging_table(definition: &str, hash: u64) -> (String, String);
+    /// and survive a commit. The result includes `name`, which needs no quotes.
+    fn staging_table(name: &str, definition: &str) -> (String, String);
 
     /// Returns the statement that excludes other writers until the transaction ends.
     fn lock(table: &str) -> String;

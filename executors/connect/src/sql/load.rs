@@ -1,19 +1,14 @@
-//! Loads a table: the rows go to a temporary table, and one transaction publishes them.
-//!
-//! Databases round, pad and replace characters without an error. Each frame of rows is therefore read back from the
-//! temporary table, and a row that has changed is rejected.
+//! Loads a table: the rows go to a staging table, and one transaction publishes them.
 
 use std::collections::BTreeMap;
-use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use berth_connector::{Column, Commit, Error, ErrorKind, Mode, Rejection, Row, Type};
 
 use super::catalog::{self, Field, Generated, Table, TableName};
 use super::dialect::Dialect;
-use super::value::{self, Value};
-use super::{Database, checkpoints, join, read, unexpected};
+use super::staging::Staging;
+use super::{Database, checkpoints, join};
 use crate::server::{self, Load, Result};
-use crate::text;
 
 /// The fields of a destination that receive the columns of a load.
 struct Target {
@@ -63,6 +58,11 @@ impl Target {
             fields.iter_mut().for_each(|field| field.key = None);
         }
         Ok(Target { table, fields, added, has_key })
+    }
+
+    /// Returns the fields of the key, in the order of the columns.
+    fn key(&self) -> impl Iterator<Item = &Field> {
+        self.fields.iter().filter(|field| field.key.is_some())
     }
 
     fn identity(&self) -> Option<&Field> {
@@ -131,28 +131,15 @@ pub(super) fn map<D: Dialect>(
     Ok(mapped.collect())
 }
 
-/// A row of the staging table.
-struct StagedRow {
-    /// The position in its frame.
-    index: usize,
-    /// The normalized values of [`Staged::fields`].
-    values: Row,
-    parameters: Vec<Value>,
-}
-
 /// A load whose rows are in a staging table.
 pub(super) struct Staged<D: Dialect> {
     database: Database<D>,
     name: TableName,
     target: Target,
     mode: Mode,
-    staging: String,
-    /// The fields of the staging table: the row's number, and then the target's in the order of `positions`.
-    fields: Vec<Field>,
-    /// The position in a received row of each of these but the first.
-    positions: Vec<usize>,
-    /// The number of the next frame's first row.
-    next_number: usize,
+    rows: Staging<D>,
+    /// The keys that a merge deletes, once there are any.
+    deletions: Option<Staging<D>>,
 }
 
 impl<D: Dialect> Staged<D> {
@@ -168,101 +155,8 @@ impl<D: Dialect> Staged<D> {
             Mode::Merge => target.ensure_mergeable()?,
             Mode::Append => {}
         }
-        let mut positions: Vec<usize> = (0..target.fields.len()).collect();
-        positions.sort_by_key(|&position| D::is_bound_last(&target.fields[position]));
-        let number =
-            Field::for_column::<D>(&Column { required: true, ..Column::new("berth_row", Type::Int64) }, None);
-        let primary_key = number.quoted();
-        let fields: Vec<_> = [number]
-            .into_iter()
-            .chain(positions.iter().map(|&position| target.fields[position].clone()))
-            .collect();
-
-        let definition =
-            format!("{}, PRIMARY KEY ({primary_key})", catalog::definitions::<D>(&fields, "UNIQUE"));
-        let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(format!("{name} {definition}"));
-        let (staging, create) = D::staging_table(&definition, hash);
-        database.create_if_absent(&create)?;
-        Ok(Staged { database, name, target, mode, staging, fields, positions, next_number: 0 })
-    }
-
-    /// Returns the row's parameters, or why it is rejected.
-    fn encode(&self, index: usize, row: &Row) -> Result<StagedRow, String> {
-        let number = (self.next_number + index).to_string();
-        let received = self.positions.iter().map(|&position| row[position].as_deref());
-        let mut staged = StagedRow { index, values: Vec::new(), parameters: Vec::new() };
-        for (field, value) in self.fields.iter().zip([Some(number.as_str())].into_iter().chain(received)) {
-            let unfit = |value| text::unfit(&field.name, value, &field.native.text);
-            let value =
-                value.map(|value| value::normalize(field, value).ok_or_else(|| unfit(value))).transpose()?;
-            let parameter = Value::of(field, value.as_deref());
-            if let Some(reason) = D::refuse(&parameter) {
-                return Err(format!("column `{}` has {reason}, or skip its row with `bad_rows`", field.name));
-            }
-            staged.values.push(value);
-            staged.parameters.push(parameter);
-        }
-        Ok(staged)
-    }
-
-    /// Inserts rows. If the database refuses them, bisects to find those that it does not accept.
-    fn insert(&self, rows: &[StagedRow], rejected: &mut BTreeMap<usize, String>) -> Result<()> {
-        let tuples = (0..if D::BINDS_ARRAYS { 1 } else { rows.len() }).map(|row| {
-            let numbered = self.fields.iter().zip(row * self.fields.len() + 1..);
-            format!("({})", join(numbered.map(|(field, number)| D::parameter(field, number)), ", "))
-        });
-        let sql = format!(
-            "INSERT INTO {} ({}) VALUES {}",
-            self.staging,
-            catalog::list(&self.fields),
-            join(tuples, ", ")
-        );
-        let parameters: Vec<_> = rows.iter().map(|row| row.parameters.as_slice()).collect();
-        match (self.database.session.modify(&sql, &parameters), rows) {
-            (Ok(_), _) => Ok(()),
-            (Err(error), _) if error.kind != ErrorKind::Rejected => Err(error),
-            (Err(error), [row]) => {
-                rejected.insert(row.index, error.message);
-                Ok(())
-            }
-            (Err(_), _) => {
-                rows.chunks(rows.len().div_ceil(2)).try_for_each(|half| self.insert(half, rejected))
-            }
-        }
-    }
-
-    /// Reads the inserted rows of a frame back, and deletes and rejects those that have changed.
-    fn reject_altered(&self, rows: &[StagedRow], rejected: &mut BTreeMap<usize, String>) -> Result<()> {
-        let (session, number) = (&self.database.session, &self.fields[0]);
-        let condition = |operator| format!("{} {operator} {}", number.quoted(), D::parameter(number, 1));
-        let values = join(self.fields.iter().map(D::select), ", ");
-        let sql = format!(
-            "SELECT {values} FROM {} s WHERE {} ORDER BY s.{}",
-            self.staging,
-            condition(">="),
-            number.quoted()
-        );
-        let stored = session.rows(&sql, &[Value::text(self.next_number.to_string())])?;
-        let inserted: Vec<_> = rows.iter().filter(|row| !rejected.contains_key(&row.index)).collect();
-        if stored.len() != inserted.len() {
-            return Err(unexpected(&format!("{} of {} inserted rows", stored.len(), inserted.len())));
-        }
-        let fields: Vec<_> = self.fields.iter().collect();
-        for (row, stored) in inserted.into_iter().zip(stored) {
-            let stored = read::decode(&fields, stored)?;
-            let mut values = self.fields.iter().zip(&row.values).zip(&stored);
-            let Some(reason) = values
-                .find_map(|((field, sent), stored)| alteration(field, sent.as_deref(), stored.as_deref()))
-            else {
-                continue;
-            };
-            session.modify(
-                &format!("DELETE FROM {} WHERE {}", self.staging, condition("=")),
-                &[&row.parameters[..1]],
-            )?;
-            rejected.insert(row.index, reason);
-        }
-        Ok(())
+        let rows = Staging::create(&database, &format!("rows of {name}"), &target.fields)?;
+        Ok(Staged { database, name, target, mode, rows, deletions: None })
     }
 
     /// Creates the table or adds its new columns. Must start the transaction, because Oracle commits here.
@@ -289,7 +183,8 @@ impl<D: Dialect> Staged<D> {
 
     /// Copies the staged rows to the table, of which there are `count`.
     fn publish_rows(&self, count: u64) -> Result<()> {
-        let Staged { database: Database { session, .. }, name, staging, .. } = self;
+        let Staged { database: Database { session, .. }, name, rows: Staging { name: staging, .. }, .. } =
+            self;
         let fields = &self.target.fields;
         let columns = catalog::list(fields);
         if self.mode == Mode::Replace {
@@ -299,8 +194,15 @@ impl<D: Dialect> Staged<D> {
             let sql = format!("INSERT INTO {name} ({columns}) SELECT {columns} FROM {staging}");
             return server::ensure_complete(session.modify(&sql, &[&[]])?, count);
         }
-        let (key, others): (Vec<_>, Vec<_>) = fields.iter().partition(|field| field.key.is_some());
-        let on = join(key.iter().map(|field| format!("d.{0} = s.{0}", field.quoted())), " AND ");
+        let same_key = |table: &str, other: &str| {
+            join(self.target.key().map(|field| format!("{table}.{0} = {other}.{0}", field.quoted())), " AND ")
+        };
+        if let Some(Staging { name: keys, .. }) = &self.deletions {
+            let on = same_key(&catalog::quote(&name.name), keys);
+            session.execute(&format!("DELETE FROM {name} WHERE EXISTS (SELECT 1 FROM {keys} WHERE {on})"))?;
+        }
+        let (on, others): (_, Vec<_>) =
+            (same_key("d", "s"), fields.iter().filter(|field| field.key.is_none()).collect());
         let set = join(others.iter().map(|field| format!("{0} = s.{0}", field.quoted())), ", ");
         let update =
             if others.is_empty() { String::new() } else { format!(" WHEN MATCHED THEN UPDATE SET {set}") };
@@ -319,41 +221,32 @@ impl<D: Dialect> Staged<D> {
     }
 }
 
-/// Returns the reason for rejecting a value, unless it was stored as it was sent.
-fn alteration(field: &Field, sent: Option<&str>, stored: Option<&str>) -> Option<String> {
-    let is_same =
-        sent.zip(stored).map_or(sent == stored, |(sent, stored)| value::is_same(field, sent, stored));
-    (!is_same).then(|| {
-        let target = format!("{}, which would store `{:.60}`", field.native.text, stored.unwrap_or("NULL"));
-        text::unfit(&field.name, sent.unwrap_or("NULL"), &target)
-    })
-}
-
 impl<D: Dialect> Load for Staged<D> {
     fn add(&mut self, rows: &[Row]) -> Result<Vec<Rejection>> {
-        if rows.iter().any(|row| row.len() != self.positions.len()) {
-            return Err(Error::invalid(
-                "a row has the wrong number of values; install the same release of both binaries",
-            ));
-        }
-        let (mut encoded, mut rejected) = (Vec::new(), BTreeMap::new());
-        for (index, row) in rows.iter().enumerate() {
-            match self.encode(index, row) {
-                Ok(row) => encoded.push(row),
-                Err(reason) => drop(rejected.insert(index, reason)),
+        self.rows.add(rows)
+    }
+
+    fn delete(&mut self, keys: &[Row]) -> Result<()> {
+        let deletions = match &mut self.deletions {
+            Some(deletions) => deletions,
+            absent => {
+                // A key may be deleted twice.
+                let fields: Vec<_> =
+                    self.target.key().map(|field| Field { key: None, ..field.clone() }).collect();
+                absent.insert(Staging::create(
+                    &self.database,
+                    &format!("deletions of {}", self.name),
+                    &fields,
+                )?)
             }
-        }
-        for batch in encoded.chunks(D::rows_per_insert(self.fields.len())) {
-            self.insert(batch, &mut rejected)?;
-        }
-        self.reject_altered(&encoded, &mut rejected)?;
-        self.next_number += rows.len();
-        Ok(rejected.into_iter().map(|(index, reason)| Rejection { index, reason }).collect())
+        };
+        let Some(rejection) = deletions.add(keys)?.pop() else { return Ok(()) };
+        Err(Error::new(ErrorKind::Rejected, format!("cannot delete a key: {}", rejection.reason)))
     }
 
     fn commit(self: Box<Self>, commit: &Commit) -> Result<()> {
         let database = &self.database;
-        server::ensure_complete(database.count(&self.staging)?, commit.rows)?;
+        server::ensure_complete(database.count(&self.rows.name)?, commit.rows)?;
         if commit.checkpoints.is_some() {
             checkpoints::prepare(database, &self.name)?;
         }
@@ -377,18 +270,5 @@ impl<D: Dialect> Load for Staged<D> {
         })?;
         self.allow_identity_values(false)?;
         database.session.commit()
-    }
-}
-
-impl<D: Dialect> Drop for Staged<D> {
-    /// The server discards the rows anyway when the session ends, but Oracle keeps the definition.
-    fn drop(&mut self) {
-        let session = &self.database.session;
-        // In Oracle, these statements would commit an open transaction.
-        if session.roll_back().is_ok() {
-            let _ = ["TRUNCATE", "DROP"]
-                .iter()
-                .try_for_each(|verb| session.execute(&format!("{verb} TABLE {}", self.staging)));
-        }
     }
 }

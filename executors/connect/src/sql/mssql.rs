@@ -181,8 +181,8 @@ impl Dialect for SqlServer {
         (MAX_PARAMETERS / width).clamp(1, MAX_INSERT_ROWS)
     }
 
-    fn staging_table(definition: &str, _: u64) -> (String, String) {
-        ("#berth_staging".to_owned(), format!("CREATE TABLE #berth_staging ({definition})"))
+    fn staging_table(name: &str, definition: &str) -> (String, String) {
+        (format!("#{name}"), format!("CREATE TABLE #{name} ({definition})"))
     }
 
     fn lock(table: &str) -> String {

@@ -181,10 +181,9 @@ impl Dialect for Oracle {
 
     /// A private temporary table cannot have a key. A global one outlives a killed load, so the next load finds it by
     /// its name, and drops it.
-    fn staging_table(definition: &str, hash: u64) -> (String, String) {
-        let name = format!("BERTH_STAGING_{hash:016X}");
+    fn staging_table(name: &str, definition: &str) -> (String, String) {
         let create = format!("CREATE GLOBAL TEMPORARY TABLE {name} ({definition}) ON COMMIT PRESERVE ROWS");
-        (name, create)
+        (name.to_owned(), create)
     }
 
     fn lock(table: &str) -> String {

@@ -92,8 +92,8 @@ impl Dialect for Postgres {
         100
     }
 
-    fn staging_table(definition: &str, _: u64) -> (String, String) {
-        ("berth_staging".to_owned(), format!("CREATE TEMPORARY TABLE berth_staging ({definition})"))
+    fn staging_table(name: &str, definition: &str) -> (String, String) {
+        (name.to_owned(), format!("CREATE TEMPORARY TABLE {name} ({definition})"))
     }
 
     fn lock(table: &str) -> String {

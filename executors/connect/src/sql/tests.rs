@@ -166,6 +166,9 @@ fn load(table: &dyn Connector, mode: Mode, checkpoints: Option<CheckpointUpdate>
     let mut load = table.write(table.map(columns, &BTreeMap::new()).unwrap(), mode).unwrap();
     let rejected = load.add(&rows(&["1||", "2||", "3|{}|infinity"])).unwrap();
     assert_eq!(rejected.iter().map(|rejection| rejection.index).collect::<Vec<_>>(), [2]);
+    if mode == Mode::Merge {
+        load.delete(&rows(&["4"])).unwrap();
+    }
     load.commit(&Commit { rows: 2, checkpoints }).unwrap();
 }
 
@@ -181,6 +184,9 @@ fn statements<D: Dialect>(existing: &[&str]) -> String {
     let table = super::open::<D>(recorder.clone(), &hello);
     recorder.answer(D::COUNT, &["2"]);
     recorder.answer("ORDER BY s.", &["0|1||", "1|2||"]);
+    for key in ["\"id\" FROM #", "\"ID\" FROM BERTH"] {
+        recorder.answer(&format!("\", {key}"), &["0|4"]);
+    }
     recorder.answer("ROW_NUMBER", &["10", "20"]);
 
     recorder.section("Append to a new table, with checkpoints.");

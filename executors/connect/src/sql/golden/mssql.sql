@@ -5,13 +5,13 @@ SELECT c.name, CONCAT(t.name, CASE WHEN t.name IN ('varchar', 'nvarchar', 'varbi
 SELECT COALESCE(OBJECT_NAME(f.parent_object_id), f.name) FROM sys.objects o JOIN sys.foreign_keys f ON f.referenced_object_id = o.object_id WHERE o.schema_id = SCHEMA_ID(@P1) AND o.name = @P2 AND f.delete_referential_action > 0 AND f.is_disabled = 0;
 
 -- Append to a new table, with checkpoints.
-CREATE TABLE #berth_staging ("berth_row" bigint NOT NULL, "id" int NOT NULL, "Doc" nvarchar(max) COLLATE DATABASE_DEFAULT NULL, "at" datetimeoffset(3) NULL, UNIQUE ("id"), PRIMARY KEY ("berth_row"));
+CREATE TABLE #BERTH_STAGING_0 ("berth_row" bigint NOT NULL, "id" int NOT NULL, "Doc" nvarchar(max) COLLATE DATABASE_DEFAULT NULL, "at" datetimeoffset(3) NULL, UNIQUE ("id"), PRIMARY KEY ("berth_row"));
 -- [Text(Some("0")), Text(Some("1")), Text(None), Text(None)]
 -- [Text(Some("1")), Text(Some("2")), Text(None), Text(None)]
-INSERT INTO #berth_staging ("berth_row", "id", "Doc", "at") VALUES (CONVERT(bigint, @P1), CONVERT(bigint, @P2), @P3, CONVERT(datetimeoffset(3), @P4, 121)), (CONVERT(bigint, @P5), CONVERT(bigint, @P6), @P7, CONVERT(datetimeoffset(3), @P8, 121));
+INSERT INTO #BERTH_STAGING_0 ("berth_row", "id", "Doc", "at") VALUES (CONVERT(bigint, @P1), CONVERT(bigint, @P2), @P3, CONVERT(datetimeoffset(3), @P4, 121)), (CONVERT(bigint, @P5), CONVERT(bigint, @P6), @P7, CONVERT(datetimeoffset(3), @P8, 121));
 -- [Text(Some("0"))]
-SELECT "berth_row", "id", "Doc", CONVERT(nvarchar(50), CONVERT(datetime2(7), SWITCHOFFSET("at", '+00:00')), 121) FROM #berth_staging s WHERE "berth_row" >= CONVERT(bigint, @P1) ORDER BY s."berth_row";
-SELECT COUNT_BIG(*) FROM #berth_staging;
+SELECT "berth_row", "id", "Doc", CONVERT(nvarchar(50), CONVERT(datetime2(7), SWITCHOFFSET("at", '+00:00')), 121) FROM #BERTH_STAGING_0 s WHERE "berth_row" >= CONVERT(bigint, @P1) ORDER BY s."berth_row";
+SELECT COUNT_BIG(*) FROM #BERTH_STAGING_0;
 CREATE TABLE "sales"."berth_checkpoints" ("table_name" nvarchar(450) COLLATE Latin1_General_100_BIN2 NOT NULL, "table_id" nvarchar(max) COLLATE DATABASE_DEFAULT NULL, "checkpoints" nvarchar(max) COLLATE DATABASE_DEFAULT NULL, PRIMARY KEY ("table_name"));
 -- begin
 CREATE TABLE "sales"."orders" ("id" int NOT NULL, "Doc" nvarchar(max) COLLATE DATABASE_DEFAULT NULL, "at" datetimeoffset(3) NULL, PRIMARY KEY ("id"));
@@ -22,37 +22,45 @@ SELECT "table_id", "checkpoints" FROM "sales"."berth_checkpoints" WHERE "table_n
 DELETE FROM "sales"."berth_checkpoints" WHERE "table_name" = @P1;
 -- [Text(Some("orders")), Text(Some("7")), Text(Some("{\"watermark\":\"5\"}"))]
 INSERT INTO "sales"."berth_checkpoints" ("table_name", "table_id", "checkpoints") VALUES (@P1, @P2, @P3);
-INSERT INTO "sales"."orders" ("id", "Doc", "at") SELECT "id", "Doc", "at" FROM #berth_staging;
+INSERT INTO "sales"."orders" ("id", "Doc", "at") SELECT "id", "Doc", "at" FROM #BERTH_STAGING_0;
 -- commit
-TRUNCATE TABLE #berth_staging;
-DROP TABLE #berth_staging;
+TRUNCATE TABLE #BERTH_STAGING_0;
+DROP TABLE #BERTH_STAGING_0;
 
 -- Merge into a table that has an identity column and lacks another column.
-CREATE TABLE #berth_staging ("berth_row" bigint NOT NULL, "id" int NOT NULL, "Doc" nvarchar(max) COLLATE DATABASE_DEFAULT NULL, "at" datetimeoffset(3) NULL, UNIQUE ("id"), PRIMARY KEY ("berth_row"));
+CREATE TABLE #BERTH_STAGING_0 ("berth_row" bigint NOT NULL, "id" int NOT NULL, "Doc" nvarchar(max) COLLATE DATABASE_DEFAULT NULL, "at" datetimeoffset(3) NULL, UNIQUE ("id"), PRIMARY KEY ("berth_row"));
 -- [Text(Some("0")), Text(Some("1")), Text(None), Text(None)]
 -- [Text(Some("1")), Text(Some("2")), Text(None), Text(None)]
-INSERT INTO #berth_staging ("berth_row", "id", "Doc", "at") VALUES (CONVERT(bigint, @P1), CONVERT(bigint, @P2), @P3, CONVERT(datetimeoffset(3), @P4, 121)), (CONVERT(bigint, @P5), CONVERT(bigint, @P6), @P7, CONVERT(datetimeoffset(3), @P8, 121));
+INSERT INTO #BERTH_STAGING_0 ("berth_row", "id", "Doc", "at") VALUES (CONVERT(bigint, @P1), CONVERT(bigint, @P2), @P3, CONVERT(datetimeoffset(3), @P4, 121)), (CONVERT(bigint, @P5), CONVERT(bigint, @P6), @P7, CONVERT(datetimeoffset(3), @P8, 121));
 -- [Text(Some("0"))]
-SELECT "berth_row", "id", "Doc", CONVERT(nvarchar(50), CONVERT(datetime2(7), SWITCHOFFSET("at", '+00:00')), 121) FROM #berth_staging s WHERE "berth_row" >= CONVERT(bigint, @P1) ORDER BY s."berth_row";
-SELECT COUNT_BIG(*) FROM #berth_staging;
+SELECT "berth_row", "id", "Doc", CONVERT(nvarchar(50), CONVERT(datetime2(7), SWITCHOFFSET("at", '+00:00')), 121) FROM #BERTH_STAGING_0 s WHERE "berth_row" >= CONVERT(bigint, @P1) ORDER BY s."berth_row";
+CREATE TABLE #BERTH_STAGING_0 ("berth_row" bigint NOT NULL, "id" int NOT NULL, PRIMARY KEY ("berth_row"));
+-- [Text(Some("0")), Text(Some("4"))]
+INSERT INTO #BERTH_STAGING_0 ("berth_row", "id") VALUES (CONVERT(bigint, @P1), CONVERT(bigint, @P2));
+-- [Text(Some("0"))]
+SELECT "berth_row", "id" FROM #BERTH_STAGING_0 s WHERE "berth_row" >= CONVERT(bigint, @P1) ORDER BY s."berth_row";
+SELECT COUNT_BIG(*) FROM #BERTH_STAGING_0;
 -- begin
 ALTER TABLE "sales"."orders" ADD "Doc" nvarchar(max) COLLATE DATABASE_DEFAULT NULL;
 SELECT TOP (1) 1 FROM "sales"."orders" WITH (TABLOCKX, HOLDLOCK);
 SET IDENTITY_INSERT "sales"."orders" ON;
-MERGE INTO "sales"."orders" d USING #berth_staging s ON (d."id" = s."id") WHEN MATCHED THEN UPDATE SET "Doc" = s."Doc", "at" = s."at" WHEN NOT MATCHED THEN INSERT ("id", "Doc", "at") VALUES (s."id", s."Doc", s."at");
+DELETE FROM "sales"."orders" WHERE EXISTS (SELECT 1 FROM #BERTH_STAGING_0 WHERE "orders"."id" = #BERTH_STAGING_0."id");
+MERGE INTO "sales"."orders" d USING #BERTH_STAGING_0 s ON (d."id" = s."id") WHEN MATCHED THEN UPDATE SET "Doc" = s."Doc", "at" = s."at" WHEN NOT MATCHED THEN INSERT ("id", "Doc", "at") VALUES (s."id", s."Doc", s."at");
 SET IDENTITY_INSERT "sales"."orders" OFF;
 -- commit
-TRUNCATE TABLE #berth_staging;
-DROP TABLE #berth_staging;
+TRUNCATE TABLE #BERTH_STAGING_0;
+DROP TABLE #BERTH_STAGING_0;
+TRUNCATE TABLE #BERTH_STAGING_0;
+DROP TABLE #BERTH_STAGING_0;
 
 -- Replace.
-CREATE TABLE #berth_staging ("berth_row" bigint NOT NULL, "id" int NOT NULL, "Doc" nvarchar(max) COLLATE DATABASE_DEFAULT NULL, "at" datetimeoffset(3) NULL, UNIQUE ("id"), PRIMARY KEY ("berth_row"));
+CREATE TABLE #BERTH_STAGING_0 ("berth_row" bigint NOT NULL, "id" int NOT NULL, "Doc" nvarchar(max) COLLATE DATABASE_DEFAULT NULL, "at" datetimeoffset(3) NULL, UNIQUE ("id"), PRIMARY KEY ("berth_row"));
 -- [Text(Some("0")), Text(Some("1")), Text(None), Text(None)]
 -- [Text(Some("1")), Text(Some("2")), Text(None), Text(None)]
-INSERT INTO #berth_staging ("berth_row", "id", "Doc", "at") VALUES (CONVERT(bigint, @P1), CONVERT(bigint, @P2), @P3, CONVERT(datetimeoffset(3), @P4, 121)), (CONVERT(bigint, @P5), CONVERT(bigint, @P6), @P7, CONVERT(datetimeoffset(3), @P8, 121));
+INSERT INTO #BERTH_STAGING_0 ("berth_row", "id", "Doc", "at") VALUES (CONVERT(bigint, @P1), CONVERT(bigint, @P2), @P3, CONVERT(datetimeoffset(3), @P4, 121)), (CONVERT(bigint, @P5), CONVERT(bigint, @P6), @P7, CONVERT(datetimeoffset(3), @P8, 121));
 -- [Text(Some("0"))]
-SELECT "berth_row", "id", "Doc", CONVERT(nvarchar(50), CONVERT(datetime2(7), SWITCHOFFSET("at", '+00:00')), 121) FROM #berth_staging s WHERE "berth_row" >= CONVERT(bigint, @P1) ORDER BY s."berth_row";
-SELECT COUNT_BIG(*) FROM #berth_staging;
+SELECT "berth_row", "id", "Doc", CONVERT(nvarchar(50), CONVERT(datetime2(7), SWITCHOFFSET("at", '+00:00')), 121) FROM #BERTH_STAGING_0 s WHERE "berth_row" >= CONVERT(bigint, @P1) ORDER BY s."berth_row";
+SELECT COUNT_BIG(*) FROM #BERTH_STAGING_0;
 -- begin
 ALTER TABLE "sales"."orders" ADD "Doc" nvarchar(max) COLLATE DATABASE_DEFAULT NULL;
 SELECT TOP (1) 1 FROM "sales"."orders" WITH (TABLOCKX, HOLDLOCK);
@@ -60,11 +68,11 @@ SELECT TOP (1) 1 FROM "sales"."orders" WITH (TABLOCKX, HOLDLOCK);
 DELETE FROM "sales"."berth_checkpoints" WHERE "table_name" = @P1;
 SET IDENTITY_INSERT "sales"."orders" ON;
 DELETE FROM "sales"."orders";
-INSERT INTO "sales"."orders" ("id", "Doc", "at") SELECT "id", "Doc", "at" FROM #berth_staging;
+INSERT INTO "sales"."orders" ("id", "Doc", "at") SELECT "id", "Doc", "at" FROM #BERTH_STAGING_0;
 SET IDENTITY_INSERT "sales"."orders" OFF;
 -- commit
-TRUNCATE TABLE #berth_staging;
-DROP TABLE #berth_staging;
+TRUNCATE TABLE #BERTH_STAGING_0;
+DROP TABLE #BERTH_STAGING_0;
 
 -- Read the newer rows of each split.
 SELECT COUNT_BIG(*) FROM "sales"."orders";

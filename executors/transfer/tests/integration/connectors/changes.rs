@@ -10,7 +10,7 @@ use crate::support::wait_for;
 
 const CHANGES: &str = "rows merge\nchanges true";
 
-fn replica_set() -> Result<Option<Fixture>> {
+pub(super) fn replica_set() -> Result<Option<Fixture>> {
     let arguments = ["--replSet=rs", "--oplogSize=1", "--syncdelay=1"].map(String::from);
     let Some(fixture) = Fixture::start()?.map_or(Ok(None), |fixture| fixture.start_mongodb(&arguments))?
     else {

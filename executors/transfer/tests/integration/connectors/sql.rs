@@ -10,14 +10,17 @@ use crate::support::{Run, env_or_skip, stdout_of, wait_for};
 
 /// Starts PostgreSQL with a second connection, `sql`, which reaches it through the shared code.
 pub(super) fn start() -> Result<Option<Fixture>> {
-    let Some(fixture) = Fixture::start()? else { return Ok(None) };
+    Fixture::start()?.map(connect).transpose()
+}
+
+fn connect(fixture: Fixture) -> Result<Fixture> {
     let binary = Path::new(env!("CARGO_BIN_EXE_berth-transfer")).with_file_name("berth-connect");
     fixture.workspace.write("script", format!("#!/bin/sh\nexec '{}' sql-stand-in\n", binary.display()))?;
     fixture.workspace.sh("install script berth-connect-sql")?;
     let endpoint = format!("127.0.0.1:{}/postgres", fixture.postgres.port);
     let connection = format!("kind=connector\nprogram=sql\nendpoint={endpoint}\naccount=postgres\n\nunused");
     fixture.workspace.connect("sql", &connection)?;
-    Ok(Some(fixture))
+    Ok(fixture)
 }
 
 #[test]
@@ -158,6 +161,20 @@ fn checkpoints_last_as_long_as_their_rows() -> Result<()> {
 }
 
 #[test]
+fn merge_applies_the_deletions_of_a_stream() -> Result<()> {
+    let Some(fixture) = super::changes::replica_set()?.map(connect).transpose()? else { return Ok(()) };
+    let copy =
+        || fixture.copy("mongodb://docs/a", "connector://sql/t", "rows merge\nchanges true")?.expect(0, "");
+    fixture.python("db.a.insert_many([{'_id': n, 'n': n} for n in range(3)])")?;
+    copy()?;
+    fixture.python("db.a.delete_many({'_id': {'$lt': 2}}); db.a.insert_one({'_id': 1, 'n': 10})")?;
+    copy()?.expect_output("deleted", 1)?;
+    copy()?.expect_output("rows", 0)?;
+    ensure!(fixture.sql("SELECT string_agg(t::text, '' ORDER BY _id) FROM t")? == "(1,10)(2,2)");
+    Ok(())
+}
+
+#[test]
 fn killed_loads_leave_nothing_missing_or_duplicated() -> Result<()> {
     let Some(fixture) = start()? else { return Ok(()) };
     fixture.sql(
@@ -177,7 +194,7 @@ fn killed_loads_leave_nothing_missing_or_duplicated() -> Result<()> {
         fixture.sql("UPDATE source SET version = version + 1")?;
         // Half of the attempts die while they stage rows, and the others in the transaction that publishes them.
         let (options, moment) = if attempt % 2 == 0 {
-            ("max_rate 4000", "query LIKE '%berth_staging%'")
+            ("max_rate 4000", "query LIKE '%BERTH_STAGING%'")
         } else {
             ("", "wait_event = 'PgSleep'")
         };
@@ -189,7 +206,7 @@ fn killed_loads_leave_nothing_missing_or_duplicated() -> Result<()> {
         child.wait()?;
         reached.and(killed)?;
         fixture.sql("DELETE FROM gate")?;
-        wait_until("query LIKE '%berth_staging%'", "")?;
+        wait_until("query LIKE '%BERTH_STAGING%'", "")?;
         fixture.sql("INSERT INTO gate DEFAULT VALUES")?;
         fixture.ensure_equal("expected", "t")?;
     }
