@@ -66,6 +66,8 @@ pub struct Summary {
     pub rows: Option<u64>,
     /// For table transfers, the number of rejected rows that were skipped.
     pub rejected_rows: u64,
+    /// For a split load, the number of splits that this attempt has read.
+    pub splits_read: Option<u64>,
     /// True if no rows were written because this run had already appended them.
     pub is_repeated: bool,
     /// True if the destination was verified by reading it back. `data_version` is then a digest of its entire

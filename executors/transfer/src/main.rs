@@ -294,11 +294,12 @@ fn short_summary(summary: &Summary) -> String {
     message + &summary_suffix(summary)
 }
 
-/// Names the backup generation, and counts the deleted files or generations.
+/// Names the backup generation, and counts the deleted files or generations, or the splits that were read.
 fn summary_suffix(summary: &Summary) -> String {
     let generation = summary.generation.as_ref().map(|name| format!(", generation {name}"));
     let deleted = (summary.deleted > 0).then(|| format!(", {} deleted", summary.deleted));
-    [generation, deleted].into_iter().flatten().collect()
+    let splits = summary.splits_read.map(|count| format!(", {count} splits read by this attempt"));
+    [generation, deleted, splits].into_iter().flatten().collect()
 }
 
 fn file_count(files: u64) -> String {

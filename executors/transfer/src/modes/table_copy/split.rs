@@ -43,16 +43,21 @@ pub(super) fn run(spec: &TransferSpec, table: &mut dyn SqlTable) -> Result<Summa
     let (identity, mut ledger) = (Identity::new(&own)?, Ledger::new(table));
     let joined = ledger.lock_when(|ledger| join(&own, &identity, ledger))?;
     ledger.unlock()?;
-    let Receipt { rows, bytes, data_version, report } = match joined {
-        Joined::Published(receipt) => receipt,
-        Joined::Open(load, plan) => Worker::new(*load, plan, &identity, ledger)?.run()?,
+    let (receipt, splits_read) = match joined {
+        Joined::Published(receipt) => (receipt, 0),
+        Joined::Open(load, plan) => {
+            let mut worker = Worker::new(*load, plan, &identity, ledger)?;
+            (worker.run()?, worker.splits_read)
+        }
     };
+    let summary = Summary { rows: Some(0), splits_read: Some(splits_read), ..Summary::default() };
     if identity.shard.index > 0 {
-        return Ok(Summary { rows: Some(0), ..Summary::default() });
+        return Ok(summary);
     }
+    let Receipt { rows, bytes, data_version, report } = receipt;
     spec.report.include("", &report);
     let (copied, is_verified) = (u64::from(rows > 0), data_version.is_some());
-    Ok(Summary { files: 1, bytes, copied, rows: Some(rows), is_verified, data_version, ..Summary::default() })
+    Ok(Summary { files: 1, bytes, copied, rows: Some(rows), is_verified, data_version, ..summary })
 }
 
 /// Which load a process belongs to.
@@ -168,6 +173,7 @@ struct Worker<'a, 't> {
     snapshot: Option<String>,
     /// Some splits were finished when this task joined.
     has_resumed: bool,
+    splits_read: u64,
 }
 
 impl<'a, 't> Worker<'a, 't> {
@@ -179,10 +185,10 @@ impl<'a, 't> Worker<'a, 't> {
     ) -> Result<Worker<'a, 't>, Error> {
         let snapshot = load.source.require_table()?.splittable()?.snapshot_id()?;
         let has_resumed = ledger.state()?.is_some_and(|state| !state.markers.is_empty());
-        Ok(Worker { load, plan, identity, ledger, snapshot, has_resumed })
+        Ok(Worker { load, plan, identity, ledger, snapshot, has_resumed, splits_read: 0 })
     }
 
-    fn run(mut self) -> Result<Receipt, Error> {
+    fn run(&mut self) -> Result<Receipt, Error> {
         // If the cleanup fails too, the next transfer to the table does it.
         self.work().inspect_err(|error| drop(self.give_up(error)))
     }
@@ -199,14 +205,15 @@ impl<'a, 't> Worker<'a, 't> {
                 Some(State { markers, end: None, .. }) => markers,
                 state => return self.outcome(state.and_then(|state| state.end)),
             };
-            let mut unfinished = (0..self.plan.splits.len()).filter(|number| !markers.contains_key(number));
-            if unfinished.clone().next().is_none() {
-                if let Some(receipt) = self.try_publish()? {
-                    return Ok(receipt);
-                }
-            } else if unfinished.find_map(|number| self.try_stage(number).transpose()).transpose()?.is_some()
-            {
+            let unfinished: Vec<usize> =
+                (0..self.plan.splits.len()).filter(|number| !markers.contains_key(number)).collect();
+            if self.stage_any(&unfinished)? {
                 continue;
+            }
+            if unfinished.is_empty()
+                && let Some(receipt) = self.try_publish()?
+            {
+                return Ok(receipt);
             }
             progress::note("waiting for the other tasks");
             shutdown::sleep(ledger::RETRY_INTERVAL)?;
@@ -229,22 +236,28 @@ impl<'a, 't> Worker<'a, 't> {
         })
     }
 
-    /// Stages a split, unless another task is reading it or has just finished it.
-    fn try_stage(&mut self, number: usize) -> Result<Option<Marker>, Error> {
-        let lock = self.plan.split_lock(number);
-        if !self.ledger.table.try_lock(&lock)? {
-            return Ok(None);
+    /// Claims one of these splits, and stages it unless another task has just done so. Returns `false` if other tasks
+    /// are reading all of them.
+    fn stage_any(&mut self, numbers: &[usize]) -> Result<bool, Error> {
+        for &number in numbers {
+            let lock = self.plan.split_lock(number);
+            if !self.ledger.table.try_lock(&lock)? {
+                continue;
+            }
+            if self.state()?.is_some_and(|state| state.end.is_none() && !state.markers.contains_key(&number))
+            {
+                self.stage(number)?;
+            }
+            return self.ledger.table.unlock(&lock).map(|()| true);
         }
-        let state = self.state()?;
-        let is_open = state.is_some_and(|state| state.end.is_none() && !state.markers.contains_key(&number));
-        let marker = is_open.then(|| self.stage(number)).transpose()?;
-        self.ledger.table.unlock(&lock).map(|()| marker)
+        Ok(false)
     }
 
     /// Replaces the rows of a split's staging table, and commits them with its marker.
     fn stage(&mut self, number: usize) -> Result<Marker, Error> {
         progress::note(&format!("reading split {} of {}", number + 1, self.plan.splits.len()));
         let checksum = self.select(number)?;
+        self.splits_read += 1;
         let Worker { load, ledger, snapshot, .. } = self;
         let staging = ledger.staging_table(number);
         ledger.table.create_staging(&staging, &load.mapping.written_columns())?;

@@ -209,7 +209,9 @@ fn any_indexed_column_divides_the_rows(servers: &Servers) -> Result<()> {
         load.source(&format!(
             "ALTER TABLE $T DROP {key}, ADD k {sql_type}; UPDATE $T SET k = {value} WHERE n % 7 > 0; CREATE INDEX $T_k ON $T (k)"
         ))?;
-        load.run("", "splits 7; exact true; verify read_back")?.expect(0, "300 rows written")?;
+        let run = load.run("", "splits 7; exact true; verify read_back")?.expect(0, "300 rows written")?;
+        // One for NULL, one above the last bound, and at least one for each of three values.
+        ensure!((5..=8).any(|count| run.stderr.contains(&format!(", {count} splits read"))), "{run:?}");
         load.ensure_copied()?;
     }
     Ok(())
@@ -270,6 +272,7 @@ fn row_whose_key_moves_between_attempts_is_kept(servers: &Servers) -> Result<()>
         load.source("UPDATE $T SET id = 15 WHERE id = 40000; UPDATE $T SET id = 99999 WHERE id = 20")?;
         load.run("run", "splits 8")?.expect(0, "")?.expect_output("warnings", "")?;
         load.ensure_copied()?;
+        load.run("run", "splits 8")?.expect(0, ", 0 splits read")?;
 
         load.interrupt("", "splits 8; verify read_back")?;
         load.source("UPDATE $T SET n = -1 WHERE id = 10")?;
