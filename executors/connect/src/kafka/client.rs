@@ -25,7 +25,7 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const MECHANISMS: [&str; 3] = ["plain", "scram-sha-256", "scram-sha-512"];
 
-const CONSUMER: [(&str, &str); 10] = [
+const CONSUMER: [(&str, &str); 11] = [
     // librdkafka requires a group, but it is never joined, and no offsets are committed to it.
     ("group.id", "berth"),
     ("enable.auto.commit", "false"),
@@ -34,8 +34,10 @@ const CONSUMER: [(&str, &str); 10] = [
     ("isolation.level", "read_committed"),
     ("enable.partition.eof", "true"),
     ("check.crcs", "true"),
-    ("queued.max.messages.kbytes", "16384"),
-    ("fetch.max.bytes", "8388608"),
+    ("queued.max.messages.kbytes", "8192"),
+    // A response is decompressed as a whole, and may grow a hundredfold. A larger record is still returned.
+    ("fetch.max.bytes", "262144"),
+    ("message.max.bytes", "262144"),
     ("fetch.queue.backoff.ms", "10"),
     ("fetch.wait.max.ms", "100"),
 ];

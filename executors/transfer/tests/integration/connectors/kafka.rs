@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::{Fixture, kill_when};
-use crate::support::{PrivateCa, Run};
+use crate::support::{PrivateCa, Run, random_bytes};
 use broker::Broker;
 
 mod broker;
@@ -180,6 +180,9 @@ fn large_range_is_committed_in_batches(fixture: &Fixture, broker: &Broker) -> Re
     // Long keys fill a batch quickly. Each of them is deleted, so that only the last records become rows.
     let tombstones = (0..400).map(|n| json!([0, format!("{n}{}", "k".repeat(50_000)), null]));
     broker.call(&json!(["create", "large", 1]))?;
+    // Even when compressed, this is larger than a fetch.
+    let noise: String = random_bytes(400_000).iter().map(|byte| format!("{byte:02x}")).collect();
+    broker.send("large", &json!([[0, "0", json!({ "noise": noise }).to_string()]]))?;
     broker.send("large", &numbered(0..5, 1))?;
     broker.send("large", &tombstones.collect())?;
     broker.send("large", &numbered(3..8, 1))?;
