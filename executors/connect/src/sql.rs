@@ -14,7 +14,8 @@ mod read;
 mod staging;
 #[cfg(feature = "sql-stand-in")]
 pub(crate) mod stand_in;
-#[cfg(all(test, feature = "mssql", feature = "oracle"))]
+#[cfg(test)]
+#[cfg(all(feature = "mssql", feature = "oracle"))]
 mod tests;
 mod type_name;
 mod value;

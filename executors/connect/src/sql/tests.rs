@@ -76,12 +76,14 @@ fn type_mappings<D: Dialect>(natives: &[&str]) -> String {
     text
 }
 
+type Answer = (String, Vec<Row>);
+
 /// Records statements, and answers queries from a script.
 #[derive(Clone, Default)]
 struct Recorder {
     log: Rc<RefCell<String>>,
     /// The result of the queries that contain a text. Later entries take precedence.
-    results: Rc<RefCell<Vec<(String, Vec<Row>)>>>,
+    results: Rc<RefCell<Vec<Answer>>>,
 }
 
 /// Parses rows whose values are separated by `|`. An empty value is NULL.
