@@ -3,7 +3,7 @@
 mod changes;
 mod client;
 mod json;
-mod ledger;
+mod checkpoints;
 mod load;
 mod schema;
 mod split;
@@ -17,9 +17,9 @@ use berth_connector::{
 use bson::{Bson, Document, RawDocument, RawDocumentBuf, doc};
 use mongodb::sync::{Collection, Cursor};
 
-use crate::server::{Connector, Emit, Load, Replay, Result};
+use crate::server::{Connector, Emit, Load, Replay, Result, column_changed};
+use checkpoints::CheckpointStore;
 use client::{Databases, failure};
-use ledger::Ledger;
 use schema::Schema;
 
 /// The field that identifies a document.
@@ -131,7 +131,7 @@ impl Connector for Mongo {
                     .map(|index| (*index, value::to_text(value, &columns[*index])))
                 {
                     Some((index, Some(text))) => row[index] = text,
-                    _ if !mapped => return Err(changed(name.as_str())),
+                    _ if !mapped => return Err(column_changed(name.as_str())),
                     // A value of another type must not compare as equal.
                     Some((index, None)) => row[index] = Some(format!("{value:?}")),
                     None => {}
@@ -140,7 +140,10 @@ impl Connector for Mongo {
             emit(row)
         };
         match split {
-            Some(split) => drain(split::find(&self.collection, split, filter.unwrap_or_default())?, visit),
+            Some(split) => {
+                drain(split::find(&self.collection, split, filter.unwrap_or_default())?, visit)?;
+                split::ensure_same_collection(&self.databases.own, self.collection.name(), split)
+            }
             None => self.scan(filter.map(|filter| doc! { "$match": filter }), visit),
         }
     }
@@ -150,7 +153,7 @@ impl Connector for Mongo {
     }
 
     fn checkpoints(&self) -> Result<Checkpoints> {
-        Ledger { database: &self.databases.own, destination: self.collection.name() }.read()
+        CheckpointStore { database: &self.databases.own, destination: self.collection.name() }.read()
     }
 
     fn write(&self, columns: Vec<Column>, mode: Mode) -> Result<Box<dyn Load>> {
@@ -188,11 +191,6 @@ fn since_filter(columns: &[Column], Since { column: name, value }: &Since) -> Re
         Error::invalid(format!("cannot compare `{name}` with {value}; use another field for `newer_by`"))
     })?;
     Ok(doc! { "$or": [{ name: { "$gte": bound } }, { name: null }] })
-}
-
-fn changed(field: &str) -> Error {
-    let message = format!("field `{field}` was added or changed its type during the transfer; run it again");
-    Error::new(ErrorKind::Unavailable, message)
 }
 
 fn malformed(error: bson::error::Error) -> Error {

@@ -5,7 +5,7 @@
 mod decode;
 mod encode;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::io;
@@ -57,13 +57,16 @@ impl Connector for Parquet {
     }
 
     fn describe(&self) -> Result<Option<Vec<Column>>> {
-        let mut first = None;
+        let mut all = None;
         self.each_file(|_, reader| {
             let columns = reader.schema().fields().iter().map(|field| decode::column(field));
             let columns = columns.collect::<Result<Vec<_>, _>>()?;
-            merge_columns(first.get_or_insert_with(|| columns.clone()), &columns)
+            if columns.iter().map(|column| &column.name).collect::<HashSet<_>>().len() < columns.len() {
+                return Err("two of its columns have the same name; write the file again".to_owned());
+            }
+            merge_columns(all.get_or_insert_with(|| columns.clone()), columns)
         })?;
-        Ok(first)
+        Ok(all)
     }
 
     fn count(&self) -> Result<u64> {
@@ -75,13 +78,17 @@ impl Connector for Parquet {
         Ok(count)
     }
 
-    fn read(&self, _: &Selection, emit: &mut Emit<'_>) -> Result<()> {
+    fn read(&self, selection: &Selection, emit: &mut Emit<'_>) -> Result<()> {
         self.each_file(|path, reader| {
             decode::check_int96(path, &reader)?;
+            let position = |column: &Column| reader.schema().index_of(&column.name).ok();
+            let positions: Vec<Option<usize>> = selection.columns.iter().map(position).collect();
             for batch in reader.with_batch_size(BATCH_ROWS).build().map_err(damaged)? {
                 let batch = batch.map_err(damaged)?;
                 for index in 0..batch.num_rows() {
-                    emit(decode::row(&batch, index)?).map_err(|error| error.message)?;
+                    let mut values = decode::row(&batch, index)?;
+                    emit(positions.iter().map(|at| values[(*at)?].take()).collect())
+                        .map_err(|error| error.message)?;
                 }
             }
             Ok(())
@@ -105,18 +112,23 @@ fn find_files(path: &Path, into: &mut Vec<PathBuf>) -> io::Result<()> {
     Ok(())
 }
 
-/// Checks that a file has the columns of the first one. A column is required only if it is in all files.
-fn merge_columns(first: &mut [Column], other: &[Column]) -> Result<(), String> {
-    let list = |columns: &[Column]| -> Vec<String> {
-        columns.iter().map(|column| format!("{} {}", column.name, column.kind)).collect()
-    };
-    if list(first) != list(other) {
-        let (own, first) = (list(other).join(", "), list(first).join(", "));
-        return Err(format!(
-            "it has the columns {own}, but the first file has {first}; load them separately"
-        ));
+/// Adds a file's columns to those of the earlier files. A column is required only if it is in all files.
+fn merge_columns(known: &mut Vec<Column>, own: Vec<Column>) -> Result<(), String> {
+    for column in known.iter_mut() {
+        column.required &= own.iter().any(|other| other.name == column.name && other.required);
     }
-    first.iter_mut().zip(other).for_each(|(first, other)| first.required &= other.required);
+    for column in own {
+        match known.iter().find(|other| other.name == column.name).map(|other| other.kind) {
+            None => known.push(Column { required: false, ..column }),
+            Some(kind) if kind == column.kind => {}
+            Some(kind) => {
+                let Column { name, kind: own, .. } = column;
+                return Err(format!(
+                    "its column `{name}` is {own}, but {kind} in an earlier file; load them separately"
+                ));
+            }
+        }
+    }
     Ok(())
 }
 

@@ -79,6 +79,13 @@ pub(crate) fn unsupported(request: &str) -> Error {
     Error::invalid(format!("`{request}` is not supported; install the same release of both binaries"))
 }
 
+/// Returns the error for data that no longer fits the result of `describe`. Another attempt describes it again.
+pub(crate) fn column_changed(name: &str) -> Error {
+    let message =
+        format!("`{name}` was added, removed or changed its type during the transfer; run it again");
+    Error::new(ErrorKind::Unavailable, message)
+}
+
 /// Fails unless a load has as many rows as the transfer expects.
 pub(crate) fn ensure_complete(stored: u64, expected: u64) -> Result<()> {
     if stored == expected {

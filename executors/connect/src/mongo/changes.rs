@@ -325,8 +325,8 @@ fn to_row(
     for field in RawDocument::from_bytes(document).map_err(malformed)? {
         let (name, value) = field.map_err(malformed)?;
         if let Some(&index) = indexes.get(name.as_str()) {
-            row[index] =
-                value::to_text(value, &columns[index]).ok_or_else(|| super::changed(name.as_str()))?;
+            row[index] = value::to_text(value, &columns[index])
+                .ok_or_else(|| crate::server::column_changed(name.as_str()))?;
         }
     }
     Ok(row)

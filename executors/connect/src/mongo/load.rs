@@ -2,7 +2,7 @@
 //!
 //! The staging collection rejects duplicate keys and invalid documents before the destination changes. A
 //! replacement then renames it, which is atomic. A merge runs `$merge`, which is not, but can be repeated.
-//! An append is a merge that the ledger completes after a failure.
+//! An append is a merge that the next load completes after a failure.
 
 use berth_connector::{Column, Commit, Error, ErrorKind, Mode, Rejection, Row, Type};
 use bson::oid::ObjectId;
@@ -10,8 +10,8 @@ use bson::{Bson, Document, RawDocumentBuf, Timestamp, doc};
 use mongodb::error::{self, InsertManyError};
 use mongodb::sync::{Collection, Database};
 
+use super::checkpoints::{self, CheckpointStore};
 use super::client::{Databases, failure};
-use super::ledger::{self, Ledger};
 use super::{ID, value};
 use crate::server::{self, Load, Result};
 
@@ -57,7 +57,7 @@ impl Staging {
         let staging = format!("{prefix}{}", ObjectId::new());
         // The list comes first, so that it has no collection of a load that takes over later.
         let names = database.list_collection_names().run().map_err(failure)?;
-        Ledger { database, destination }.take_over(&staging, mode == Mode::Append)?;
+        CheckpointStore { database, destination }.take_over(&staging, mode == Mode::Append)?;
         for name in names {
             if name.strip_prefix(&prefix).is_some_and(|id| ObjectId::parse_str(id).is_ok()) {
                 database.collection::<Document>(&name).drop().run().map_err(failure)?;
@@ -112,7 +112,7 @@ impl Staging {
         if self.entry.is_some() && catalog_entry(&self.databases.own, self.collection.name())? == self.entry {
             return Ok(());
         }
-        Err(ledger::conflict())
+        Err(checkpoints::conflict())
     }
 
     /// Fails if the destination has the ID of a staged document.
@@ -195,8 +195,8 @@ impl Load for Staging {
         server::ensure_complete(self.rows, commit.rows)?;
         self.ensure_intact()?;
         let (database, destination) = (&self.databases.own, self.destination.as_str());
-        let (ledger, staging) = (Ledger { database, destination }, self.collection.name());
-        let filter = ledger.expect(commit.checkpoints.as_ref())?;
+        let (store, staging) = (CheckpointStore { database, destination }, self.collection.name());
+        let filter = store.expect(commit.checkpoints.as_ref())?;
         let next = commit.checkpoints.as_ref().map(|update| &update.next);
         if self.mode != Mode::Replace && catalog_entry(database, destination)?.is_none() {
             run(database, doc! { "create": destination })?;
@@ -204,7 +204,7 @@ impl Load for Staging {
         match self.mode {
             Mode::Replace => {
                 // The collection keeps its UUID, so its checkpoints take effect with the rename.
-                next.map_or(Ok(()), |next| ledger.store(filter, staging, next))?;
+                next.map_or(Ok(()), |next| store.save(filter, staging, next))?;
                 let (from, to) = (self.collection.namespace(), format!("{}.{destination}", database.name()));
                 let rename = doc! { "renameCollection": from.to_string(), "to": to, "dropTarget": true };
                 run(&self.databases.admin, rename)
@@ -218,14 +218,14 @@ impl Load for Staging {
                 self.collection.aggregate([merge]).run().map_err(failure)?;
                 // A collection that was dropped just before is merged as an empty one.
                 self.ensure_intact()?;
-                next.map_or(Ok(()), |next| ledger.store(filter, destination, next))
+                next.map_or(Ok(()), |next| store.save(filter, destination, next))
             }
             Mode::Append => {
                 self.ensure_new_ids()?;
                 // An update whose reply is lost may have been applied.
                 self.is_disposable = false;
-                ledger.commit_append(filter, staging, next)?;
-                ledger.read().map(drop)
+                store.commit_append(filter, staging, next)?;
+                store.read().map(drop)
             }
         }
     }
@@ -258,6 +258,11 @@ fn ensure_writable(database: &Database, entry: &Document, mode: Mode) -> Result<
 
 pub(super) fn catalog_entry(database: &Database, name: &str) -> Result<Option<Document>> {
     Ok(list(database, doc! { "listCollections": 1, "filter": { "name": name } })?.pop())
+}
+
+/// Returns the ID that a collection keeps when it is renamed. A view has none.
+pub(super) fn collection_uuid(database: &Database, name: &str) -> Result<Option<Bson>> {
+    Ok(catalog_entry(database, name)?.and_then(|entry| entry.get_document("info").ok()?.get("uuid").cloned()))
 }
 
 /// Runs a listing command. Unlike the driver's typed listings, it keeps the options that the driver does not know.

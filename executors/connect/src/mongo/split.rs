@@ -3,33 +3,36 @@
 //! The bounds are given as `min` and `max`, which follow the order of the index across all types. `$gte` and `$lt`
 //! would match only values of the bound's own type.
 
-use berth_connector::Error;
+use berth_connector::{Error, ErrorKind};
 use bson::{Bson, Document, RawDocumentBuf, doc};
 use mongodb::options::{FindOptions, Hint};
 use mongodb::results::CollectionType;
 use mongodb::sync::{Collection, Cursor, Database};
 
 use super::client::failure;
+use super::load::collection_uuid;
 use super::{ID, json};
 use crate::server::Result;
 
 /// The number of sampled documents for each split.
 const SAMPLES_PER_SPLIT: u16 = 32;
 
-/// Returns splits in canonical Extended JSON. Each has a `min` and a `max`, except at the two ends.
+/// Returns splits in canonical Extended JSON. Each has the collection's `uuid`, and a `min` and a `max` except at
+/// the two ends.
 pub(super) fn plan(
     database: &Database,
     collection: &Collection<RawDocumentBuf>,
     count: u32,
 ) -> Result<Vec<String>> {
+    let uuid = collection_uuid(database, collection.name())?;
     let ids =
         if has_id_index(database, collection.name())? { sample(collection, count)? } else { Vec::new() };
     let step = ids.len().div_ceil(usize::try_from(count).unwrap_or(usize::MAX).max(1)).max(1);
     let mut splits = Vec::new();
-    let mut split = Document::new();
+    let mut split = doc! { "uuid": &uuid };
     for id in ids.into_iter().step_by(step).skip(1) {
         split.insert("max", id.clone());
-        splits.push(std::mem::replace(&mut split, doc! { "min": id }));
+        splits.push(std::mem::replace(&mut split, doc! { "uuid": &uuid, "min": id }));
     }
     splits.push(split);
     Ok(splits.into_iter().map(|split| Bson::Document(split).into_canonical_extjson().to_string()).collect())
@@ -59,12 +62,25 @@ pub(super) fn find(
     split: &str,
     filter: Document,
 ) -> Result<Cursor<RawDocumentBuf>> {
-    let Ok(Bson::Document(split)) = json::parse(split) else {
-        return Err(Error::invalid("a split is malformed; use the results of `plan`"));
-    };
+    let split = parse(split)?;
     let mut options = FindOptions::default();
     options.min = split.get_document("min").ok().cloned();
     options.max = split.get_document("max").ok().cloned();
-    options.hint = (!split.is_empty()).then(|| Hint::Keys(doc! { ID: 1 }));
+    options.hint = (options.min.is_some() || options.max.is_some()).then(|| Hint::Keys(doc! { ID: 1 }));
     collection.find(filter).with_options(options).run().map_err(failure)
+}
+
+/// Fails if the collection was replaced since the split was planned. The other splits would have the old documents.
+pub(super) fn ensure_same_collection(database: &Database, name: &str, split: &str) -> Result<()> {
+    if parse(split)?.get("uuid") == Some(&collection_uuid(database, name)?.unwrap_or(Bson::Null)) {
+        return Ok(());
+    }
+    Err(Error::new(ErrorKind::Rejected, "the collection was replaced during the transfer; run it again"))
+}
+
+fn parse(split: &str) -> Result<Document> {
+    match json::parse(split) {
+        Ok(Bson::Document(split)) => Ok(split),
+        _ => Err(Error::invalid("a split is malformed; use the results of `plan`")),
+    }
 }

@@ -7,7 +7,7 @@ use super::catalog::{self, Field, TableName};
 use super::dialect::Dialect;
 use super::value::{self, Value};
 use super::{Database, join, unexpected};
-use crate::server::{Emit, Result};
+use crate::server::{Emit, Result, column_changed};
 
 /// The longest `IN` list that Oracle accepts.
 const MAX_SPLITS: u32 = 1000;
@@ -94,7 +94,7 @@ impl<'a, D: Dialect> Source<'a, D> {
             if selection.mapped || field.kind == Some(column.kind) {
                 Ok(field)
             } else {
-                Err(changed(&column.name))
+                Err(column_changed(&column.name))
             }
         });
         let fields = fields.collect::<Result<Vec<_>>>()?;
@@ -126,7 +126,7 @@ impl<'a, D: Dialect> Source<'a, D> {
                 let Some(bound) = bound else { continue };
                 // A column that is no longer required may have NULLs, which no range includes.
                 let key = self.fields.iter().find(|field| field.name == name && field.is_required);
-                conditions.push(compare(key.ok_or_else(|| changed(&name))?, operator, &bound)?);
+                conditions.push(compare(key.ok_or_else(|| column_changed(&name))?, operator, &bound)?);
             }
         }
 
@@ -141,7 +141,7 @@ impl<'a, D: Dialect> Source<'a, D> {
     }
 
     fn field(&self, name: &str) -> Result<&Field> {
-        let field = catalog::find::<D>(&self.fields, name).ok_or_else(|| changed(name))?;
+        let field = catalog::find::<D>(&self.fields, name).ok_or_else(|| column_changed(name))?;
         if field.kind.is_some() {
             return Ok(field);
         }
@@ -167,11 +167,4 @@ pub(super) fn decode(fields: &[&Field], row: Row) -> Result<Row> {
         })
     };
     fields.iter().zip(row).map(|(field, value)| value.map(|value| decode(field, value)).transpose()).collect()
-}
-
-fn changed(column: &str) -> Error {
-    Error::new(
-        ErrorKind::Conflict,
-        format!("column `{column}` is missing or has changed; run the transfer again"),
-    )
 }

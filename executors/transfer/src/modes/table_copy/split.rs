@@ -9,7 +9,7 @@
 //! All tasks do the same: each takes any split that is neither finished nor being read, and any of them publishes.
 //! None succeeds before the rows are visible.
 
-mod ledger;
+mod store;
 
 use jiff::Timestamp;
 
@@ -24,7 +24,7 @@ use crate::spec::options::{MAX_SPLITS, Options, RowsMode, Shard, Verify};
 use crate::table::SqlTable;
 use crate::table::column::{self, Column};
 use crate::task::{self, progress, shutdown};
-use ledger::{End, Ledger, Marker, Plan, Receipt, State};
+use store::{End, Marker, Plan, PlanStore, Receipt, State};
 
 /// The default number of splits for each task. Several even out the tasks' speeds, and limit what a kill loses.
 const SPLITS_PER_TASK: u32 = 8;
@@ -32,7 +32,7 @@ const SPLITS_PER_TASK: u32 = 8;
 /// Locks a table for a load that is not split. Waits for other loads, and discards the splits of an abandoned one,
 /// whose rows would be older.
 pub(crate) fn lock(table: &mut dyn SqlTable) -> Result<(), Error> {
-    Ledger::new(table).lock_when(|ledger| Ok(ledger.clear()?.then_some(())))
+    PlanStore::new(table).lock_when(|store| Ok(store.clear()?.then_some(())))
 }
 
 /// Works on the load until it is published. The first task of an array returns the result of all.
@@ -40,13 +40,13 @@ pub(super) fn run(spec: &TransferSpec, table: &mut dyn SqlTable) -> Result<Summa
     // The report goes through the receipt, because any task or attempt may be the one that publishes.
     let options = Options { rate: spec.options.shard_rate(), ..spec.options.clone() };
     let own = TransferSpec { report: Report::new(options.exact), options, ..spec.clone() };
-    let (identity, mut ledger) = (Identity::new(&own)?, Ledger::new(table));
-    let joined = ledger.lock_when(|ledger| join(&own, &identity, ledger))?;
-    ledger.unlock()?;
+    let (identity, mut store) = (Identity::new(&own)?, PlanStore::new(table));
+    let joined = store.lock_when(|store| join(&own, &identity, store))?;
+    store.unlock()?;
     let (receipt, splits_read) = match joined {
         Joined::Published(receipt) => (receipt, 0),
         Joined::Open(load, plan) => {
-            let mut worker = Worker::new(*load, plan, &identity, ledger)?;
+            let mut worker = Worker::new(*load, plan, &identity, store)?;
             (worker.run()?, worker.splits_read)
         }
     };
@@ -95,27 +95,27 @@ enum Joined<'a> {
 fn join<'a>(
     spec: &'a TransferSpec,
     identity: &Identity,
-    ledger: &mut Ledger<'_>,
+    store: &mut PlanStore<'_>,
 ) -> Result<Option<Joined<'a>>, Error> {
-    let state = ledger.state()?;
-    if let Some(receipt) = ledger.receipt(identity.run.as_deref())? {
+    let state = store.state()?;
+    if let Some(receipt) = store.receipt(identity.run.as_deref())? {
         if state.is_some_and(|state| state.end.is_some()) {
-            ledger.clear()?;
+            store.clear()?;
         }
         return Ok(Some(Joined::Published(receipt)));
     }
     let (plan, load) = match state.filter(|state| state.plan.owner == identity.owner && state.end.is_none()) {
         Some(State { plan, .. }) => (plan, None),
-        None if ledger.clear()? => start(spec, identity, ledger).map(|(load, plan)| (plan, Some(load)))?,
+        None if store.clear()? => start(spec, identity, store).map(|(load, plan)| (plan, Some(load)))?,
         None => return Ok(None),
     };
     let lock = plan.task_lock(identity.shard.index);
-    if !ledger.table.try_lock(&lock)? {
+    if !store.table.try_lock(&lock)? {
         return Ok(None);
     }
-    match load.map_or_else(|| resume(spec, &plan, ledger), |load| Ok(Some(load)))? {
+    match load.map_or_else(|| resume(spec, &plan, store), |load| Ok(Some(load)))? {
         Some(load) => Ok(Some(Joined::Open(Box::new(load), plan))),
-        None => ledger.table.unlock(&lock).map(|()| None),
+        None => store.table.unlock(&lock).map(|()| None),
     }
 }
 
@@ -123,23 +123,23 @@ fn join<'a>(
 fn start<'a>(
     spec: &'a TransferSpec,
     identity: &Identity,
-    ledger: &mut Ledger<'_>,
+    store: &mut PlanStore<'_>,
 ) -> Result<(Load<'a>, Plan), Error> {
     let mut source = TableSource::require(spec)?;
-    let has_created_table = load::prepare(spec, ledger.table, source.columns())?;
+    let has_created_table = load::prepare(spec, store.table, source.columns())?;
     let make_plan = || {
-        let (layout, tasks) = (layout(&source, ledger.table)?, identity.shard.count);
+        let (layout, tasks) = (layout(&source, store.table)?, identity.shard.count);
         let count = spec.options.splits.unwrap_or(tasks.saturating_mul(SPLITS_PER_TASK).min(MAX_SPLITS));
         let table = source.splittable()?;
         let splits = table.plan(count)?.map_or(vec![None], |splits| splits.into_iter().map(Some).collect());
         let (owner, time) = (identity.owner.clone(), format!("{:.0}", Timestamp::now()));
         let plan = Plan { owner, layout, time, tasks, splits, shared: table.share()?, has_created_table };
-        let load = Load::new(spec, RowSource::Table(Box::new(source)), ledger.table)?;
-        ledger.put_plan(&plan).map(|()| (load, plan))
+        let load = Load::new(spec, RowSource::Table(Box::new(source)), store.table)?;
+        store.put_plan(&plan).map(|()| (load, plan))
     };
     make_plan().inspect_err(|_| {
         if has_created_table {
-            drop(load::drop_if_empty(ledger.table));
+            drop(load::drop_if_empty(store.table));
         }
     })
 }
@@ -148,15 +148,15 @@ fn start<'a>(
 fn resume<'a>(
     spec: &'a TransferSpec,
     plan: &Plan,
-    ledger: &mut Ledger<'_>,
+    store: &mut PlanStore<'_>,
 ) -> Result<Option<Load<'a>>, Error> {
     let mut table = source::require_table(spec)?;
     table.as_splittable().into_iter().for_each(|table| table.join(&plan.shared));
     let source = TableSource::new(spec, table, None)?;
-    if layout(&source, ledger.table)? != plan.layout {
-        return ledger.put_end(&End::Obsolete).map(|()| None);
+    if layout(&source, store.table)? != plan.layout {
+        return store.put_end(&End::Obsolete).map(|()| None);
     }
-    Load::new(spec, RowSource::Table(Box::new(source)), ledger.table).map(Some)
+    Load::new(spec, RowSource::Table(Box::new(source)), store.table).map(Some)
 }
 
 fn layout(source: &TableSource<'_>, destination: &mut dyn SqlTable) -> Result<String, Error> {
@@ -168,7 +168,7 @@ struct Worker<'a, 't> {
     load: Load<'a>,
     plan: Plan,
     identity: &'a Identity,
-    ledger: Ledger<'t>,
+    store: PlanStore<'t>,
     /// The snapshot from which this task reads all its splits.
     snapshot: Option<String>,
     /// Some splits were finished when this task joined.
@@ -181,11 +181,11 @@ impl<'a, 't> Worker<'a, 't> {
         mut load: Load<'a>,
         plan: Plan,
         identity: &'a Identity,
-        mut ledger: Ledger<'t>,
+        mut store: PlanStore<'t>,
     ) -> Result<Worker<'a, 't>, Error> {
         let snapshot = load.source.require_table()?.splittable()?.snapshot_id()?;
-        let has_resumed = ledger.state()?.is_some_and(|state| !state.markers.is_empty());
-        Ok(Worker { load, plan, identity, ledger, snapshot, has_resumed, splits_read: 0 })
+        let has_resumed = store.state()?.is_some_and(|state| !state.markers.is_empty());
+        Ok(Worker { load, plan, identity, store, snapshot, has_resumed, splits_read: 0 })
     }
 
     fn run(&mut self) -> Result<Receipt, Error> {
@@ -216,13 +216,13 @@ impl<'a, 't> Worker<'a, 't> {
                 return Ok(receipt);
             }
             progress::note("waiting for the other tasks");
-            shutdown::sleep(ledger::RETRY_INTERVAL)?;
+            shutdown::sleep(store::RETRY_INTERVAL)?;
         }
     }
 
     /// Reads the state of this task's plan. Once that is published, another load may have taken its place.
     fn state(&mut self) -> Result<Option<State>, Error> {
-        Ok(self.ledger.state()?.filter(|state| state.plan == self.plan))
+        Ok(self.store.state()?.filter(|state| state.plan == self.plan))
     }
 
     /// Returns the result of a load that another task has ended.
@@ -230,7 +230,7 @@ impl<'a, 't> Worker<'a, 't> {
         if let Some(End::Failed(message)) = end {
             return Err(Error::new(Kind::Rejected, format!("another task has failed: {message}")));
         }
-        self.ledger.receipt(self.identity.run.as_deref())?.ok_or_else(|| {
+        self.store.receipt(self.identity.run.as_deref())?.ok_or_else(|| {
             let cause = "its plan was discarded, for example because columns have changed; run it again";
             Error::new(Kind::Unavailable, format!("cannot finish loading {}: {cause}", self.load.spec.to))
         })
@@ -241,14 +241,14 @@ impl<'a, 't> Worker<'a, 't> {
     fn stage_any(&mut self, numbers: &[usize]) -> Result<bool, Error> {
         for &number in numbers {
             let lock = self.plan.split_lock(number);
-            if !self.ledger.table.try_lock(&lock)? {
+            if !self.store.table.try_lock(&lock)? {
                 continue;
             }
             if self.state()?.is_some_and(|state| state.end.is_none() && !state.markers.contains_key(&number))
             {
                 self.stage(number)?;
             }
-            return self.ledger.table.unlock(&lock).map(|()| true);
+            return self.store.table.unlock(&lock).map(|()| true);
         }
         Ok(false)
     }
@@ -258,19 +258,19 @@ impl<'a, 't> Worker<'a, 't> {
         progress::note(&format!("reading split {} of {}", number + 1, self.plan.splits.len()));
         let checksum = self.select(number)?;
         self.splits_read += 1;
-        let Worker { load, ledger, snapshot, .. } = self;
-        let staging = ledger.staging_table(number);
-        ledger.table.create_staging(&staging, &load.mapping.written_columns())?;
-        ledger.table.switch_to(&staging)?;
+        let Worker { load, store, snapshot, .. } = self;
+        let staging = store.staging_table(number);
+        store.table.create_staging(&staging, &load.mapping.written_columns())?;
+        store.table.switch_to(&staging)?;
         let Summary { rows, bytes, .. } = load
-            .write_split(ledger.table)
-            .map_err(|error| Error::new(error.kind, error.message.replace(&staging, &ledger.name)))?;
+            .write_split(store.table)
+            .map_err(|error| Error::new(error.kind, error.message.replace(&staging, &store.name)))?;
         let counters = load.counters().map(|count| *count).collect();
         let marker =
             Marker { rows: rows.unwrap_or(0), bytes, snapshot: snapshot.clone(), checksum, counters };
-        ledger.put_marker(number, &marker)?;
-        ledger.table.commit()?;
-        ledger.table.switch_to(&ledger.name).map(|()| marker)
+        store.put_marker(number, &marker)?;
+        store.table.commit()?;
+        store.table.switch_to(&store.name).map(|()| marker)
     }
 
     /// Limits the source to a split, and returns its checksum in this task's snapshot.
@@ -285,17 +285,17 @@ impl<'a, 't> Worker<'a, 't> {
 
     /// Publishes the staged rows, unless another task is doing so or has done so.
     fn try_publish(&mut self) -> Result<Option<Receipt>, Error> {
-        if !self.ledger.try_lock()? {
+        if !self.store.try_lock()? {
             return Ok(None);
         }
         let Some(State { markers, end: None, .. }) = self.state()? else {
-            return self.ledger.unlock().map(|()| None);
+            return self.store.unlock().map(|()| None);
         };
         let markers = (0..self.plan.splits.len()).zip(markers.into_values());
         let markers = markers.map(|(number, marker)| self.reconcile(number, marker));
         let markers = markers.collect::<Result<Vec<_>, _>>()?;
         let receipt = self.publish(&markers)?;
-        if let Err(error) = self.ledger.discard(&self.plan) {
+        if let Err(error) = self.store.discard(&self.plan) {
             progress::note(&format!("the next transfer will drop the staging tables: {error}"));
         }
         Ok(Some(receipt))
@@ -315,23 +315,23 @@ impl<'a, 't> Worker<'a, 't> {
         let rows = markers.iter().map(|marker| marker.rows).fold(0, u64::saturating_add);
         self.load.source.require_table()?.splittable()?.select_split(None)?;
         self.report_changes(rows)?;
-        let Worker { load, ledger, identity, .. } = self;
+        let Worker { load, store, identity, .. } = self;
         for (index, count) in load.counters().enumerate() {
             *count = markers.iter().filter_map(|marker| marker.counters.get(index)).sum();
         }
-        let staged: Vec<String> = (0..markers.len()).map(|number| ledger.staging_table(number)).collect();
-        let summary = load.write_staged(ledger.table, &staged, rows)?;
+        let staged: Vec<String> = (0..markers.len()).map(|number| store.staging_table(number)).collect();
+        let summary = load.write_staged(store.table, &staged, rows)?;
         if load.spec.options.rows == RowsMode::Replace {
-            ledger.table.forget_watermarks()?;
+            store.table.forget_watermarks()?;
         }
         load.report(&summary);
         load.spec.report.ensure_exact()?;
         let bytes = markers.iter().map(|marker| marker.bytes).fold(0, u64::saturating_add);
         let receipt =
             Receipt { rows, bytes, data_version: summary.data_version, report: load.spec.report.totals() };
-        identity.run.iter().try_for_each(|run| ledger.put_receipt(run, &receipt))?;
-        ledger.put_end(&End::Published)?;
-        ledger.table.commit().map(|()| receipt)
+        identity.run.iter().try_for_each(|run| store.put_receipt(run, &receipt))?;
+        store.put_end(&End::Published)?;
+        store.table.commit().map(|()| receipt)
     }
 
     /// Reports why the staged rows may differ from the source's present ones.
@@ -363,18 +363,18 @@ impl<'a, 't> Worker<'a, 't> {
             Kind::Unavailable if self.has_other_columns()? => End::Obsolete,
             _ => return Ok(()),
         };
-        let Worker { ledger, plan, identity, .. } = self;
-        ledger.table.rollback()?;
-        ledger.table.switch_to(&ledger.name)?;
-        ledger.lock_when(|_| Ok(Some(())))?;
-        let Some(state) = ledger.state()?.filter(|state| state.plan == *plan) else { return Ok(()) };
+        let Worker { store, plan, identity, .. } = self;
+        store.table.rollback()?;
+        store.table.switch_to(&store.name)?;
+        store.lock_when(|_| Ok(Some(())))?;
+        let Some(state) = store.state()?.filter(|state| state.plan == *plan) else { return Ok(()) };
         match state.end {
-            None => ledger.put_end(&end)?,
+            None => store.put_end(&end)?,
             Some(End::Published) => return Ok(()),
             Some(End::Obsolete | End::Failed(_)) => {}
         }
-        ledger.table.unlock(&plan.task_lock(identity.shard.index))?;
-        if ledger.clear()? && plan.has_created_table { load::drop_if_empty(ledger.table) } else { Ok(()) }
+        store.table.unlock(&plan.task_lock(identity.shard.index))?;
+        if store.clear()? && plan.has_created_table { load::drop_if_empty(store.table) } else { Ok(()) }
     }
 
     fn has_other_columns(&mut self) -> Result<bool, Error> {

@@ -63,7 +63,10 @@ fn import_reads_a_directory_with_nested_and_unsigned_values() -> Result<()> {
     fixture.copy("$DIR/in/", "pg://crm/t", "")?.expect(64, "it is Parquet")?;
 
     fixture.python("pq.write_table(pa.table({'id': ['x']}), 'in/other.parquet')")?;
-    copy("cast at=round")?.expect(79, "other.parquet: it has the columns id text")?;
+    copy("cast at=round")?.expect(79, "other.parquet: its column `id` is text, but int64")?;
+    fixture.python("pq.write_table(pa.table({'late': ['x'], 'id': [9]}), 'in/other.parquet')")?;
+    copy("cast at=round\nnew_columns add")?.expect(0, "")?.expect_output("rows", 5)?;
+    ensure!(fixture.sql("SELECT concat_ws('|', id, late, label) FROM t WHERE late IS NOT NULL")? == "9|x");
     fixture.workspace.sh("head -c 100 in/0.parquet > in/other.parquet")?;
     copy("cast at=round")?.expect(79, "other.parquet").map(drop)
 }

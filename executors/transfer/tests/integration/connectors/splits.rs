@@ -51,6 +51,22 @@ fn split_load_starts_over_if_a_field_was_added() -> Result<()> {
     load.kill().and_then(|()| load.wait())?;
     planned?;
     fixture.python("db.a.insert_one({'_id': 4000, 'late': 1})")?;
-    fixture.copy("mongodb://docs/a", "pg://crm/a", options)?.expect(69, "field `late` was added")?;
+    fixture.copy("mongodb://docs/a", "pg://crm/a", options)?.expect(69, "`late` was added")?;
     fixture.copy("mongodb://docs/a", "pg://crm/a", options)?.expect(0, "4001 rows written").map(drop)
+}
+
+#[test]
+fn split_load_does_not_mix_a_collection_with_its_replacement() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    let fill = |name: &str| format!("db.{name}.insert_many([{{'pad': 'x' * 200}} for _ in range(4000)])");
+    fixture.python(&fill("a"))?;
+    let spec = "from mongodb://docs/a\nto pg://crm/a\nsplits 8\nmax_rate 100000\n";
+    let mut load = fixture.workspace.command(spec)?.stderr(Stdio::null()).spawn()?;
+    let staged = "SELECT count(*) > 0 FROM berth_splits WHERE name LIKE 'load/split/%'";
+    let progress = wait_for("a split", || fixture.sql(staged).ok().filter(|found| found == "t"));
+    load.kill().and_then(|()| load.wait())?;
+    progress?;
+    fixture.python(&format!("{}; db.b.rename('a', dropTarget=True)", fill("b")))?;
+    fixture.copy("mongodb://docs/a", "pg://crm/a", "splits 8")?.expect(79, "was replaced")?;
+    fixture.copy("mongodb://docs/a", "pg://crm/a", "splits 8")?.expect(0, "4000 rows written").map(drop)
 }

@@ -8,7 +8,7 @@ use bson::{Bson, Document, doc};
 use mongodb::sync::{Collection, Database};
 
 use super::client::failure;
-use super::load::catalog_entry;
+use super::load::collection_uuid;
 use super::{ID, malformed};
 use crate::server::Result;
 
@@ -23,12 +23,12 @@ const OWNER: &str = "owner";
 /// The staging collection of a committed append.
 const PENDING: &str = "pending";
 
-pub(super) struct Ledger<'a> {
+pub(super) struct CheckpointStore<'a> {
     pub(super) database: &'a Database,
     pub(super) destination: &'a str,
 }
 
-impl Ledger<'_> {
+impl CheckpointStore<'_> {
     /// Returns the checkpoints, after completing the append that they may stand for.
     pub(super) fn read(&self) -> Result<Checkpoints> {
         let record = self.record()?;
@@ -55,8 +55,8 @@ impl Ledger<'_> {
         Ok(doc! { ID: self.destination, CHECKPOINTS: stored })
     }
 
-    /// Stores checkpoints for the collection that is now named `holder`. `filter` is from [`Ledger::expect`].
-    pub(super) fn store(&self, filter: Document, holder: &str, next: &Checkpoints) -> Result<()> {
+    /// Stores checkpoints for the collection that is now named `holder`. `filter` is from [`CheckpointStore::expect`].
+    pub(super) fn save(&self, filter: Document, holder: &str, next: &Checkpoints) -> Result<()> {
         let change = doc! { "$set": self.fields(holder, next)? };
         // If the filter does not match an existing record, the insert fails on its `_id`.
         match self.records().update_one(filter, change).upsert(true).run().map_err(failure) {
@@ -65,7 +65,7 @@ impl Ledger<'_> {
         }
     }
 
-    /// Commits an append. After this, the staging collection must be kept until [`Ledger::read`] succeeds.
+    /// Commits an append. After this, the staging collection must be kept until [`CheckpointStore::read`] succeeds.
     pub(super) fn commit_append(
         &self,
         mut filter: Document,
@@ -91,7 +91,7 @@ impl Ledger<'_> {
     }
 
     fn checkpoints(&self, record: Option<&Document>) -> Result<Checkpoints> {
-        let uuid = self.uuid(self.destination)?;
+        let uuid = collection_uuid(self.database, self.destination)?;
         let Some(record) = record.filter(|record| uuid.is_some() && record.get(UUID) == uuid.as_ref()) else {
             return Ok(Checkpoints::new());
         };
@@ -104,13 +104,8 @@ impl Ledger<'_> {
     }
 
     fn fields(&self, holder: &str, next: &Checkpoints) -> Result<Document> {
-        let uuid = self.uuid(holder)?.ok_or_else(conflict)?;
+        let uuid = collection_uuid(self.database, holder)?.ok_or_else(conflict)?;
         Ok(doc! { UUID: uuid, CHECKPOINTS: serde_json::json!(next).to_string() })
-    }
-
-    fn uuid(&self, collection: &str) -> Result<Option<Bson>> {
-        let entry = catalog_entry(self.database, collection)?;
-        Ok(entry.and_then(|entry| entry.get_document("info").ok()?.get(UUID).cloned()))
     }
 
     fn record(&self) -> Result<Option<Document>> {

@@ -96,15 +96,15 @@ pub(super) struct State {
 }
 
 /// The locks and records of a destination table.
-pub(super) struct Ledger<'t> {
+pub(super) struct PlanStore<'t> {
     pub(super) table: &'t mut dyn SqlTable,
     /// The table's name, which stays the same while the connection writes to a staging table.
     pub(super) name: String,
 }
 
-impl<'t> Ledger<'t> {
-    pub(super) fn new(table: &'t mut dyn SqlTable) -> Ledger<'t> {
-        Ledger { name: table.table_name().to_owned(), table }
+impl<'t> PlanStore<'t> {
+    pub(super) fn new(table: &'t mut dyn SqlTable) -> PlanStore<'t> {
+        PlanStore { name: table.table_name().to_owned(), table }
     }
 
     /// Calls `attempt` under the table's lock until it returns something, and then keeps the lock.
