@@ -294,7 +294,13 @@ mod tests {
     use super::*;
 
     fn escaped() -> Dialect {
-        Dialect { delimiter: b';', quote: b'\'', escape: Some(b'\\'), null: "\\N".to_owned() }
+        Dialect {
+            delimiter: b';',
+            quote: b'\'',
+            escape: Some(b'\\'),
+            null: "\\N".to_owned(),
+            is_cqlsh: false,
+        }
     }
 
     /// Parses `text` through a one-byte buffer, and returns each record's line and values.

@@ -120,7 +120,7 @@ impl Destination {
     fn open(spec: &TransferSpec) -> Result<Destination, Error> {
         Ok(match location::table(&spec.dir, &spec.to, None)? {
             Some(mut table) => {
-                table.as_sql().map(|table| table_copy::lock(table)).transpose()?;
+                table.as_sql().map(table_copy::lock).transpose()?;
                 Destination::Table(table)
             }
             None if search_index::applies_to(spec) => Destination::Index,
