@@ -37,7 +37,7 @@ fn source(launch: &Launch) -> Option<&str> {
     Some(from.strip_prefix("file://").unwrap_or(from))
 }
 
-/// Restricts a transfer's sandbox to the granted `paths` and its binary, and lets it read all files there.
+/// Restricts a transfer's sandbox to the granted `paths` and its `binaries`, and lets it read all files there.
 ///
 /// # Errors
 /// Returns the reason if a path would expose the files of the agent or of other tasks, or if a user could
@@ -45,7 +45,7 @@ fn source(launch: &Launch) -> Option<&str> {
 pub(super) fn apply(
     sandbox: &mut SandboxSpec,
     paths: &[&Path],
-    binary: &Path,
+    binaries: Vec<PathBuf>,
     run_dir: Option<&Path>,
 ) -> Result<(), String> {
     let mounts = fs::read_to_string("/proc/self/mountinfo")
@@ -79,7 +79,7 @@ pub(super) fn apply(
     }
     sandbox.minimal_root = true;
     sandbox.capabilities = vec![READ_ANY_FILE];
-    sandbox.read_only_paths = paths.iter().copied().chain([binary]).map(PathBuf::from).collect();
+    sandbox.read_only_paths = paths.iter().map(PathBuf::from).chain(binaries).collect();
     sandbox.writable_paths.retain(|writable| paths.iter().any(|path| writable.starts_with(path)));
     Ok(())
 }

@@ -117,7 +117,7 @@ impl Launcher {
                 return Err(Error::Refused(reason.to_owned()));
             }
             let run_dir = launch.params.run_dir.as_ref().map(Path::new);
-            read_grants::apply(sandbox, &paths, binary, run_dir).map_err(Error::Refused)?;
+            read_grants::apply(sandbox, &paths, with_connectors(binary), run_dir).map_err(Error::Refused)?;
         }
         let environment = environment(launch, dir, sandbox.is_some(), image);
         let secret_env = launch.params.secret_env.iter();
