@@ -9,6 +9,9 @@
 //! Both forms run `COMMAND` in `WORK_DIR`. The engine would enter that directory as root, whereas this program
 //! has only the task's permissions (`docs/adr/0088`). `enter` does nothing else, and serves `berth exec`.
 //!
+//! The engine stores a container's environment on disk, so variables with secrets are empty there. If
+//! `BERTH_SECRET_ENV` names a file, both forms replace them with its NUL-terminated `NAME=VALUE` entries.
+//!
 //! `supervise` exits with the task's exit code, or 128 plus the number of the signal that killed it. SIGTERM is
 //! the request to stop: the init sends the signal numbered `SIGNAL` to all processes or to the main one, and
 //! from then on exits only after the last process has. The markers record what an exit code cannot.
@@ -33,6 +36,8 @@ mod number {
     pub const GETPID: usize = 39;
     pub const KILL: usize = 62;
     pub const MKDIRAT: usize = 258;
+    pub const OPENAT: usize = 257;
+    pub const READ: usize = 0;
     pub const RT_SIGPROCMASK: usize = 14;
     pub const RT_SIGTIMEDWAIT: usize = 128;
     pub const SETPGID: usize = 109;
@@ -51,6 +56,8 @@ mod number {
     pub const GETPID: usize = 172;
     pub const KILL: usize = 129;
     pub const MKDIRAT: usize = 34;
+    pub const OPENAT: usize = 56;
+    pub const READ: usize = 63;
     pub const RT_SIGPROCMASK: usize = 135;
     pub const RT_SIGTIMEDWAIT: usize = 137;
     pub const SETPGID: usize = 154;
@@ -71,7 +78,10 @@ const ECHILD: isize = -10;
 const EACCES: isize = -13;
 const ENOTDIR: isize = -20;
 const AT_FDCWD: isize = -100;
+const O_CLOEXEC: usize = 0o2_000_000;
 const PATH_MAX: usize = 4096;
+/// More than execve(2) accepts with the usual stack size.
+const SECRET_ENV_MAX: usize = 2 << 20;
 /// The `si_code` of a signal that was sent with kill(2).
 const SI_USER: i32 = 0;
 /// As the PID argument of kill(2) and wait4(2), selects every process.
@@ -188,8 +198,8 @@ fn supervise(&Supervision { task, stop_signal, stop_target, stopped_marker, exit
 ///
 /// # Safety
 /// `arguments` must hold the directory, at least one word of the command and a null pointer, all in writable
-/// memory. `environment` must end with a null pointer.
-unsafe fn run(arguments: *mut Text, environment: *const Text) -> ! {
+/// memory. `environment` must be writable and end with a null pointer.
+unsafe fn run(arguments: *mut Text, environment: *mut Text) -> ! {
     let mut buffer = MaybeUninit::<[u8; PATH_MAX]>::uninit();
     let path = buffer.as_mut_ptr().cast::<u8>();
     let mut is_missing = true;
@@ -198,10 +208,12 @@ unsafe fn run(arguments: *mut Text, environment: *const Text) -> ! {
         // Keep new files in shared host directories private to the tenant.
         syscall(number::UMASK, 0o027, 0, 0, 0);
         enter((*arguments).cast_mut());
+        load_secret_env(environment);
         let command = arguments.add(1);
         let (program, program_length) = (*command, length_before(*command, 0));
         let has_slash = length_before(program, b'/') < program_length;
-        let mut dirs = if has_slash { c"".as_ptr().cast() } else { search_path(environment) };
+        // The engine always sets `PATH`.
+        let mut dirs = if has_slash { c"".as_ptr().cast() } else { variable(environment, "PATH=") };
         loop {
             let dir_length = length_before(dirs, b':');
             if dir_length + 1 + program_length < PATH_MAX && (has_slash || dir_length > 0) {
@@ -262,26 +274,69 @@ unsafe fn enter(dir: *mut u8) {
     fail("; set `work_dir` to another directory\n", EXIT_NOT_EXECUTABLE)
 }
 
-/// Returns the value of `PATH`, which the engine always sets.
+/// Replaces the placeholders of the variables that contain secrets. Exits on failure.
+///
+/// # Safety
+/// `environment` must be writable and end with a null pointer.
+unsafe fn load_secret_env(environment: *mut Text) {
+    // The last byte stays zero, and terminates an incomplete entry.
+    static mut ENTRIES: [u8; SECRET_ENV_MAX + 1] = [0; SECRET_ENV_MAX + 1];
+    let entries = (&raw mut ENTRIES).cast::<u8>();
+    // SAFETY: the process has one thread, and the kernel writes at most `SECRET_ENV_MAX` bytes.
+    unsafe {
+        let path = variable(environment, "BERTH_SECRET_ENV=");
+        if *path == 0 {
+            return;
+        }
+        let file = syscall(number::OPENAT, AT_FDCWD as usize, path as usize, O_CLOEXEC, 0);
+        // A read from a tmpfs returns the whole file.
+        let length = syscall(number::READ, file as usize, entries as usize, SECRET_ENV_MAX, 0) as usize;
+        if length >= SECRET_ENV_MAX {
+            fail("berth: cannot read the environment variables that contain secrets\n", EXIT_NOT_EXECUTABLE);
+        }
+        let mut entry = entries.cast_const();
+        while entry < entries.add(length) {
+            let mut slot = find(environment, entry, length_before(entry, b'=') + 1);
+            while !(*slot).is_null() {
+                *slot = entry;
+                slot = find(slot.add(1), entry, length_before(entry, b'=') + 1);
+            }
+            entry = entry.add(length_before(entry, 0) + 1);
+        }
+    }
+}
+
+/// Returns the value of the variable that starts with `prefix`, or an empty string.
 ///
 /// # Safety
 /// `environment` must end with a null pointer.
-unsafe fn search_path(mut environment: *const Text) -> Text {
-    const PREFIX: &str = "PATH=";
-    // SAFETY: the comparison stops at the terminator, which is not in the prefix.
+unsafe fn variable(environment: *mut Text, prefix: &str) -> Text {
+    // SAFETY: an entry that was found is at least as long as the prefix.
+    unsafe {
+        let entry = *find(environment, prefix.as_ptr(), prefix.len());
+        if entry.is_null() { c"".as_ptr().cast() } else { entry.add(prefix.len()) }
+    }
+}
+
+/// Returns the first slot of `environment` whose entry starts with `prefix`, or else its null pointer's slot.
+///
+/// # Safety
+/// `environment` must end with a null pointer, and `prefix` must be valid for `length` bytes.
+unsafe fn find(mut environment: *mut Text, prefix: Text, length: usize) -> *mut Text {
+    // SAFETY: the comparison stops at the entry's terminator.
     unsafe {
         while !(*environment).is_null() {
-            let mut matched = 0;
-            while matched < PREFIX.len() && *(*environment).add(matched) == *PREFIX.as_ptr().add(matched) {
+            let (entry, mut matched) = (*environment, 0);
+            while matched < length && *entry.add(matched) != 0 && *entry.add(matched) == *prefix.add(matched) {
                 matched += 1;
             }
-            if matched == PREFIX.len() {
-                return (*environment).add(matched);
+            if matched == length {
+                break;
             }
             environment = environment.add(1);
         }
     }
-    c"".as_ptr().cast()
+    environment
 }
 
 /// Returns the number of bytes before the first `separator`, or before the terminator.

@@ -83,7 +83,13 @@ pub(super) fn validate(launch: &Launch, command: &[String]) -> Result<(), String
     if options.ports.iter().any(|port| !NameKind::Object.is_valid(&port.name)) {
         return invalid("a port", "has an invalid name");
     }
-    if params.env.iter().any(|(name, _)| name.is_empty() || name.contains(['=', '\0'])) {
+    if params
+        .env
+        .iter()
+        .map(|(name, _)| name)
+        .chain(params.secret_env.iter().map(|(name, _)| name))
+        .any(|name| name.is_empty() || name.contains(['=', '\0']))
+    {
         return invalid("an environment variable", "has an invalid name");
     }
     let mut words =

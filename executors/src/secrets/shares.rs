@@ -46,7 +46,17 @@ impl Charge {
         // Escaping can double the length of a value.
         let stored: u64 = values.iter().map(|(name, value)| 2 * (name.len() + value.len()) as u64).sum();
         let tokens = if launch.program == Program::Transfer { TOKEN_BYTES } else { 0 };
-        let sizes = files.chain([stored, tokens]).map(|bytes: u64| (bytes / PAGE_BYTES + 1) * PAGE_BYTES);
+        // A container reads its variables from a file.
+        let environment = matches!(launch.program, Program::Docker { .. }).then(|| {
+            let entry = |(name, parts): &(String, Vec<Part>)| {
+                name.len() as u64 + 2 + parts.iter().map(length).sum::<u64>()
+            };
+            launch.secret_env.iter().map(entry).sum()
+        });
+        let sizes = files
+            .chain([stored, tokens])
+            .chain(environment)
+            .map(|bytes: u64| (bytes / PAGE_BYTES + 1) * PAGE_BYTES);
         Charge { tenant: launch.labels.tenant.clone(), bytes: sizes.sum() }
     }
 

@@ -312,6 +312,23 @@ fn secret_file_in_working_directory_is_read_only() {
 }
 
 #[test]
+fn secret_variable_reaches_the_task_but_not_the_engine() {
+    let Some(fixture) = privileged_fixture() else { return };
+    let dir = fixture.path().join("secrets");
+    fs::create_dir(&dir).unwrap();
+    let secrets = Secrets::new(dir.clone(), Some(Arc::new(Logins)));
+    let mut agent = Agent::new(Config { secrets, ..fixture.config() });
+    // The init's own environment is the one in the container's configuration.
+    let mut launch = script(&fixture, A, "echo \"task $PW\"; tr '\\0' '\\n' < /proc/1/environ | grep ^PW=");
+    launch.params.secret_env =
+        vec![("PW".to_owned(), vec![Part::Text("is ".into()), Part::Secret("right".into())])];
+    let output = run(&fixture, &mut agent, &launch);
+    on_host(&fixture, &format!("umount --lazy {} || true", dir.display()));
+    let lines: Vec<&str> = output.lines().collect();
+    assert!(matches!(lines[..], [task, "PW="] if task.len() > "task is ".len()), "{output}");
+}
+
+#[test]
 fn containers_cannot_take_all_pids_of_the_host() {
     let Some(fixture) = privileged_fixture() else { return };
     let (mut agent, mut launch) = (fixture.start(), script(&fixture, A, "exec sleep 300"));

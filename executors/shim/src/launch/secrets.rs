@@ -22,6 +22,8 @@ const MASK_MIN_LEN: usize = 4;
 const SUBSTITUTED_MAX_LEN: usize = 2 << 20;
 const VALUES: &str = "values";
 const FILES: &str = "files";
+/// The name of the file of environment variables. Inline files have numbers as names.
+const ENVIRONMENT: &str = "environment";
 
 /// A task's secrets as `(name, value)` pairs.
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -144,6 +146,25 @@ impl SecretDir {
     /// Returns the subdirectory for inline files that contain secrets. It is mounted in the sandbox.
     pub fn files(&self) -> PathBuf {
         self.0.join(FILES)
+    }
+
+    /// Writes environment variables with their secrets substituted, each as `NAME=VALUE` and a NUL byte, to a file
+    /// that `user` can read. Returns its path.
+    ///
+    /// # Errors
+    /// Returns an error if a secret is missing, or the directory cannot be written.
+    pub fn write_environment(
+        &self,
+        variables: &[(String, Vec<Part>)],
+        user: Option<u32>,
+    ) -> io::Result<PathBuf> {
+        let (values, file) = (self.values()?, self.files().join(ENVIRONMENT));
+        let entry =
+            |(name, parts): &(String, Vec<Part>)| Ok(format!("{name}={}\0", values.substitute(parts)?));
+        write(&file, variables.iter().map(entry).collect::<io::Result<String>>()?.as_bytes(), 0o400)?;
+        chown_to(&self.files(), user)?;
+        chown_to(&file, user)?;
+        Ok(file)
     }
 
     /// Writes an inline file with its secrets substituted, and creates a symlink to it at `at`. `number` is

@@ -163,16 +163,19 @@ impl Attempt {
             .await
             .expect("the blocking task does not panic")?;
         let (wanted, files) = (writable.clone(), self.launch.params.files.clone());
-        let secret_dir = secrets.clone();
-        let preparing = spawn_blocking(move || wanted.prepare(user, &files, secret_dir.as_ref()));
-        preparing.await.expect("the blocking task does not panic")?;
+        let (secret_dir, variables) = (secrets.clone(), self.launch.params.secret_env.clone());
+        let preparing = spawn_blocking(move || {
+            wanted.prepare(user, &files, secret_dir.as_ref())?;
+            wanted.prepare_secret_env(user, &variables, secret_dir.as_ref())
+        });
+        let secret_env = preparing.await.expect("the blocking task does not panic")?;
         // Keep the volume staging mounts until the container is running. Dropping this value unmounts them.
         let volume_mounts = self.mount_volumes(user).await?;
         let mut body = container::body(config, &self.launch, &id, &command, &image_config, user, &writable)
             .map_err(Error::Unfit)?;
         body.env
             .get_or_insert_default()
-            .extend(devices.variables.iter().map(|(key, value)| format!("{key}={value}")));
+            .extend(devices.variables.iter().map(|(key, value)| format!("{key}={value}")).chain(secret_env));
         let host = body.host_config.get_or_insert_default();
         host.devices.get_or_insert_default().extend(devices.paths.iter().map(|path| container::device(path)));
         let groups = devices.groups.into_iter().chain(writable.supplementary_group(user));

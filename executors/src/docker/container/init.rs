@@ -122,6 +122,24 @@ mod tests {
     }
 
     #[test]
+    fn replaces_placeholders_with_secret_variables() {
+        let home = tempfile::tempdir().unwrap();
+        let (init, file) = (installed(home.path()), home.path().join("environment"));
+        let run = || {
+            let mut command = Command::new(&init);
+            command.args(["enter", "/", "/bin/sh", "-c", "echo \"$A|$AB|$B\""]);
+            command
+                .envs([("A", ""), ("AB", "kept"), ("B", "")])
+                .env("BERTH_SECRET_ENV", &file)
+                .output()
+                .unwrap()
+        };
+        assert_eq!(run().status.code(), Some(126));
+        fs::write(&file, "A=x=y\0B=two\nlines\0").unwrap();
+        assert_eq!(run().stdout, b"x=y|kept|two\nlines\n");
+    }
+
+    #[test]
     fn can_be_revoked_only_while_it_is_not_running() {
         let home = tempfile::tempdir().unwrap();
         let init = installed(home.path());

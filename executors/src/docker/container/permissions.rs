@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use berth_shim::launch::run_dir;
 use berth_shim::launch::secrets::SecretDir;
 use berth_shim::{TASK_DIR, TMP_DIR, WORK_DIR};
-use berth_types::assignment::LaunchFile;
+use berth_types::assignment::{LaunchFile, Part};
 use berth_types::job_spec::upload::UPLOAD_DIR;
 use nix::unistd::{Gid, Uid, chown};
 
@@ -116,6 +116,24 @@ impl Writable {
             run_dir::make_group_writable(run)?;
         }
         Ok(())
+    }
+
+    /// Writes the variables that contain secrets to the tmpfs, and returns the entries that stand for them in the
+    /// container's configuration, which the engine stores on disk. The init replaces them.
+    pub(crate) fn prepare_secret_env(
+        &self,
+        user: User,
+        variables: &[(String, Vec<Part>)],
+        secrets: Option<&SecretDir>,
+    ) -> Result<Vec<String>, Error> {
+        let Some(secrets) = secrets.filter(|_| !variables.is_empty()) else { return Ok(Vec::new()) };
+        let records: Vec<_> =
+            variables.iter().map(|(name, parts)| (name.clone(), staging::record_parts(parts))).collect();
+        let file = secrets
+            .write_environment(&records, self.owner.map(|_| user.id))
+            .map_err(|source| Error::Make { path: secrets.files(), source })?;
+        let placeholders = variables.iter().map(|(name, _)| format!("{name}="));
+        Ok(placeholders.chain([format!("BERTH_SECRET_ENV={}", file.display())]).collect())
     }
 }
 
