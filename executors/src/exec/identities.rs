@@ -125,8 +125,8 @@ impl Identities {
                  `[[policy.identities]]` in the agent's configuration"
             ));
         };
-        // Blobs and tables accept the same token.
-        let audience = |kind| if kind == "aztable" { "az" } else { kind };
+        // Blobs, tables and queues accept the same token.
+        let audience = |kind| if matches!(kind, "aztable" | "azqueue") { "az" } else { kind };
         if audience(identity.kind.as_str()) != audience(kind.as_str()) {
             return Err(format!(
                 "the node's identity `{name}` is for {}://, not for {kind}://",

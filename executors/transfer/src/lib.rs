@@ -6,7 +6,8 @@
 //! ```
 //! The binary reads a [`spec`] from a directory and runs as an ordinary [`task`], so a crash or a malicious
 //! file affects only that task. [`copy`] describes the algorithm, and [`store`] the store interface. The same
-//! binary also waits for conditions ([`wait`]) and runs jobs in other systems ([`remote_job`]).
+//! binary also waits for conditions ([`wait`]), and runs statements ([`sql`]) and jobs in other systems
+//! ([`remote_job`]).
 
 pub mod access;
 pub mod copy;
@@ -17,6 +18,7 @@ pub mod modes;
 pub mod remote_job;
 pub mod report;
 pub mod spec;
+pub mod sql;
 pub mod store;
 mod table;
 pub mod task;

@@ -1,4 +1,4 @@
-//! `berth-transfer DIR`: runs the transfer, wait or remote job specified in `DIR`.
+//! `berth-transfer DIR`: runs the transfer, wait, SQL statements or remote job specified in `DIR`.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, BufWriter, Write};
@@ -14,6 +14,7 @@ use berth_transfer::modes::{Outcome, run};
 use berth_transfer::remote_job::{Finished, REMOTE_DIR, RemoteJob};
 use berth_transfer::report::Totals;
 use berth_transfer::spec::TransferSpec;
+use berth_transfer::sql::{Applied, SQL_FILE, Script};
 use berth_transfer::store::{Entries, Entry};
 use berth_transfer::task::{progress, shutdown};
 use berth_transfer::wait::{WAIT_FILE, Wait};
@@ -72,6 +73,8 @@ fn main() -> ExitCode {
     });
     let result = if dir.join(WAIT_FILE).exists() {
         wait(dir)
+    } else if dir.join(SQL_FILE).exists() {
+        run_sql(dir)
     } else if dir.join(REMOTE_DIR).exists() {
         run_remote_job(dir)
     } else {
@@ -133,6 +136,13 @@ fn wait(dir: &Path) -> Result<String, Error> {
         Some(missing) => format!("continuing anyway: {missing}"),
         None => "all conditions are met".to_owned(),
     })
+}
+
+fn run_sql(dir: &Path) -> Result<String, Error> {
+    let Applied { summary, outputs } = Script::read(dir)?.run(dir, log)?;
+    log(&summary);
+    write_outputs(&outputs);
+    Ok(summary)
 }
 
 /// Runs a remote job and waits for it.

@@ -21,6 +21,7 @@ pub use loss::{Loss, Property};
 pub use properties::{BlobType, Properties};
 pub(crate) use walk::is_partial_file;
 
+pub(crate) mod azqueue;
 pub(crate) mod aztable;
 pub mod azure;
 pub mod checksum;

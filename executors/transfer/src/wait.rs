@@ -8,9 +8,11 @@
 //! http https://example.org/health
 //! new az://lake/in/*.csv              files new to a job, followed by the hashes of the known ones
 //! known 1f3a 77c0
+//! messages azqueue://lake/orders      messages new to a job, followed by `encoding` and `checkpoint`
 //! ```
 
 mod listing;
+mod messages;
 
 use std::fs;
 use std::net::{TcpStream, ToSocketAddrs};
@@ -19,6 +21,7 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use self::listing::Listing;
+use self::messages::Messages;
 use jiff::Timestamp;
 
 use crate::copy::digest::DigestSum;
@@ -50,6 +53,7 @@ pub struct Wait {
     runs_anyway: bool,
     conditions: Vec<Condition>,
     listing: Option<Listing>,
+    messages: Option<Messages>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -126,6 +130,13 @@ impl Wait {
                 ("on_timeout", _) => wait.runs_anyway = value == "run",
                 ("new", _) => wait.listing = Some(Listing::new(value)),
                 ("known", _) => wait.listing.as_mut().ok_or_else(|| line.unknown())?.add_known(value),
+                ("messages", _) => wait.messages = Some(Messages::new(value)),
+                ("encoding", _) => {
+                    wait.messages.as_mut().ok_or_else(|| line.unknown())?.is_base64 = value == "base64"
+                }
+                ("checkpoint", _) => {
+                    wait.messages.as_mut().ok_or_else(|| line.unknown())?.checkpoint = Some(value.clone())
+                }
                 ("min_count", Some(last)) => last.min_count = line.number()?,
                 ("min_size", Some(last)) => last.min_size = line.number()?,
                 ("newer_than", Some(last)) => last.newer_than = Some(duration()?),
@@ -153,7 +164,9 @@ impl Wait {
             let mut missing = None;
             let checks =
                 self.conditions.iter().zip(&mut seen).map(|(condition, seen)| condition.check(dir, seen));
-            for check in checks.chain(self.listing.as_mut().map(|listing| listing.poll(dir))) {
+            let files = self.listing.as_mut().map(|listing| listing.poll(dir));
+            let messages = self.messages.as_mut().map(|messages| messages.poll(dir));
+            for check in checks.chain(files).chain(messages) {
                 missing = missing.or(match check {
                     // The error may be transient, so poll again.
                     Err(Error { kind: Kind::Unavailable | Kind::Disk, message: text }) => Some(text),
@@ -183,7 +196,11 @@ impl Wait {
 
     /// Returns the task's outputs: the results of the last poll, as `key=value` lines.
     pub fn outputs(&self) -> &str {
-        self.listing.as_ref().map_or("", Listing::report)
+        self.listing
+            .as_ref()
+            .map(Listing::report)
+            .or(self.messages.as_ref().map(Messages::report))
+            .unwrap_or("")
     }
 }
 

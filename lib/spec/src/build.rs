@@ -4,6 +4,8 @@ pub(crate) mod data;
 pub(crate) mod implicit_tasks;
 pub(crate) mod schedule;
 
+use std::collections::BTreeSet;
+
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     CatchUp, Container, Count, EVENTS_PARAM, Events, FailureKind, FakeProgram, GANG_TIMEOUT, JobSpec, Missed,
@@ -126,10 +128,9 @@ fn task(
         }
     };
     let program = program(fields)?;
-    let env = fields.env.value().map_or(&[][..], |env| env.0.as_slice());
     // If the key and value spans are equal, the field was filled in from its default.
     let has_resources = fields.resources.valid().is_some_and(|at| at.span != at.key);
-    let only_polls = matches!(program, ProgramSpec::Wait(_) | ProgramSpec::Remote(_));
+    let only_polls = matches!(program, ProgramSpec::Wait(_) | ProgramSpec::Remote(_) | ProgramSpec::Sql(_));
     Some(TaskSpec {
         name: fields.name.value()?.0.clone(),
         after: graph.after(at).map(|before| positions[before]).collect(),
@@ -143,7 +144,7 @@ fn task(
             resources(fields.resources.value()?)?
         },
         memory_max: fields.resources.value()?.memory_max.value().map(|memory| memory.0),
-        env: env.iter().map(|(name, value)| (name.clone(), value.value.0.clone())).collect(),
+        env: environment(fields),
         retry: match fields.retry.value() {
             Some(fields) => retry(fields)?,
             None => program.default_retry(),
@@ -172,6 +173,16 @@ fn task(
         security: fields.security.value()?.rights()?,
         placement: placing(fields),
     })
+}
+
+/// Returns the variables of `env`, followed by those of `connections` that it does not set.
+fn environment(fields: &TaskFields) -> Vec<(String, Template)> {
+    let own = fields.env.value().into_iter().flat_map(|env| &env.0);
+    let mut env: Vec<_> = own.map(|(name, value)| (name.clone(), value.value.0.clone())).collect();
+    let names: BTreeSet<String> = env.iter().map(|(name, _)| name.clone()).collect();
+    let implied = fields.connections.value().into_iter().flat_map(|connections| &connections.0);
+    env.extend(implied.filter(|(name, _)| !names.contains(name)).cloned());
+    env
 }
 
 fn placing(fields: &TaskFields) -> PlacementOptions {
@@ -207,6 +218,9 @@ fn program(fields: &TaskFields) -> Option<ProgramSpec> {
     }
     if let Some(remote) = fields.remote.value() {
         return Some(ProgramSpec::Remote(remote.0.clone()));
+    }
+    if let Some(sql) = fields.sql.value() {
+        return Some(ProgramSpec::Sql(sql.0.clone()));
     }
     fake(fields.fake.value()?).map(ProgramSpec::Fake)
 }

@@ -24,7 +24,7 @@ pub(crate) use program::{DockerFields, ExecFields, FakeFields, FileFields, Right
 pub(crate) use task::{
     BackoffFields, ResourceFields, RetryFields, SecretFields, SpreadFields, StopAfterFields, TaskFields,
 };
-pub(crate) use transfer::{ConditionFields, CsvFields, RemoteFields, TransferFields, WaitFields};
+pub(crate) use transfer::{ConditionFields, CsvFields, RemoteFields, SqlFields, TransferFields, WaitFields};
 
 /// A timeout, from 1 ms to 366 days.
 pub(crate) type Timeout = millis!(TIMEOUT);

@@ -101,7 +101,7 @@ fn scripts(task: &TaskSpec) -> Vec<Script<'_>> {
                 add(&condition.subject, Language::Shell, "wait");
             }
         }
-        ProgramSpec::Remote(_) | ProgramSpec::Fake(_) => {}
+        ProgramSpec::Remote(_) | ProgramSpec::Sql(_) | ProgramSpec::Fake(_) => {}
     }
     for file in &task.files {
         if let FileContent::Text(text) = &file.content

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use berth_types::job_spec::rules::Violation;
-use berth_types::job_spec::template::Variable;
 use berth_types::job_spec::{JobSpec, TaskSpec};
 use berth_types::name::pluralize;
 
@@ -128,11 +127,7 @@ impl Parsed {
     /// Returns an error if the task uses a secret in a field that would expose it.
     fn check_secret_exposure(&self, task: &TaskSpec) -> Option<Diagnostic> {
         let why = task.secret_error()?;
-        let is_in_env = TaskSpec { env: Vec::new(), ..task.clone() }.secret_error().is_none();
-        let is_secret = |variable: &Variable| matches!(variable, Variable::Secret(_));
-        let variable = task.env.iter().find(|(_, value)| is_in_env && value.variables().any(is_secret));
-        let field = variable.map_or("name".to_owned(), |(name, _)| format!("env.{name}"));
-        let path = self.source_path(task, &field);
+        let path = self.source_path(task, "name");
         let message = format!("task {} would expose a secret", quote(&task.name));
         Some(self.diagnostic_at(Code::IllegalValue, &path, message).why(why))
     }

@@ -282,6 +282,7 @@ fn program(task: &TaskSpec) -> (&'static str, String) {
         }
         ProgramSpec::Transfer(transfer) => ("transfer", transfer::transfer(transfer)),
         ProgramSpec::Remote(remote) => ("remote", transfer::remote(remote)),
+        ProgramSpec::Sql(sql) => ("sql", transfer::sql(sql)),
         ProgramSpec::Wait(wait) => ("wait", transfer::wait(wait)),
     }
 }

@@ -3,6 +3,8 @@
 //! A connection's text is one `name=value` line per setting, an empty line, and the secret. Settings may be
 //! displayed; the secret never is. The private key of a client certificate follows the secret, as PEM.
 
+pub mod fields;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
@@ -17,6 +19,16 @@ pub fn parse(text: &str) -> (Settings, &str) {
     let (head, secret) = text.split_once("\n\n").unwrap_or((text, ""));
     let settings = head.lines().filter_map(|line| line.split_once('='));
     (settings.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect(), secret)
+}
+
+/// Splits the text after a connection's settings into the secret and the private key of its client certificate.
+pub fn split_secret<'a>(settings: &Settings, text: &'a str) -> (&'a str, &'a str) {
+    // The PEM block in a service account key does not start a line.
+    let mut blocks = text.match_indices("-----BEGIN ").map(|(at, _)| at);
+    let key_start =
+        get(settings, "client_cert").and_then(|_| blocks.find(|at| *at == 0 || text[..*at].ends_with('\n')));
+    let (secret, client_key) = text.split_at(key_start.unwrap_or(text.len()));
+    (secret.trim(), client_key)
 }
 
 /// A setting, which `berth connection set` offers as a flag of the same name with dashes.
@@ -97,10 +109,10 @@ struct Provider {
     optional: &'static [&'static str],
 }
 
-const AZURE: &[Store] = &[Store::Azure, Store::AzureTable];
+const AZURE: &[Store] = &[Store::Azure, Store::AzureTable, Store::AzureQueue];
 const AWS: &[Store] = &[Store::S3];
 const GOOGLE: &[Store] = &[Store::Gcs];
-const CLOUDS: &[Store] = &[Store::Azure, Store::AzureTable, Store::S3, Store::Gcs];
+const CLOUDS: &[Store] = &[Store::Azure, Store::AzureTable, Store::AzureQueue, Store::S3, Store::Gcs];
 const DATABASES: &[Store] = &[
     Store::Postgres,
     Store::Mysql,
@@ -152,6 +164,7 @@ fn store_settings(store: Store) -> &'static [&'static str] {
     match store {
         Store::Azure
         | Store::AzureTable
+        | Store::AzureQueue
         | Store::Postgres
         | Store::Mysql
         | Store::SqlServer
@@ -277,7 +290,9 @@ pub fn check(kind: &str, settings: &Settings) -> Result<(), Error> {
     let store = store(kind)?;
     let auth = check_provider(store, settings)?;
     let required: &[&str] = match store {
-        Store::Azure | Store::AzureTable if get(settings, "endpoint").is_none() => &["account"],
+        Store::Azure | Store::AzureTable | Store::AzureQueue if get(settings, "endpoint").is_none() => {
+            &["account"]
+        }
         Store::Postgres | Store::Mysql | Store::SqlServer | Store::Oracle | Store::Sftp => {
             &["endpoint", "account"]
         }

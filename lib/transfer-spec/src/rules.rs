@@ -272,6 +272,9 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
             format!("{} cannot store a stream's position; {remedy}", to.description()),
         ));
     }
+    if let Some((side, _)) = [("from", from), ("to", to)].iter().find(|side| side.1 == Store::AzureQueue) {
+        return Err(Error::new(side, "an Azure queue can only trigger a job; use it in `events.queue`"));
+    }
     check_limits(&options.limits)?;
     options.csv.check()?;
     let Some(rule) = RULES.iter().find(|rule| (rule.is_set)(options) && !(rule.works)(&transfer)) else {

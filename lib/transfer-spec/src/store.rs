@@ -18,6 +18,8 @@ pub enum Store {
     SqlServer,
     Oracle,
     AzureTable,
+    /// Azure Queue Storage, which only triggers jobs.
+    AzureQueue,
     /// Elasticsearch or OpenSearch.
     Search,
     Solr,
@@ -31,7 +33,7 @@ pub enum Store {
 impl Store {
     /// The stores that are reached through a connection, by URL scheme. The scheme is also the connection's
     /// `kind`.
-    pub const SCHEMES: [(&str, Store); 16] = [
+    pub const SCHEMES: [(&str, Store); 17] = [
         ("az", Store::Azure),
         ("s3", Store::S3),
         ("gs", Store::Gcs),
@@ -42,6 +44,7 @@ impl Store {
         ("mssql", Store::SqlServer),
         ("oracle", Store::Oracle),
         ("aztable", Store::AzureTable),
+        ("azqueue", Store::AzureQueue),
         ("es", Store::Search),
         ("solr", Store::Solr),
         ("mongodb", Store::Mongodb),
@@ -118,6 +121,7 @@ impl Store {
             Store::SqlServer => "SQL Server",
             Store::Oracle => "Oracle",
             Store::AzureTable => "Azure Table Storage",
+            Store::AzureQueue => "Azure Queue Storage",
             Store::Search => "a search index",
             Store::Solr => "Solr",
             Store::Mongodb => "MongoDB",

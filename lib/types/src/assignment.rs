@@ -47,7 +47,7 @@ pub struct Launch {
     pub program: Program,
     /// Berth's standard environment variables, followed by the spec's in declaration order.
     pub env: Vec<(String, String)>,
-    /// The spec's environment variables that contain secrets. Only `exec` tasks and transfers have any.
+    /// The spec's environment variables that contain secrets.
     pub secret_env: Vec<(String, Vec<Part>)>,
     pub limits: Limits,
     /// The run's directory on the node, if the attempt uses it.

@@ -14,6 +14,7 @@ pub mod rules;
 mod runtime;
 mod schedule;
 mod security;
+mod sql;
 pub mod template;
 pub mod upload;
 
@@ -23,8 +24,11 @@ use crate::reason::EndReason;
 use crate::resources::{CPU, MEMORY, NamedResources};
 use crate::time::Millis;
 
+pub use berth_transfer_spec::connection::fields::IN_ENVIRONMENT as CONNECTION_FIELDS;
 pub use builtin::{CONDITIONS_MAX, CONNECTION_PREFIX, Condition, ConditionKind, OPTIONS_MAX, Transfer, Wait};
-pub use data::{BACK_MAX, DATA_ITEMS_MAX, Data, EVENTS_PARAM, Events, Input, Output, POLLER_SUFFIX, Uri};
+pub use data::{
+    BACK_MAX, DATA_ITEMS_MAX, Data, EVENTS_PARAM, Events, Input, Output, POLLER_SUFFIXES, Queue, Uri,
+};
 pub use dependency::{
     AFTER_MAX, JoinPolicy, ResultCounts, StepResult, Trigger, TriggerDecision, UpstreamJobs, UpstreamResult,
 };
@@ -47,6 +51,7 @@ pub use schedule::{
     ScheduleOwner,
 };
 pub use security::{CAPABILITIES, Permission, SECURITY_ITEMS_MAX, SecurityOptions};
+pub use sql::Sql;
 
 /// The maximum number of tasks in a job spec.
 pub const TASKS_MAX: usize = 5_000;
@@ -261,6 +266,8 @@ pub enum ProgramSpec {
     Wait(Wait),
     /// A remote job, submitted and monitored by `berth-transfer`.
     Remote(Remote),
+    /// SQL statements, sent to a database by `berth-transfer`.
+    Sql(Sql),
 }
 
 canonical!(enum ProgramSpec {
@@ -270,6 +277,7 @@ canonical!(enum ProgramSpec {
     4: Transfer(transfer),
     5: Wait(wait),
     6: Remote(remote),
+    7: Sql(sql),
 });
 
 /// Simulated work: attempts 1 to `fail_first` exit with 1, later ones with `exit_code`.
@@ -331,6 +339,7 @@ impl ProgramSpec {
             ProgramSpec::Transfer(_) => Transfer::default_retry(),
             ProgramSpec::Wait(_) => Wait::default_retry(),
             ProgramSpec::Remote(_) => Remote::default_retry(),
+            ProgramSpec::Sql(sql) => sql.default_retry(),
             ProgramSpec::Exec { .. } | ProgramSpec::Docker { .. } | ProgramSpec::Fake(_) => Retry::default(),
         }
     }
@@ -342,9 +351,10 @@ impl TaskSpec {
             ProgramSpec::Exec { .. } => ExecutorKind::Exec,
             ProgramSpec::Docker { .. } => ExecutorKind::Docker,
             ProgramSpec::Fake(_) => ExecutorKind::Fake,
-            ProgramSpec::Transfer(_) | ProgramSpec::Wait(_) | ProgramSpec::Remote(_) => {
-                ExecutorKind::Transfer
-            }
+            ProgramSpec::Transfer(_)
+            | ProgramSpec::Wait(_)
+            | ProgramSpec::Remote(_)
+            | ProgramSpec::Sql(_) => ExecutorKind::Transfer,
         }
     }
 
@@ -359,6 +369,7 @@ impl TaskSpec {
             }
             ProgramSpec::Wait(wait) => wait.conditions.iter().map(|condition| &condition.subject).collect(),
             ProgramSpec::Remote(remote) => remote.settings.iter().map(|(_, value)| value).collect(),
+            ProgramSpec::Sql(sql) => sql.statements.iter().collect(),
         };
         in_program
             .into_iter()
@@ -374,13 +385,11 @@ impl TaskSpec {
 
     /// Returns the names of the secrets that the task uses.
     pub fn secrets(&self) -> impl Iterator<Item = String> {
-        let named = self.templates().flat_map(Template::variables).filter_map(|variable| match variable {
-            Variable::Secret(name) => Some(name.clone()),
-            _ => None,
-        });
+        let named = self.templates().flat_map(Template::variables).filter_map(Variable::stored_secret);
         let connections: Vec<&str> = match &self.program {
             ProgramSpec::Transfer(transfer) => transfer.connections().collect(),
             ProgramSpec::Wait(wait) => wait.connections().collect(),
+            ProgramSpec::Sql(sql) => vec![&sql.connection],
             ProgramSpec::Exec { .. }
             | ProgramSpec::Docker { .. }
             | ProgramSpec::Fake(_)
@@ -396,7 +405,7 @@ impl TaskSpec {
 
     /// Returns an error message if the task uses a secret where it could leak.
     pub fn secret_error(&self) -> Option<&'static str> {
-        let has_secret = |template: &Template| template.variables().any(|v| matches!(v, Variable::Secret(_)));
+        let has_secret = Template::has_secret;
         let program = match &self.program {
             ProgramSpec::Exec { command, .. } => command.iter().any(has_secret),
             ProgramSpec::Docker { image, command } => has_secret(image) || command.iter().any(has_secret),
@@ -407,6 +416,7 @@ impl TaskSpec {
                 [from, to].into_iter().chain(options.iter().map(|(_, value)| value)).any(has_secret)
             }
             ProgramSpec::Wait(wait) => wait.conditions.iter().any(|condition| has_secret(&condition.subject)),
+            ProgramSpec::Sql(sql) => sql.statements.iter().any(has_secret),
         };
         let is_fetched = |file: &TaskFile| matches!(file.content, FileContent::Download { .. });
         if program {
@@ -416,10 +426,6 @@ impl TaskSpec {
             )
         } else if self.files.iter().any(|file| is_fetched(file) && has_secret(file.template())) {
             Some("download URLs are stored on the node; put the secret in `env` or in the text of a file")
-        } else if self.executor() == ExecutorKind::Docker
-            && self.env.iter().any(|(_, value)| has_secret(value))
-        {
-            Some("the container engine writes environment variables to disk; put the secret in `files`")
         } else {
             None
         }

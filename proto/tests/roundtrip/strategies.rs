@@ -11,7 +11,7 @@ use berth_types::job_spec::{
     CatchUp, Condition, ConditionKind, Constraint, Container, Count, Deadline, Dst, ExecutorKind,
     FailureKind, FakeProgram, FileContent, JobKind, JobSpec, Missed, Network, NotificationTrigger, Notify,
     OnDisconnect, Overlap, Param, ParamKind, Pattern, Port, ProgramSpec, Recurrence, Remote, Retry,
-    RuntimeOptions, Schedule, SecurityOptions, TaskFile, TaskSpec, Transfer, Trigger, VolumeMount, Wait,
+    RuntimeOptions, Schedule, SecurityOptions, Sql, TaskFile, TaskSpec, Transfer, Trigger, VolumeMount, Wait,
 };
 use berth_types::model::{ExecutorStatus, Isolation, NodeFacts, Progress, PublishedPort};
 use berth_types::reason::{EndReason, FailureSource, SkipReason};
@@ -90,6 +90,10 @@ fn program() -> impl Strategy<Value = ProgramSpec> {
             ];
             let settings = settings.map(|(name, value)| (name.to_owned(), value));
             ProgramSpec::Remote(Remote { settings: settings.into() })
+        }),
+        any::<bool>().prop_map(|transaction| {
+            let statements = vec![Template::parse("SELECT ${run.id}").unwrap()];
+            ProgramSpec::Sql(Sql { connection: "crm".to_owned(), statements, transaction })
         }),
         ("[a-z]{1,9}", template()).prop_map(|(name, value)| {
             let location = |text: &str| Template::parse(text).expect("no variables");

@@ -201,7 +201,7 @@ impl Agents for Api {
         let vault = vault
             .as_ref()
             .ok_or_else(|| Status::failed_precondition("the cluster has no encryption key for secrets"))?;
-        let values = vault.values(state, tenant, state.task_spec(step).secrets());
+        let values = vault.task_values(state, tenant, state.task_spec(step));
         let values = values.map_err(Status::failed_precondition)?;
         let secrets = values.into_iter().map(|(name, value)| agent::SecretValue { name, value }).collect();
         Ok(Response::new(agent::SecretsReply { secrets }))

@@ -12,9 +12,12 @@ use std::{fmt, iter};
 use berth_logstore::text;
 use berth_state::State;
 use berth_tls::{Credentials, LiveKeys, SecretsKey};
+use berth_transfer_spec::connection::fields;
 use berth_types::assignment::SECRET_BYTES_MAX;
 use berth_types::id::{RunHandle, SpecHandle, TenantHandle};
+use berth_types::job_spec::template::{Template, Variable};
 use berth_types::job_spec::upload::Bytes;
+use berth_types::job_spec::{CONNECTION_PREFIX, TaskSpec};
 use berth_types::time::Timestamp;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
@@ -84,6 +87,27 @@ impl Vault {
             .filter(|(name, value)| is_displayable(name, value))
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect()
+    }
+
+    /// Returns what a node needs to start a task: its secrets, and the fields of connections that it uses.
+    ///
+    /// # Errors
+    /// Like [`Vault::values`], or if a connection does not have a field.
+    pub(crate) fn task_values(
+        &self,
+        state: &State,
+        tenant: &str,
+        task: &TaskSpec,
+    ) -> Result<Vec<(String, String)>, String> {
+        let mut values = BTreeMap::from_iter(self.values(state, tenant, task.secrets())?);
+        for variable in task.templates().flat_map(Template::variables) {
+            let Variable::Connection { field, .. } = variable else { continue };
+            let text = variable.stored_secret().and_then(|name| values.get(&name));
+            let value = fields::value(text.map_or("", String::as_str), field)
+                .map_err(|error| format!("cannot use `{variable}`: {error}"))?;
+            values.extend(variable.delivered_secret().map(|name| (name, value)));
+        }
+        Ok(values.into_iter().collect())
     }
 
     /// Decrypts a tenant's secrets and returns `(name, value)` pairs.
@@ -201,7 +225,13 @@ impl Mask {
         let sealed = known.flat_map(|(name, secret)| {
             iter::once(&secret.ciphertext).chain(&secret.previous).map(move |sealed| (name.clone(), sealed))
         });
-        let values = sealed.filter_map(|(name, sealed)| vault.decrypt(tenant, &name, sealed));
+        let values = sealed.filter_map(|(name, sealed)| {
+            let mut value = vault.decrypt(tenant, &name, sealed)?;
+            if name.starts_with(CONNECTION_PREFIX) {
+                value = format!("{value}\n{}", fields::encoded_password(&value));
+            }
+            Some(value)
+        });
         let values = vault.matchers.get(state.index().quotas.top(owner), values, bytes_max)?;
         Some(Mask { values, ..Mask::default() })
     }

@@ -13,7 +13,7 @@ use berth_state::apply::after::find_after_error;
 use berth_state::quota::Quota;
 use berth_types::code::Code;
 use berth_types::id::TenantHandle;
-use berth_types::job_spec::{CONNECTION_PREFIX, JobSpec, Permission};
+use berth_types::job_spec::{CONNECTION_PREFIX, JobSpec, Permission, ProgramSpec};
 use berth_types::resources::MEMORY;
 
 use crate::clock;
@@ -61,19 +61,24 @@ fn missing_secret_error(violation: FieldViolation) -> ErrorDetail {
 fn missing_secret(state: &State, owner: &str, spec: &JobSpec) -> Option<FieldViolation> {
     let tenant = state.tenant_named(owner)?;
     let secrets = &state.tables().secrets;
-    let poller = spec.file_poller().map(|poller| poller.tasks).unwrap_or_default();
+    let poller = spec.poller().map(|poller| poller.tasks).unwrap_or_default();
     let (index, name) = spec.tasks.iter().chain(&poller).enumerate().find_map(|(index, task)| {
         let missing = task.secrets().find(|name| secrets.get(&(tenant, name.clone())).is_none());
         Some((index, missing?))
     })?;
     let (kind, name, field) = match name.strip_prefix(CONNECTION_PREFIX) {
-        Some(connection) => ("connection", connection, "transfer"),
+        Some(connection) => match spec.tasks.get(index).map(|task| &task.program) {
+            Some(ProgramSpec::Sql(_)) => ("connection", connection, "sql"),
+            Some(ProgramSpec::Exec { .. } | ProgramSpec::Docker { .. }) => {
+                ("connection", connection, "connections")
+            }
+            _ => ("connection", connection, "transfer"),
+        },
         None => ("secret", name.as_str(), "env"),
     };
     let message = format!("tenant `{owner}` has no {kind} `{name}`");
     let help = format!("run `berth {kind} set {name}` to add it");
-    let path =
-        if index < spec.tasks.len() { format!("tasks[{index}].{field}") } else { "events.files".to_owned() };
+    let path = if index < spec.tasks.len() { format!("tasks[{index}].{field}") } else { "events".to_owned() };
     Some(violation(path, Code::NotVisible, message, &help, Severity::Error))
 }
 

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use berth_types::id::JobHandle;
-use berth_types::job_spec::{Events, PARAM_BYTES_MAX, POLLER_SUFFIX};
+use berth_types::job_spec::{Events, PARAM_BYTES_MAX, POLLER_SUFFIXES};
 use berth_types::model::{EventQueue, TriggerEvent};
 use berth_types::time::Timestamp;
 
@@ -88,24 +88,33 @@ impl State {
         }
     }
 
-    pub(crate) fn file_poller_of(&self, job: JobHandle) -> Option<JobHandle> {
+    pub(crate) fn poller_of(&self, job: JobHandle) -> Option<JobHandle> {
         let job = self.job(job);
-        let poller = self.job_named(job.tenant, &format!("{}{POLLER_SUFFIX}", job.name))?;
-        self.spec(self.job(poller).spec).is_file_poller().then_some(poller)
+        let named = |suffix| self.job_named(job.tenant, &format!("{}{suffix}", job.name));
+        POLLER_SUFFIXES
+            .into_iter()
+            .filter_map(named)
+            .find(|poller| self.spec(self.job(*poller).spec).is_poller())
     }
 
-    /// Returns the job for which a file poller watches for new files. Returns `None` if the handle refers to
+    /// Returns the job for which a poller watches for events. Returns `None` if the handle refers to
     /// a regular job or a deleted poller.
-    pub(crate) fn owner_of_file_poller(&self, poller: JobHandle) -> Option<JobHandle> {
+    pub(crate) fn owner_of_poller(&self, poller: JobHandle) -> Option<JobHandle> {
         let record = self.job(poller);
-        let owner = self.job_named(record.tenant, record.name.strip_suffix(POLLER_SUFFIX)?)?;
-        (self.file_poller_of(owner) == Some(poller)).then_some(owner)
+        let name = POLLER_SUFFIXES.iter().find_map(|suffix| record.name.strip_suffix(suffix))?;
+        let owner = self.job_named(record.tenant, name)?;
+        (self.poller_of(owner) == Some(poller)).then_some(owner)
     }
 
     /// Returns the hashes of the files that a poller has already reported.
     pub(crate) fn known_files(&self, poller: JobHandle) -> &[u64] {
-        let listed = self.owner_of_file_poller(poller).and_then(|owner| self.tables.known_files.get(&owner));
+        let listed = self.owner_of_poller(poller).and_then(|owner| self.tables.known_files.get(&owner));
         listed.map_or(&[], |listed| listed)
+    }
+
+    /// Returns the checkpoint that a queue poller reported with the last events that were accepted.
+    pub(crate) fn poller_checkpoint(&self, poller: JobHandle) -> Option<&str> {
+        Some(self.tables.poller_checkpoints.get(&self.owner_of_poller(poller)?)?)
     }
 
     /// Returns the end of the time window that an event refers to. Returns `None` unless the event's data is

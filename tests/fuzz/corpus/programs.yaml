@@ -27,3 +27,5 @@ tasks:
     after: [sensor, copy]
     when: one_success
     remote: { kind: livy, url: "https://livy:8998", body: '{"file": "${job.name}"}', every: 20s }
+  - name: prune
+    sql: { connection: crm, run: ["DELETE FROM orders WHERE day < ${run.date}", "SELECT 1 AS one"] }

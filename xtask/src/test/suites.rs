@@ -128,6 +128,7 @@ pub(super) const SUITES: &[Suite] = &[
                 "integration",
                 &["connectors::"],
             ),
+            tests("connectors: through a cluster", &[Postgres], "cluster", &["bundled_connector"]),
         ],
     },
     Suite {

@@ -109,6 +109,8 @@ pub(crate) enum Kind {
     Oracle,
     /// Azure Table Storage: aztable://
     Aztable,
+    /// Azure Queue Storage: azqueue://
+    Azqueue,
     /// Elasticsearch or OpenSearch: es://
     Es,
     /// Apache Solr: solr://

@@ -55,10 +55,10 @@ impl Credential {
         let secret = connection.secret.as_str();
         match store {
             _ if auth == Auth::Anonymous => Ok(Credential::Anonymous),
-            Store::Azure | Store::AzureTable if secret.contains("sig=") => {
+            Store::Azure | Store::AzureTable | Store::AzureQueue if secret.contains("sig=") => {
                 Ok(Credential::Sas(secret.trim_start_matches('?').to_owned()))
             }
-            Store::Azure | Store::AzureTable => {
+            Store::Azure | Store::AzureTable | Store::AzureQueue => {
                 connection.require("account")?;
                 azure_key(secret)
                     .ok_or_else(|| malformed("a storage account key, or a SAS token with `sig=`"))

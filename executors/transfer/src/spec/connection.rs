@@ -61,15 +61,21 @@ impl Connection {
 
     pub fn parse(text: &str) -> Connection {
         let (settings, secret) = connection::parse(text);
-        let has_client_cert = settings.get("client_cert").is_some_and(|value| !value.is_empty());
-        let key_start = if has_client_cert { find_pem(secret) } else { None };
-        let (secret, client_key) = secret.split_at(key_start.unwrap_or(secret.len()));
-        let (secret, client_key) = (secret.trim().to_owned(), client_key.to_owned());
+        let (secret, client_key) = connection::split_secret(&settings, secret);
+        let (secret, client_key) = (secret.to_owned(), client_key.to_owned());
         Connection { settings, secret, client_key, token_path: None }
     }
 
     pub(crate) fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    /// Returns whether `text` contains a line of the connection. The servers reject such a text as an output.
+    pub(crate) fn appears_in(&self, text: &str) -> bool {
+        let settings = self.settings.iter().map(|(name, value)| format!("{name}={value}"));
+        settings
+            .chain(self.secret.lines().filter(|line| !line.is_empty()).map(str::to_owned))
+            .any(|line| text.contains(&line))
     }
 
     pub(crate) fn client_key(&self) -> &str {
@@ -103,11 +109,6 @@ impl Connection {
     pub fn require(&self, name: &str) -> Result<&str, Error> {
         self.get(name).ok_or_else(|| Error::invalid(format!("the connection has no `{name}` setting")))
     }
-}
-
-/// Returns the offset of the first PEM block that starts a line. The one in a service account key does not.
-fn find_pem(text: &str) -> Option<usize> {
-    text.match_indices("-----BEGIN ").map(|(at, _)| at).find(|at| *at == 0 || text[..*at].ends_with('\n'))
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ impl Address {
         let Address { kind, connection: name, path } = self;
         match kind.open {
             Open::Files(open) => open(name, &self.connection(&spec.dir)?, path, &spec.options),
-            Open::Table(_) | Open::Index => {
+            Open::Table(_) | Open::Index | Open::Queue => {
                 Err(Error::invalid(format!("{}://{name} is not a file store", kind.scheme)))
             }
         }

@@ -13,11 +13,13 @@ use crate::table::column::{self, Column, Generated};
 use crate::table::split::Splittable;
 use crate::table::{BUFFER_SIZE, Clock, Export, Import, SqlTable, Table, WATERMARKS_TABLE, Watermark, rows};
 pub(crate) use connect::connect;
+pub(crate) use session::Session;
 use values::convert_row;
 
 mod connect;
 mod import;
 mod schema;
+mod session;
 mod split;
 mod types;
 mod values;

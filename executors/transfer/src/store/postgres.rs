@@ -13,12 +13,14 @@ use crate::table::{
     BUFFER_SIZE, BinaryTable, Clock, Export, Import, SqlTable, Table, WATERMARKS_TABLE, Watermark,
 };
 pub(crate) use connect::connect;
+pub(crate) use session::Session;
 
 mod catalog;
 mod connect;
 mod import;
 mod merge;
 mod schema;
+mod session;
 mod split;
 mod types;
 
@@ -187,20 +189,8 @@ impl Postgres {
         Ok(messages.saturating_sub(1))
     }
 
-    /// Creates a table for Berth's own records, unless it exists. That requires no privilege if it does.
     fn ensure_table(&mut self, name: &str, columns: &str) -> Result<(), Error> {
-        if catalog::exists(&mut self.client, name).map_err(|error| self.failed(&error))? {
-            return Ok(());
-        }
-        match self.client.batch_execute(&format!("CREATE TABLE {name} ({columns})")) {
-            // Another transfer has just created it.
-            Err(error)
-                if error.code().is_some_and(|code| matches!(code.code(), "23505" | "42P07" | "42710")) =>
-            {
-                Ok(())
-            }
-            result => result.map_err(|error| self.failed(&error)),
-        }
+        catalog::ensure_table(&mut self.client, name, columns).map_err(|error| self.failed(&error))
     }
 }
 

@@ -13,6 +13,7 @@ use servers::Databases;
 
 mod aztable;
 pub(crate) mod servers;
+mod sql;
 mod tls;
 
 const ROWS: &str = "12002";

@@ -13,6 +13,7 @@ mod final_status;
 mod http_sources;
 mod objects;
 mod pages;
+mod queues;
 mod remote;
 mod round_trip_files;
 mod round_trip_tables;

@@ -4,7 +4,7 @@
 use berth_types::job_spec::address::{directory, overlaps};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    Condition, DATA_ITEMS_MAX, Data, Events, Input, JobSpec, Output, ProgramSpec, Uri, Wait,
+    Condition, DATA_ITEMS_MAX, Data, Events, Input, JobSpec, Output, ProgramSpec, Queue, Uri, Wait,
 };
 
 use crate::build::implicit_tasks::Conditional;
@@ -86,9 +86,11 @@ pub(crate) fn wait_for_inputs(
 }
 
 pub(crate) fn events(fields: &EventsFields) -> Option<Events> {
+    let base64 = fields.encoding.value().is_some_and(|word| word.0 == "base64");
     Some(Events {
         names: values(&fields.names).map(|name| name.0.clone()).collect(),
         files: fields.files.value().map(|files| files.0.clone()),
+        queue: fields.queue.value().map(|queue| Queue { location: queue.0.clone(), base64 }),
         every: fields.every.value()?.0,
         quiet: fields.quiet.value()?.0,
         max_wait: fields.max_wait.value()?.0,
@@ -114,7 +116,13 @@ pub(crate) fn check(fields: &JobFields, job: &JobSpec, reader: &mut Reader<'_>) 
         "cannot infer the window size; add `{window:%Y/%m/%d}` to a URI, or set `window: day`".to_owned()
     });
     let data_error = (no_size.or_else(|| job.data_error()), declaration.or(position(&fields.tasks)));
-    for (error, position) in [data_error, (job.events_error(), position(&fields.events))] {
+    let has_stray_encoding = fields
+        .events
+        .value()
+        .is_some_and(|events| events.encoding.valid().is_some() && events.queue.valid().is_none());
+    let events_error =
+        job.events_error().or(has_stray_encoding.then(|| "`encoding` requires `queue`".to_owned()));
+    for (error, position) in [data_error, (events_error, position(&fields.events))] {
         if let (Some(error), Some((span, path))) = (error, position) {
             reader.report(Diagnostic::new(Code::IllegalValue, span, crate::escape(&error)).at_path(path));
         }

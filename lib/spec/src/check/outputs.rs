@@ -103,6 +103,11 @@ impl TaskFields {
         if let Some(image) = docker.and_then(|docker| docker.image.valid()) {
             found.push((&image.value.0, image.span, image.path.as_str()));
         }
+        if let Some(sql) = self.sql.valid() {
+            found.extend(
+                sql.value.0.statements.iter().map(|statement| (statement, sql.span, sql.path.as_str())),
+            );
+        }
         for (_, value) in self.env.value().into_iter().flat_map(|env| &env.0) {
             found.push((&value.value.0, value.span, value.path.as_str()));
         }

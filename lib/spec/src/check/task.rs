@@ -142,12 +142,13 @@ fn check_executor(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
         present(&fields.transfer, "transfer"),
         present(&fields.wait, "wait"),
         present(&fields.remote, "remote"),
+        present(&fields.sql, "sql"),
         present(&fields.fake, "fake"),
     ]
     .into_iter()
     .flatten()
     .collect();
-    let names = list(["exec", "docker", "transfer", "wait", "remote", "fake"]);
+    let names = list(["exec", "docker", "transfer", "wait", "remote", "sql", "fake"]);
     if given.is_empty() && !fields.incomplete {
         let span = fields.name.valid().map_or(task.span, |name| name.span);
         let message = format!("{} has no executor", describe_task(fields));
@@ -176,8 +177,10 @@ fn kind(task: &TaskFields) -> Option<ExecutorKind> {
     let exec = task.exec.value().map(|_| ExecutorKind::Exec);
     let docker = || task.docker.value().map(|_| ExecutorKind::Docker);
     let transfer = || {
-        let is_any =
-            task.transfer.value().is_some() || task.wait.value().is_some() || task.remote.value().is_some();
+        let is_any = task.transfer.value().is_some()
+            || task.wait.value().is_some()
+            || task.remote.value().is_some()
+            || task.sql.value().is_some();
         is_any.then_some(ExecutorKind::Transfer)
     };
     exec.or_else(docker).or_else(transfer).or_else(|| task.fake.value().map(|_| ExecutorKind::Fake))

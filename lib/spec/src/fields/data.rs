@@ -4,7 +4,7 @@ use crate::reader::object::object;
 use crate::shape::collection::OneOrMore;
 use crate::shape::data::{UriText, ZoneName};
 use crate::shape::template::TemplateText;
-use crate::shape::text::{Flag, Name, SizeWord};
+use crate::shape::text::{EncodingWord, Flag, Name, SizeWord};
 use crate::shape::{integer, millis};
 
 object! {
@@ -55,7 +55,12 @@ object! {
         /// Directory or glob to watch, such as `az://lake/in/*.csv`. Each new or modified file is an event. A
         /// generated job, `NAME-files`, polls for them.
         optional files: TemplateText, aka "file", aka "watch", aka "blobs", aka "path";
-        /// Poll interval for `files`. A file becomes an event once it is unchanged across two polls.
+        /// Queue to watch instead of `files`. Each message of `azqueue://CONNECTION/QUEUE` is an event, and so is
+        /// each new range of offsets of `kafka://CONNECTION/TOPIC`. A generated job, `NAME-queue`, polls for them.
+        optional queue: TemplateText, aka "topic", aka "stream";
+        /// Encoding of the messages in an Azure queue: `text` (default) or `base64`.
+        optional encoding: EncodingWord, aka "message_encoding";
+        /// Poll interval for `files` and `queue`. A file becomes an event once it is unchanged across two polls.
         optional every: millis!(EVENT_POLL) = "30s", aka "interval", aka "poll";
         /// Debounce period. A run starts once no event has arrived for this duration.
         optional quiet: millis!(EVENT_QUIET) = "0s", aka "debounce", aka "delay";

@@ -6,8 +6,9 @@ use super::{DockerFields, ExecFields, FakeFields, RightsFields, Timeout};
 use crate::reader::Spanned;
 use crate::reader::object::object;
 use crate::shape::amount::{Amount, Cpu, Memory};
-use crate::shape::builtin::{RemoteShape, TransferShape, WaitShape};
+use crate::shape::builtin::{RemoteShape, SqlShape, TransferShape, WaitShape};
 use crate::shape::collection::OneOrMore;
+use crate::shape::connections::Connections;
 use crate::shape::data::{InputShape, OutputShape};
 use crate::shape::duration::DisconnectTimeout;
 use crate::shape::number::Factor;
@@ -57,6 +58,8 @@ object! {
         /// Runs a job on an external system over HTTP. Berth submits it once, reports its progress and
         /// cancels it if the task is stopped.
         executor remote: RemoteShape, aka "http_job", aka "submit", aka "external";
+        /// Runs SQL statements on a PostgreSQL or MySQL connection, in one transaction by default.
+        executor sql: SqlShape, aka "query", aka "postgres", aka "mysql";
         /// Simulates work, for testing. Runs only on nodes that enable this executor.
         executor fake: FakeFields;
         /// Resource requests and limits for each instance of the task.
@@ -64,6 +67,10 @@ object! {
         /// Environment variables. `${...}` variables in strings are expanded, and numbers are passed exactly
         /// as written.
         optional env: Env, aka "environment", aka "envs", aka "variables", aka "vars";
+        /// Connections to pass as environment variables. `[crm]` sets `CRM_HOST`, `CRM_PORT`, `CRM_DATABASE`,
+        /// `CRM_USER`, `CRM_PASSWORD`, `CRM_SSLMODE` and `CRM_URL`. A map chooses the prefixes: `{ crm: PG }`
+        /// sets `PGHOST`, `PGPASSWORD` and so on. Variables in `env` take precedence.
+        optional connections: Connections, aka "connection";
         /// Retry policy. By default, the task is attempted once.
         optional retry: RetryFields, aka "retries", aka "restart", aka "backofflimit";
         /// Maximum duration of each attempt. No limit by default.

@@ -1,4 +1,4 @@
-//! Field definitions for transfers, waits and remote jobs.
+//! Field definitions for transfers, waits, SQL statements and remote jobs.
 
 use super::Timeout;
 use crate::reader::object::object;
@@ -7,8 +7,8 @@ use crate::shape::builtin::{ConditionShape, Location};
 use crate::shape::collection::{OneOrMore, Pairs};
 use crate::shape::template::TemplateText;
 use crate::shape::text::{
-    ArchiveWord, ExtractWord, Flag, FreeText, NewColumnsWord, OnTimeoutWord, OverwriteWord, RemoteKindWord,
-    RowsWord, ServerSideWord, VerifyWord,
+    ArchiveWord, ExtractWord, Flag, FreeText, Name, NewColumnsWord, OnTimeoutWord, OverwriteWord,
+    RemoteKindWord, RowsWord, ServerSideWord, VerifyWord,
 };
 use crate::shape::{integer, millis};
 
@@ -241,5 +241,20 @@ object! {
         optional cancel_body: TemplateText;
         /// Poll interval.
         optional every: millis!(POLL) = "15s", aka "interval", aka "poll_interval";
+    }
+}
+
+object! {
+    /// Statements for a PostgreSQL or MySQL database. If the last one returns a single row, its columns become
+    /// the task's outputs.
+    SqlFields, "sql" {
+        /// Name of a connection created by `berth connection set`.
+        required connection: Name, aka "conn_id", aka "database", aka "db";
+        /// One statement, or a list of them. Variables such as `${run.date}` are bound as values, so they need
+        /// no quotes and cannot name a table or a column.
+        required run: OneOrMore<TemplateText>, aka "query", aka "statement", aka "statements", aka "sql";
+        /// Runs the statements in one transaction, which a retry never applies twice. With `false`, each
+        /// statement commits by itself, and a failed task is not retried by default.
+        optional transaction: Flag = "true", aka "atomic";
     }
 }

@@ -1,12 +1,14 @@
-//! Values of the built-in task types: transfers, waits and remote jobs.
+//! Values of the built-in task types: transfers, waits, SQL statements and remote jobs.
 
 use berth_types::job_spec::template::Template;
-use berth_types::job_spec::{CONDITIONS_MAX, Condition, ConditionKind, OPTIONS_MAX, Remote, Transfer, Wait};
+use berth_types::job_spec::{
+    CONDITIONS_MAX, Condition, ConditionKind, OPTIONS_MAX, Remote, Sql, Transfer, Wait,
+};
 use berth_types::time::Millis;
 use serde_json::{Value, json};
 
 use crate::diagnostic::wording::quote;
-use crate::fields::{ConditionFields, CsvFields, RemoteFields, TransferFields, WaitFields};
+use crate::fields::{ConditionFields, CsvFields, RemoteFields, SqlFields, TransferFields, WaitFields};
 use crate::reader::object::Object;
 use crate::reader::{Reader, Slot};
 use crate::shape::Shape;
@@ -280,6 +282,29 @@ fn wait(fields: &WaitFields) -> Option<Wait> {
         runs_anyway: fields.on_timeout.value()?.0 == "run",
         skips: fields.on_timeout.value()?.0 == "skip",
     })
+}
+
+/// A validated `sql` task.
+#[derive(Debug, Clone)]
+pub(crate) struct SqlShape(pub(crate) Sql);
+
+impl Shape for SqlShape {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let fields = SqlFields::read(node, reader)?;
+        let sql = Sql {
+            connection: fields.connection.value()?.0.clone(),
+            statements: fields.run.value()?.0.iter().map(|statement| statement.value.0.clone()).collect(),
+            transaction: fields.transaction.value()?.0,
+        };
+        match sql.validation_error() {
+            Some(error) => reader.reject(reader.invalid_value(node.span, error)),
+            None => Some(SqlShape(sql)),
+        }
+    }
+
+    fn schema() -> Value {
+        SqlFields::schema()
+    }
 }
 
 /// A validated remote job.

@@ -1,5 +1,6 @@
 //! Templates: strings with `${...}` variables.
 
+use berth_types::job_spec::CONNECTION_FIELDS;
 use berth_types::job_spec::template::{self, PLAIN_VARIABLES, Template};
 use serde_json::{Value, json};
 
@@ -117,6 +118,9 @@ fn undefined_variable(name: &str, span: Span) -> Diagnostic {
     } else if name == "window" || name.starts_with("window:") {
         diagnostic =
             diagnostic.help("use a format with `%Y`, `%m`, `%d`, `%H` or `%M`, such as `${window:%Y/%m/%d}`");
+    } else if name.starts_with("connections.") {
+        diagnostic = diagnostic
+            .help(format!("use `connections.NAME.FIELD`, with a field such as {}", list(CONNECTION_FIELDS)));
     } else if name.starts_with("tasks.") {
         diagnostic = diagnostic
             .help("use `tasks.NAME.outputs.KEY`, or append `[0]` or `[index]` to select one of its values");

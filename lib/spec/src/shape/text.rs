@@ -108,6 +108,7 @@ word!(
 );
 
 word!(SizeWord(Size), Size::ALL, Size::as_str);
+word!(EncodingWord(&'static str), ["text", "base64"], identity);
 word!(StaleWord(&'static str), ["mark", "rebuild"], identity);
 
 word!(DialectWord(&'static str), ["unix", "quartz"], identity);

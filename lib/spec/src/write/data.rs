@@ -49,10 +49,12 @@ fn output(Output { uri, readers, shared }: &Output) -> String {
     ])
 }
 
-fn events(Events { names, files, every, quiet, max_wait, max }: &Events) -> String {
+fn events(Events { names, files, queue, every, quiet, max_wait, max }: &Events) -> String {
     optional_map([
         string_list("names", names),
         files.as_ref().map(|files| format!("files: {}", template(files))),
+        queue.as_ref().map(|queue| format!("queue: {}", template(&queue.location))),
+        queue.as_ref().filter(|queue| queue.base64).map(|_| "encoding: base64".to_owned()),
         Some(format!("every: {every}, quiet: {quiet}, max_wait: {max_wait}, max: {max}")),
     ])
 }

@@ -1,7 +1,7 @@
-//! Serializes transfers, waits and remote jobs.
+//! Serializes transfers, waits, SQL statements and remote jobs.
 
 use berth_types::job_spec::template::{Piece, Template};
-use berth_types::job_spec::{Condition, Remote, Transfer, Wait};
+use berth_types::job_spec::{Condition, Remote, Sql, Transfer, Wait};
 use berth_types::time::Millis;
 
 use super::{bytes, double_quote, list, map, template};
@@ -91,6 +91,15 @@ pub(super) fn remote(remote: &Remote) -> String {
         _ => format!("{name}: {}", template(value)),
     };
     map(remote.settings.iter().map(setting))
+}
+
+pub(super) fn sql(Sql { connection, statements, transaction }: &Sql) -> String {
+    let mut fields = vec![
+        format!("connection: {}", double_quote(connection)),
+        format!("run: {}", list(statements.iter().map(template))),
+    ];
+    fields.extend((!transaction).then(|| "transaction: false".to_owned()));
+    map(fields)
 }
 
 pub(super) fn wait(wait: &Wait) -> String {

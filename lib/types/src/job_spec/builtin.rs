@@ -240,11 +240,13 @@ pub enum ConditionKind {
     Command,
     /// The connection's store accepts its credentials.
     Connection,
-    /// A directory contains files that the job has not seen. Used only by [`super::JobSpec::file_poller`].
+    /// A directory contains files that the job has not seen. Used only by [`super::JobSpec::poller`].
     New,
+    /// A queue or topic has messages that the job has not seen. Used only by [`super::JobSpec::poller`].
+    Messages,
 }
 
-canonical!(enum ConditionKind { 1: Exists, 2: Absent, 3: Http, 4: Tcp, 5: Command, 6: Connection, 7: New });
+canonical!(enum ConditionKind { 1: Exists, 2: Absent, 3: Http, 4: Tcp, 5: Command, 6: Connection, 7: New, 8: Messages });
 
 impl ConditionKind {
     /// The kinds that can be used in a spec.
@@ -267,14 +269,20 @@ impl ConditionKind {
             ConditionKind::Command => "command",
             ConditionKind::Connection => "connection",
             ConditionKind::New => "new",
+            ConditionKind::Messages => "messages",
         }
+    }
+
+    /// Returns whether only the state machine creates such a condition, for a job's poller.
+    pub fn finds_events(self) -> bool {
+        matches!(self, ConditionKind::New | ConditionKind::Messages)
     }
 
     /// Returns an error message if `subject` is invalid for this kind.
     pub fn subject_error(self, subject: &Template) -> Option<String> {
         let text = subject.to_string();
         match self {
-            ConditionKind::Exists | ConditionKind::Absent | ConditionKind::New => {
+            ConditionKind::Exists | ConditionKind::Absent | ConditionKind::New | ConditionKind::Messages => {
                 Transfer::location_error(subject)
             }
             ConditionKind::Http => (!text.starts_with("http://") && !text.starts_with("https://"))
@@ -292,7 +300,7 @@ impl ConditionKind {
 impl Condition {
     fn connection(&self) -> Option<&str> {
         match self.kind {
-            ConditionKind::Exists | ConditionKind::Absent | ConditionKind::New => {
+            ConditionKind::Exists | ConditionKind::Absent | ConditionKind::New | ConditionKind::Messages => {
                 connection_of(&self.subject)
             }
             ConditionKind::Connection => self.subject.pieces().first().and_then(Piece::text),

@@ -222,8 +222,10 @@ impl JobSpec {
 
 /// The parameter that passes trigger events to a run, one per line.
 pub const EVENTS_PARAM: &str = "events";
-/// The suffix appended to a job's name to form the name of the generated job that polls for its files.
-pub const POLLER_SUFFIX: &str = "-files";
+/// The suffixes appended to a job's name to form the name of the generated job that polls for its events.
+pub const POLLER_SUFFIXES: [&str; 2] = [FILES_SUFFIX, QUEUE_SUFFIX];
+const FILES_SUFFIX: &str = "-files";
+const QUEUE_SUFFIX: &str = "-queue";
 const NAMES_MAX: usize = 32;
 
 /// The events that trigger a job, and how they are batched into runs.
@@ -232,7 +234,9 @@ pub struct Events {
     pub names: Vec<String>,
     /// A location to watch. Each new or modified file becomes an event.
     pub files: Option<Template>,
-    /// The poll interval for `files`.
+    /// A queue or topic to watch, unless `files` is set.
+    pub queue: Option<Queue>,
+    /// The poll interval for `files` and `queue`.
     pub every: Millis,
     /// The debounce period: a run starts once no event has arrived for this long.
     pub quiet: Millis,
@@ -242,9 +246,57 @@ pub struct Events {
     pub max: u32,
 }
 
-canonical!(Events { 1: names, 2: files, 3: every, 4: quiet, 5: max_wait, 6: max });
+canonical!(Events { 1: names, 2: files, 3: every, 4: quiet, 5: max_wait, 6: max, 7: queue });
+
+/// An Azure queue, each of whose messages becomes an event, or a Kafka topic, whose new offsets do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Queue {
+    /// `azqueue://CONNECTION/QUEUE` or `kafka://CONNECTION/TOPIC`.
+    pub location: Template,
+    /// The sender encodes each message in Base64.
+    pub base64: bool,
+}
+
+canonical!(Queue { 1: location, 2: base64 });
+
+impl Queue {
+    fn validation_error(&self) -> Option<String> {
+        // The name of the poison queue is seven characters longer, and Azure allows 63.
+        const QUEUE_NAME_MAX: usize = 56;
+        const TOPIC_NAME_MAX: usize = 249;
+        let text = self.location.to_string();
+        let (scheme, rest) = text.split_once("://").unwrap_or_default();
+        let name = rest.split_once('/').map_or("", |(_, name)| name);
+        let is_name = |max, is_allowed: fn(char) -> bool| {
+            (1..=max).contains(&name.len()) && name.chars().all(is_allowed)
+        };
+        let error = match scheme {
+            "azqueue" if !is_name(QUEUE_NAME_MAX, |c| matches!(c, 'a'..='z' | '0'..='9' | '-')) => {
+                format!("needs a queue name of up to {QUEUE_NAME_MAX} lowercase letters, digits and dashes")
+            }
+            "kafka" if !is_name(TOPIC_NAME_MAX, |c| c.is_ascii_alphanumeric() || "._-".contains(c)) => {
+                "needs a topic name of letters, digits, `.`, `_` and `-`".to_owned()
+            }
+            "kafka" if self.base64 => "reports offsets, not messages; remove `encoding`".to_owned(),
+            "azqueue" | "kafka" => Transfer::location_error(&self.location)?,
+            _ => "is not a queue: use azqueue://CONNECTION/QUEUE or kafka://CONNECTION/TOPIC".to_owned(),
+        };
+        Some(format!("`{text}` {error}"))
+    }
+}
 
 impl Events {
+    /// Returns the suffix of the poller's name and the condition that it waits for.
+    fn polled(&self) -> Option<(&'static str, Condition)> {
+        if let Some(Queue { location, base64 }) = &self.queue {
+            let settings = Vec::from_iter(base64.then(|| ("encoding".to_owned(), "base64".to_owned())));
+            let kind = ConditionKind::Messages;
+            return Some((QUEUE_SUFFIX, Condition { kind, subject: location.clone(), settings }));
+        }
+        let subject = self.files.clone()?;
+        Some((FILES_SUFFIX, Condition { kind: ConditionKind::New, subject, settings: Vec::new() }))
+    }
+
     /// Returns the implicit `events` parameter, for specs that do not declare it.
     pub fn param() -> Param {
         let (name, default) = (EVENTS_PARAM.to_owned(), Some(Template::default()));
@@ -256,8 +308,11 @@ impl JobSpec {
     /// Returns an error message if `events` is invalid.
     pub fn events_error(&self) -> Option<String> {
         let events = self.events.as_ref()?;
-        if events.names.is_empty() && events.files.is_none() {
-            return Some("`events` needs `names` or `files`".into());
+        if events.names.is_empty() && events.polled().is_none() {
+            return Some("`events` needs `names`, `files` or `queue`".into());
+        }
+        if events.files.is_some() && events.queue.is_some() {
+            return Some("`events` cannot have both `files` and `queue`; use two jobs".into());
         }
         if events.names.len() > NAMES_MAX || !events.names.iter().all(|name| NameKind::Object.is_valid(name))
         {
@@ -277,13 +332,13 @@ impl JobSpec {
                 param.name
             ));
         }
-        let files = events.files.as_ref()?;
-        let max_len = NAME_MAX - POLLER_SUFFIX.len();
+        let max_len = NAME_MAX - events.polled()?.0.len();
         if self.name.len() > max_len {
             return Some(format!(
-                "the name of a job that sets `events.files` is limited to {max_len} characters"
+                "the name of a job that sets `events.files` or `events.queue` is limited to {max_len} characters"
             ));
         }
+        let Some(files) = &events.files else { return events.queue.as_ref()?.validation_error() };
         let text = files.to_string();
         let is_supported = ["/", "file://", "az://", "s3://", "sftp://", "hdfs://"]
             .iter()
@@ -298,17 +353,16 @@ impl JobSpec {
         Transfer::location_error(files).map(|diagnostic| format!("`{text}` {diagnostic}"))
     }
 
-    /// Returns the companion job that polls for this job's files. It inherits the network mode, constraints
+    /// Returns the companion job that polls for this job's events. It inherits the network mode, constraints
     /// and volumes of this job's first task.
-    pub fn file_poller(&self) -> Option<JobSpec> {
+    pub fn poller(&self) -> Option<JobSpec> {
         let events = self.events.as_ref()?;
-        let condition =
-            Condition { kind: ConditionKind::New, subject: events.files.clone()?, settings: Vec::new() };
+        let (suffix, condition) = events.polled()?;
         let wait = Wait { every: events.every, ..Wait::until(vec![condition]) };
         Some(JobSpec {
             kind: self.kind,
             tenant: self.tenant.clone(),
-            name: format!("{}{POLLER_SUFFIX}", self.name),
+            name: format!("{}{suffix}", self.name),
             priority: self.priority,
             schedule: Some(Schedule::new(Recurrence::new(Pattern::Every(events.every)), Overlap::Skip)),
             tasks: vec![TaskSpec::waiting_for(self.tasks.first()?, "list".to_owned(), wait)],
@@ -322,15 +376,14 @@ impl JobSpec {
             notify: self.notify.clone(),
             deadline: None,
             upload: None,
-            max_active_runs: None,
+            // Each run continues from the checkpoint of the previous one.
+            max_active_runs: events.queue.as_ref().map(|_| 1),
         })
     }
 
-    pub fn is_file_poller(&self) -> bool {
+    pub fn is_poller(&self) -> bool {
         self.tasks.iter().any(|task| match &task.program {
-            ProgramSpec::Wait(wait) => {
-                wait.conditions.iter().any(|condition| condition.kind == ConditionKind::New)
-            }
+            ProgramSpec::Wait(wait) => wait.conditions.iter().any(|condition| condition.kind.finds_events()),
             _ => false,
         })
     }

@@ -194,8 +194,9 @@ fn check_data(data: &Data) -> Checked {
         .try_for_each(|input| in_range("inputs.lookback", Some(input.lookback), limits::LOOKBACK))
 }
 
-fn check_events(Events { names: _, files, every, quiet, max_wait, max }: &Events) -> Checked {
+fn check_events(Events { names: _, files, queue, every, quiet, max_wait, max }: &Events) -> Checked {
     files.iter().try_for_each(|files| no_nul("events.files", files))?;
+    queue.iter().try_for_each(|queue| no_nul("events.queue", &queue.location))?;
     duration("events.every", *every, limits::EVENT_POLL)?;
     duration("events.quiet", *quiet, limits::EVENT_QUIET)?;
     duration("events.max_wait", *max_wait, limits::EVENT_WAIT)?;

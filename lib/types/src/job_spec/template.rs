@@ -3,8 +3,11 @@
 
 use std::fmt;
 
+use berth_transfer_spec::connection::fields;
+
+use super::CONNECTION_PREFIX;
 use crate::encoding::canonical::canonical;
-use crate::name::is_secret_name;
+use crate::name::{NameKind, is_secret_name};
 use crate::time::window::format;
 
 /// A parsed template. `$${` escapes a literal `${`.
@@ -60,6 +63,8 @@ pub enum Variable {
     Param(String),
     /// `secrets.NAME`: a tenant secret. Its value is sent only to the node that runs the task.
     Secret(String),
+    /// `connections.NAME.FIELD`: a part of a tenant's connection. It is treated as a secret.
+    Connection { name: String, field: String },
     /// `tasks.NAME.outputs.KEY`, or one element of it with `[N]` or `[index]`.
     Output { task: String, key: String, element: Element },
 }
@@ -80,6 +85,7 @@ canonical!(enum Variable {
     13: RunDate,
     14: Secret(name),
     15: TaskValue,
+    16: Connection { 1: name, 2: field },
     40: WindowStart,
     41: WindowEnd,
     42: Window(format),
@@ -181,6 +187,10 @@ impl Template {
         self.0.iter().all(|piece| piece.text() == Some(""))
     }
 
+    pub fn has_secret(&self) -> bool {
+        self.variables().any(|variable| variable.stored_secret().is_some())
+    }
+
     pub fn pieces(&self) -> &[Piece] {
         &self.0
     }
@@ -205,6 +215,12 @@ impl Template {
     }
 }
 
+impl From<Piece> for Template {
+    fn from(piece: Piece) -> Template {
+        Template(vec![piece])
+    }
+}
+
 impl Piece {
     /// Returns the text if this piece is a literal.
     pub fn text(&self) -> Option<&str> {
@@ -225,6 +241,24 @@ impl Variable {
         matches!(self, Variable::Param(_) | Variable::Output { .. } | Variable::TaskValue)
     }
 
+    /// Returns the name of the tenant's secret that the value comes from.
+    pub fn stored_secret(&self) -> Option<String> {
+        match self {
+            Variable::Secret(name) => Some(name.clone()),
+            Variable::Connection { name, .. } => Some(format!("{CONNECTION_PREFIX}{name}")),
+            _ => None,
+        }
+    }
+
+    /// Returns the name under which a node receives the value, if it is secret. No stored secret has a colon in
+    /// its name.
+    pub fn delivered_secret(&self) -> Option<String> {
+        match self {
+            Variable::Connection { name, field } => Some(format!("connection:{name}:{field}")),
+            other => other.stored_secret(),
+        }
+    }
+
     fn parse(name: &str) -> Option<Variable> {
         if let Some((_, variable)) = PLAIN_VARIABLES.iter().find(|(known, _)| *known == name) {
             return Some(variable.clone());
@@ -237,6 +271,11 @@ impl Variable {
         }
         if let Some(secret) = name.strip_prefix("secrets.") {
             return is_secret_name(secret).then(|| Variable::Secret(secret.to_owned()));
+        }
+        if let Some(rest) = name.strip_prefix("connections.") {
+            let (name, field) = rest.rsplit_once('.')?;
+            let is_valid = NameKind::Object.is_valid(name) && fields::exists(field);
+            return is_valid.then(|| Variable::Connection { name: name.to_owned(), field: field.to_owned() });
         }
         if let Some(param) = name.strip_prefix("params.") {
             return word(param).then(|| Variable::Param(param.to_owned()));
@@ -279,6 +318,7 @@ impl fmt::Display for Variable {
             Variable::Window(format) => write!(f, "window:{format}"),
             Variable::Param(name) => write!(f, "params.{name}"),
             Variable::Secret(name) => write!(f, "secrets.{name}"),
+            Variable::Connection { name, field } => write!(f, "connections.{name}.{field}"),
             plain => {
                 let named = PLAIN_VARIABLES.iter().find(|(_, known)| known == plain);
                 f.write_str(named.expect("every plain variable is listed").0)
@@ -300,6 +340,7 @@ mod tests {
             "$${run.id}",
             "${tasks.a.outputs.b[3]}",
             "x${secrets.db/password}",
+            "${connections.crm.url}",
         ] {
             assert_eq!(Template::parse(text).unwrap().to_string(), text);
         }

@@ -361,7 +361,7 @@ impl EventQueue {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TriggerEvent {
-    /// The event's name. Empty if the event was caused by a new file.
+    /// The event's name. Empty for a new file, and the location of the queue for a message.
     pub name: String,
     pub id: String,
     /// The one-line payload passed to the run. It is truncated once a run has consumed the event.

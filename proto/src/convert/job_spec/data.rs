@@ -1,6 +1,6 @@
 //! Conversions of inputs, outputs and event triggers.
 
-use berth_types::job_spec::{Data, Events, Input, Output, Uri};
+use berth_types::job_spec::{Data, Events, Input, Output, Queue, Uri};
 use berth_types::time::Millis;
 use berth_types::time::window::Size;
 
@@ -36,9 +36,11 @@ pub(super) fn to_proto(data: &Data) -> v1::Data {
 }
 
 pub(super) fn events_from_proto(rule: v1::EventRule) -> Result<Events, Error> {
+    let queue = (!rule.queue.is_empty() || rule.base64).then(|| parse_template(&rule.queue, "queue"));
     Ok(Events {
         names: rule.names,
         files: (!rule.files.is_empty()).then(|| parse_template(&rule.files, "files")).transpose()?,
+        queue: queue.transpose()?.map(|location| Queue { location, base64: rule.base64 }),
         every: Millis(rule.every_ms),
         quiet: Millis(rule.quiet_ms),
         max_wait: Millis(rule.max_wait_ms),
@@ -50,6 +52,8 @@ pub(super) fn events_to_proto(events: &Events) -> v1::EventRule {
     v1::EventRule {
         names: events.names.clone(),
         files: events.files.as_ref().map(ToString::to_string).unwrap_or_default(),
+        queue: events.queue.as_ref().map(|queue| queue.location.to_string()).unwrap_or_default(),
+        base64: events.queue.as_ref().is_some_and(|queue| queue.base64),
         every_ms: events.every.0,
         quiet_ms: events.quiet.0,
         max_wait_ms: events.max_wait.0,

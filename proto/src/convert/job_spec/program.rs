@@ -2,7 +2,8 @@
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    Condition, ConditionKind, Container, FakeProgram, Port, ProgramSpec, Remote, TaskSpec, Transfer, Wait,
+    Condition, ConditionKind, Container, FakeProgram, Port, ProgramSpec, Remote, Sql, TaskSpec, Transfer,
+    Wait,
 };
 use berth_types::time::Millis;
 
@@ -39,6 +40,11 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
             runs_anyway: wait.runs_anyway,
             skips: wait.skips,
         }),
+        v1::task_spec::Program::Sql(sql) => ProgramSpec::Sql(Sql {
+            connection: sql.connection,
+            statements: templates(sql.statements, "sql.statements")?,
+            transaction: !sql.autocommit,
+        }),
         v1::task_spec::Program::Remote(remote) => {
             ProgramSpec::Remote(Remote { settings: settings_from_proto(remote.settings, "remote.settings")? })
         }
@@ -46,7 +52,7 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
 }
 
 fn condition_from_proto(condition: v1::Condition) -> Result<Condition, Error> {
-    let mut kinds = ConditionKind::ALL.into_iter().chain([ConditionKind::New]);
+    let mut kinds = ConditionKind::ALL.into_iter().chain([ConditionKind::New, ConditionKind::Messages]);
     let kind = kinds.find(|kind| kind.as_str() == condition.kind);
     Ok(Condition {
         kind: kind.ok_or_else(|| Error::at("kind", ErrorKind::Invalid("unknown condition kind")))?,
@@ -128,6 +134,11 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
         }
         ProgramSpec::Remote(remote) => v1::task_spec::Program::Remote(v1::RemoteProgram {
             settings: settings_to_proto(&remote.settings),
+        }),
+        ProgramSpec::Sql(sql) => v1::task_spec::Program::Sql(v1::SqlProgram {
+            connection: sql.connection.clone(),
+            statements: to_strings(&sql.statements),
+            autocommit: !sql.transaction,
         }),
         ProgramSpec::Wait(wait) => {
             let setting =

@@ -30,7 +30,7 @@ const PAST_SCHEDULES_MAX: usize = 8;
 impl Change<'_> {
     pub(super) fn submit(&mut self, submit: Submit) -> Result<Reply, Rejection> {
         let Some(spec) = submit.spec.clone() else { return self.register_and_start(submit) };
-        self.check_not_file_poller(&spec)?;
+        self.check_not_poller(&spec)?;
         let register = |change: &mut Self| {
             let reply = change.register_and_start(submit)?;
             change.sync_event_queue(&spec).map(|()| reply)
@@ -113,7 +113,7 @@ impl Change<'_> {
 
     pub(super) fn stop_job(&mut self, tenant: &str, job: &str) -> Result<Reply, Rejection> {
         let job = self.resolve_job(tenant, job)?;
-        for job in [Some(job), self.state.file_poller_of(job)].into_iter().flatten() {
+        for job in [Some(job), self.state.poller_of(job)].into_iter().flatten() {
             self.disable_job(job);
         }
         Ok(Reply::Done)

@@ -87,9 +87,7 @@ impl Change<'_> {
             return;
         }
         let record = self.state.job(job);
-        if matches!(event, NotificationEvent::Succeeded { .. })
-            && self.state.spec(record.spec).is_file_poller()
-        {
+        if matches!(event, NotificationEvent::Succeeded { .. }) && self.state.spec(record.spec).is_poller() {
             return;
         }
         let tenant = self.state.tenant(record.tenant);

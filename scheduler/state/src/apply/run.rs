@@ -301,7 +301,7 @@ impl Change<'_> {
             _ => {}
         }
         self.wake_siblings(handle);
-        self.enqueue_polled_files(handle);
+        self.enqueue_polled_events(handle);
         self.fill_free_slots(job);
         self.trigger_downstream(handle, &reason);
         self.track_backfill_run(handle);

@@ -166,6 +166,7 @@ impl<'a> LaunchContext<'a> {
             ProgramSpec::Transfer(transfer) => files.extend(self.transfer_files(transfer)?),
             ProgramSpec::Wait(wait) => files.extend(self.wait_files(wait)?),
             ProgramSpec::Remote(remote) => files.extend(self.remote_files(remote)?),
+            ProgramSpec::Sql(sql) => files.extend(self.sql_files(sql)?),
             ProgramSpec::Exec { .. } | ProgramSpec::Docker { .. } | ProgramSpec::Fake(_) => {}
         }
         Ok(files)
@@ -198,7 +199,10 @@ impl<'a> LaunchContext<'a> {
                 exit_code: if self.attempt.number <= fake.fail_first { 1 } else { fake.exit_code },
                 output: fake.output.clone(),
             }),
-            ProgramSpec::Transfer(_) | ProgramSpec::Wait(_) | ProgramSpec::Remote(_) => Ok(Program::Transfer),
+            ProgramSpec::Transfer(_)
+            | ProgramSpec::Wait(_)
+            | ProgramSpec::Remote(_)
+            | ProgramSpec::Sql(_) => Ok(Program::Transfer),
         }
     }
 
@@ -248,7 +252,7 @@ impl<'a> LaunchContext<'a> {
             if env[..standard].iter().any(|(known, _)| known == name) {
                 continue;
             }
-            if has_secret(template) {
+            if template.has_secret() {
                 launch.secret_env.push((name.clone(), self.render_parts(template, Syntax::Plain)?));
             } else {
                 env.push((name.clone(), self.render(template)?));
@@ -287,7 +291,7 @@ impl<'a> LaunchContext<'a> {
     }
 
     pub(super) fn render_file(&self, template: &Template, syntax: Syntax) -> Result<FileSource, Error> {
-        if has_secret(template) {
+        if template.has_secret() {
             self.render_parts(template, syntax).map(FileSource::SecretText)
         } else {
             self.render_as(template, syntax).map(FileSource::Text)
@@ -302,10 +306,11 @@ impl<'a> LaunchContext<'a> {
             let before = text.len();
             match piece {
                 Piece::Text(literal) => text.push_str(literal),
-                Piece::Variable(Variable::Secret(name)) => {
-                    parts.extend([Part::Text(text[copied..].to_owned()), Part::Secret(name.clone())]);
-                    copied = text.len();
+                Piece::Variable(variable @ (Variable::Secret(_) | Variable::Connection { .. })) => {
+                    let name = variable.delivered_secret().unwrap_or_default();
                     self.budget.add_bytes(name.len())?;
+                    parts.extend([Part::Text(text[copied..].to_owned()), Part::Secret(name)]);
+                    copied = text.len();
                 }
                 Piece::Variable(variable) => {
                     let mut value = self.value(variable);
@@ -326,8 +331,4 @@ impl<'a> LaunchContext<'a> {
         parts.push(Part::Text(text.split_off(copied)));
         Ok(parts)
     }
-}
-
-fn has_secret(template: &Template) -> bool {
-    template.variables().any(|variable| matches!(variable, Variable::Secret(_)))
 }

@@ -1,8 +1,9 @@
-//! Renders the input files of the `berth-transfer` helper, which runs data transfers, wait tasks and remote
-//! jobs.
+//! Renders the input files of the `berth-transfer` helper, which runs data transfers, wait tasks, SQL
+//! statements and remote jobs.
 
 use berth_types::assignment::{FileSource, LaunchFile, Part, TRANSFER_DIR, format_setting};
-use berth_types::job_spec::{CONNECTION_PREFIX, ConditionKind, Remote, Transfer, Wait};
+use berth_types::job_spec::template::{Piece, Template};
+use berth_types::job_spec::{CONNECTION_PREFIX, ConditionKind, Remote, Sql, Transfer, Wait};
 use berth_types::model::{Attempt, AttemptState};
 use berth_types::reason::EndReason;
 use berth_types::resources::MEMORY;
@@ -70,8 +71,27 @@ impl LaunchContext<'_> {
                 let known = self.state.known_files(self.run.job).iter().map(|hash| format!("{hash:x}"));
                 spec.push_str(&format_setting("known", &known.collect::<Vec<_>>().join(" ")));
             }
+            if condition.kind == ConditionKind::Messages {
+                let checkpoint = self.state.poller_checkpoint(self.run.job);
+                spec.extend(checkpoint.map(|checkpoint| format_setting("checkpoint", checkpoint)));
+            }
         }
         Ok(transfer_dir("wait", spec, wait.connections()))
+    }
+
+    /// Returns the files for an `sql` task. The text of a statement and the values of its variables are separate
+    /// settings, so that a value is never parsed as SQL.
+    pub(super) fn sql_files(&self, sql: &Sql) -> Result<Vec<LaunchFile>, Error> {
+        let mut spec = format_setting("connection", &sql.connection);
+        spec.push_str(&format_setting("transaction", &sql.transaction.to_string()));
+        for statement in &sql.statements {
+            spec.push_str(&format_setting("statement", ""));
+            for piece in statement.pieces() {
+                let name = if matches!(piece, Piece::Text(_)) { "text" } else { "value" };
+                spec.push_str(&format_setting(name, &self.render(&Template::from(piece.clone()))?));
+            }
+        }
+        Ok(transfer_dir("sql", spec, std::iter::once(sql.connection.as_str())))
     }
 
     /// Returns the input files for a remote job. Each setting gets its own file, because settings may contain

@@ -209,6 +209,8 @@ tables! {
     131: trigger_events: ColdTable<(JobHandle, u64), TriggerEvent>,
     /// Files that a job's poller has seen, as sorted hashes of URI and version.
     132: known_files: ColdTable<JobHandle, Arc<Vec<u64>>>,
+    /// What a job's queue poller reported together with its latest events. Only the poller interprets it.
+    133: poller_checkpoints: ColdTable<JobHandle, Arc<String>>,
 }
 
 impl Default for Tables {

@@ -100,7 +100,15 @@ fn specs(hashes: &mut Hashes) {
     let (names, files) = (vec!["n".into()], Some(template));
     hashes.add(
         "events",
-        &Events { names, files, every: Millis(1), quiet: Millis(2), max_wait: Millis(3), max: 4 },
+        &Events {
+            names,
+            files,
+            queue: None,
+            every: Millis(1),
+            quiet: Millis(2),
+            max_wait: Millis(3),
+            max: 4,
+        },
     );
     hashes.add("new-files", &ConditionKind::New);
 }

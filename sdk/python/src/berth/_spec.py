@@ -47,6 +47,7 @@ class SharedFields(TypedDict, total=False):
     docker: Table
     resources: Table
     env: Table
+    connections: str | Sequence[str] | Table
     retry: Table
     timeout: Duration
     stop_grace: Duration
@@ -74,6 +75,7 @@ class TaskFields(SharedFields, total=False):
     transfer: Table
     wait: str | Table | Sequence[str | Table]
     remote: Table
+    sql: Table
     fake: Table
 
 

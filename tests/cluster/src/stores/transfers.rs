@@ -20,9 +20,10 @@ use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
 use crate::harness::{ports, programs};
 
-const ACCOUNT: &str = "devstoreaccount1";
+pub(super) const ACCOUNT: &str = "devstoreaccount1";
 /// Azurite's well-known account key.
-const KEY: &str = "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
+pub(super) const KEY: &str =
+    "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
 /// Timeout for a transfer. Long enough for a lost node's lease to expire.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
 const FILES: usize = 3000;
@@ -72,6 +73,14 @@ impl StoreServer {
             flags.split(' ').map(str::to_owned).chain([address.port().to_string()]).collect()
         };
         StoreServer::start("BERTH_TEST_AZURITE", dir, flags).await
+    }
+
+    pub(crate) async fn azurite_queues(dir: &Path) -> Result<Option<StoreServer>> {
+        let Some(blobs) = path_from_env("BERTH_TEST_AZURITE")? else { return Ok(None) };
+        let (address, mut command) = (ports::free(), Command::new(blobs.with_file_name("azurite-queue")));
+        command.args(["--silent", "--skipApiVersionCheck", "--disableTelemetry", "--inMemoryPersistence"]);
+        command.args(["--queuePort", &address.port().to_string()]).current_dir(dir).stdout(Stdio::null());
+        StoreServer::spawn(&mut command, address, &dir.join("queues.log")).await.map(Some)
     }
 
     /// Starts PostgreSQL with trust authentication. If the tests run as root, it runs as `postgres`, because

@@ -3,6 +3,7 @@
 use crate::error::Error;
 use crate::spec::Connection;
 use crate::spec::options::Options;
+use crate::store::azqueue::AzQueue;
 use crate::store::aztable::AzTable;
 use crate::store::azure::Azure;
 use crate::store::connector::Connector;
@@ -36,6 +37,8 @@ pub(super) enum Open {
     Table(fn(&str, &Connection, &str, Option<&str>) -> Opened<dyn Table>),
     /// A search index, which has its own modes.
     Index,
+    /// A queue, which only triggers jobs.
+    Queue,
 }
 
 /// A store that can be both source and sink.
@@ -44,7 +47,7 @@ pub(super) trait Files: Source + Sink {}
 impl<T: Source + Sink> Files for T {}
 
 /// All supported store kinds. The first entry is the default for connections without a `kind`.
-pub(super) static KINDS: [Kind; 16] = [
+pub(super) static KINDS: [Kind; 17] = [
     Kind {
         scheme: "az",
         syntax: "CONNECTION/CONTAINER/PATH",
@@ -117,6 +120,7 @@ pub(super) static KINDS: [Kind; 16] = [
         }),
         check: |name, connection, _| Connector::check("oracle", name, connection),
     },
+    Kind { scheme: "azqueue", syntax: "CONNECTION/QUEUE", open: Open::Queue, check: AzQueue::check },
     Kind {
         scheme: "aztable",
         syntax: "CONNECTION/TABLE",

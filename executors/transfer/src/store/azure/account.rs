@@ -30,18 +30,22 @@ pub(in crate::store) struct Account {
 pub(in crate::store) enum Service {
     Blobs,
     Tables,
+    Queues,
 }
 
 impl Account {
     pub(in crate::store) fn new(connection: &Connection, service: Service) -> Result<Account, Error> {
+        let (store, subdomain) = match service {
+            Service::Blobs => (Store::Azure, "blob"),
+            Service::Tables => (Store::AzureTable, "table"),
+            Service::Queues => (Store::AzureQueue, "queue"),
+        };
         let endpoint = match connection.get("endpoint") {
             Some(endpoint) => endpoint.trim_end_matches('/').to_owned(),
             None => {
-                let subdomain = if service == Service::Tables { "table" } else { "blob" };
                 format!("https://{}.{subdomain}.core.windows.net", connection.require("account")?)
             }
         };
-        let store = if service == Service::Tables { Store::AzureTable } else { Store::Azure };
         Ok(Account { service, endpoint, access: Access::new(store, connection)? })
     }
 

@@ -117,3 +117,17 @@ fn resolve(client: &mut Client, declared: &[Declared<'_>]) -> Result<Description
     }
     Ok(Description { columns, is_portable: rows.iter().all(|row| row.get(1)) })
 }
+
+/// Creates a table for Berth's own records, unless it exists. That requires no privilege if it does.
+pub(super) fn ensure_table(client: &mut Client, name: &str, columns: &str) -> Result<(), Error> {
+    if exists(client, name)? {
+        return Ok(());
+    }
+    match client.batch_execute(&format!("CREATE TABLE {name} ({columns})")) {
+        // Another task has just created it.
+        Err(error) if error.code().is_some_and(|code| matches!(code.code(), "23505" | "42P07" | "42710")) => {
+            Ok(())
+        }
+        result => result,
+    }
+}

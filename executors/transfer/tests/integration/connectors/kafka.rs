@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::{Fixture, kill_when};
-use crate::support::{PrivateCa, Run, random_bytes};
+use crate::support::{PrivateCa, Run, Workspace, random_bytes, wait_for};
 use broker::Broker;
 
 mod broker;
@@ -20,7 +20,7 @@ type Case = fn(&Fixture, &Broker) -> Result<()>;
 
 #[test]
 fn transfers_with_kafka() -> Result<()> {
-    let cases: [(&str, Case); 11] = [
+    let cases: [(&str, Case); 12] = [
         ("committed", only_committed_records_are_appended_once),
         ("merge", merge_keeps_the_latest_record_and_applies_tombstones),
         ("malformed", malformed_records_are_skipped_only_with_bad_rows),
@@ -31,6 +31,7 @@ fn transfers_with_kafka() -> Result<()> {
         ("rows", rows_become_keyed_records_once_per_run),
         ("killed writes", killed_writes_leave_nothing_missing_or_duplicated),
         ("relay", topic_keeps_the_position_of_another_stream),
+        ("trigger", poller_reports_each_committed_offset_once),
         ("security", authenticates_and_verifies_the_broker),
     ];
     let (Some(fixture), Some(broker)) = (Fixture::start()?, Broker::start()?) else { return Ok(()) };
@@ -320,4 +321,33 @@ fn authenticates_and_verifies_the_broker(fixture: &Fixture, broker: &Broker) -> 
     copy(&format!("{bob}{trusted}"), "wrong")?.expect(77, "password")?;
     copy(&format!("{ann}{}", PrivateCa::new()?.setting()), "secret")?.expect(69, "certificate")?;
     copy(&format!("{ann}tls=require\n"), "secret")?.expect(0, "").map(drop)
+}
+
+fn poller_reports_each_committed_offset_once(_: &Fixture, broker: &Broker) -> Result<()> {
+    let workspace = Workspace::new()?;
+    broker.connect(&workspace)?;
+    let poll = |checkpoint: &str| {
+        workspace.write(
+            "spec/wait",
+            format!("until 1\nmessages kafka://bus/orders-in\ncheckpoint {checkpoint}\n"),
+        )?;
+        workspace.run("")
+    };
+    let range = |run: &Run| -> Result<Value> {
+        Ok(serde_json::from_str(run.output("message").split_once(' ').unwrap_or_default().1)?)
+    };
+    poll("")?.expect(80, "does not exist")?;
+    broker.call(&json!(["create", "orders-in", 1]))?;
+    broker.call(&json!(["begin", "orders-in", numbered(0..3, 1)]))?;
+    poll("")?.expect(80, "has no new messages")?;
+    broker.call(&json!(["commit", "orders-in"]))?;
+    let next = |checkpoint: &str| wait_for("an event", || poll(checkpoint).ok().filter(|run| run.code == 0));
+    // The commit marker takes an offset too.
+    let first = next("")?;
+    ensure!(range(&first)? == json!({ "partition": 0, "start": 0, "end": 4 }), "{first:?}");
+    poll(first.output("checkpoint"))?.expect(80, "has no new messages")?;
+    broker.send("orders-in", &numbered(3..5, 1))?;
+    let second = next(first.output("checkpoint"))?;
+    ensure!(range(&second)? == json!({ "partition": 0, "start": 4, "end": 7 }), "{second:?}");
+    Ok(())
 }

@@ -1,5 +1,5 @@
-//! Azurite, the Azure Storage emulator. `BERTH_TEST_AZURITE` is `azurite-blob`, with `azurite-table` in the
-//! same directory.
+//! Azurite, the Azure Storage emulator. `BERTH_TEST_AZURITE` is `azurite-blob`, with `azurite-table` and
+//! `azurite-queue` in the same directory.
 
 use std::process::Command;
 
@@ -43,9 +43,21 @@ impl Azurite {
     }
 
     pub(crate) fn start_with(options: &AzuriteOptions<'_>) -> Result<Option<Azurite>> {
+        let (service, kind) = if options.tables { ("table", "aztable") } else { ("blob", "az") };
+        Azurite::start_service(service, kind, options)
+    }
+
+    pub(crate) fn start_queues() -> Result<Option<Azurite>> {
+        Azurite::start_service("queue", "azqueue", &AzuriteOptions::default())
+    }
+
+    fn start_service(
+        service: &str,
+        kind: &'static str,
+        options: &AzuriteOptions<'_>,
+    ) -> Result<Option<Azurite>> {
         let Some(program) = env_or_skip("BERTH_TEST_AZURITE")? else { return Ok(None) };
         let (home, port) = (tempfile::tempdir()?, free_port()?);
-        let (service, kind) = if options.tables { ("table", "aztable") } else { ("blob", "az") };
         let scheme = if options.arguments.contains(&"--cert") { "https" } else { "http" };
         let accounts = ACCOUNTS.map(|name| AzureAccount {
             name,
@@ -93,11 +105,11 @@ impl AzureAccount {
         format!("kind={}\naccount={}\nendpoint={}\n\n{secret}\n", self.kind, self.name, self.endpoint)
     }
 
-    /// Returns an account SAS for blobs and tables with all permissions.
+    /// Returns an account SAS for blobs, queues and tables with all permissions.
     pub(crate) fn account_sas(&self) -> String {
         let permissions = "rwdlacuptf";
-        let fields = format!("{}\n{permissions}\nbt\nsco\n\n{SAS_EXPIRY}\n\n\n{VERSION}\n\n", self.name);
-        format!("ss=bt&srt=sco&sp={permissions}&{}", self.sign(&fields))
+        let fields = format!("{}\n{permissions}\nbqt\nsco\n\n{SAS_EXPIRY}\n\n\n{VERSION}\n\n", self.name);
+        format!("ss=bqt&srt=sco&sp={permissions}&{}", self.sign(&fields))
     }
 
     /// Returns a service SAS for one container, with permissions from `racwdlt`, in this order.

@@ -52,6 +52,7 @@ pub(super) fn check(program: &ProgramSpec, container: &Container) -> Checked {
         ProgramSpec::Transfer(transfer) => check_transfer(transfer),
         ProgramSpec::Wait(wait) => check_wait(wait),
         ProgramSpec::Remote(remote) => check_remote(remote),
+        ProgramSpec::Sql(sql) => no_error("sql", sql.validation_error()),
     }
 }
 
@@ -97,8 +98,7 @@ fn check_wait(Wait { conditions, every, timeout, runs_anyway, skips }: &Wait) ->
 }
 
 fn check_condition(Condition { kind, subject, settings }: &Condition) -> Checked {
-    // Only the state machine creates such a condition, for a job's file poller.
-    ensure("wait", *kind != ConditionKind::New, "cannot wait for new files; use `events.files` instead")?;
+    ensure("wait", !kind.finds_events(), "cannot wait for new files or messages; use `events` instead")?;
     no_error("wait", kind.subject_error(subject).map(|error| format!("`{}` {error}", kind.as_str())))?;
     for (name, value) in settings {
         let applies = (name == "status") == (*kind == ConditionKind::Http);

@@ -103,7 +103,7 @@ impl Change<'_> {
             return Err(Rejection::JobBusy { job: format!("{tenant}/{name}"), runs: active });
         }
         self.check_no_downstream_jobs(handle)?;
-        self.remove_file_poller(handle);
+        self.remove_poller(handle);
         self.remove_event_queue(handle);
         self.remove_job(handle);
         Ok(Reply::Done)
@@ -136,7 +136,7 @@ impl Change<'_> {
     /// Frees what a deleted job no longer needs. Its record can stay for months, and counts toward no share.
     fn shrink_deleted_job(&mut self, handle: JobHandle) {
         self.delete_outcomes(handle);
-        // Only a file poller is deleted while it has runs, and its spec is small.
+        // Only a poller is deleted while it has runs, and its spec is small.
         if self.state.index.active_runs_of(handle).next().is_some() {
             return;
         }

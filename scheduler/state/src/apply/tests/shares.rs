@@ -191,7 +191,8 @@ fn resource_names_of_jobs_never_keep_a_node_out_and_are_freed() {
 fn pending_events_count_toward_the_memory_share() {
     let mut cluster = cluster();
     let (names, second) = (vec!["order".to_owned()], Millis(1000));
-    let events = Events { names, files: None, every: second, quiet: Millis(0), max_wait: second, max: 2 };
+    let events =
+        Events { names, files: None, queue: None, every: second, quiet: Millis(0), max_wait: second, max: 2 };
     for tenant in FAMILY.into_iter().chain(["good"]) {
         let spec =
             JobSpec { events: Some(events.clone()), params: vec![Events::param()], ..small_job(tenant) };

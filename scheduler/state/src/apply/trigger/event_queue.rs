@@ -10,10 +10,10 @@ use std::sync::Arc;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Emit, Submit};
 use berth_types::id::{JobHandle, RunHandle, RunId, TenantHandle};
-use berth_types::job_spec::{EVENTS_PARAM, JobSpec, POLLER_SUFFIX};
+use berth_types::job_spec::{EVENTS_PARAM, JobSpec};
 use berth_types::model::{
-    EventQueue, RunCause, TRIGGER_EVENT_DATA_BYTES_MAX, TRIGGER_EVENT_ID_BYTES_MAX, Timer, TriggerEvent,
-    WorkItem,
+    EventQueue, Outputs, RunCause, TRIGGER_EVENT_DATA_BYTES_MAX, TRIGGER_EVENT_ID_BYTES_MAX, Timer,
+    TriggerEvent, WorkItem,
 };
 use berth_types::time::{Millis, Timestamp};
 
@@ -85,21 +85,51 @@ impl Change<'_> {
         Ok(Reply::Emitted { jobs: names(new), duplicates: names(repeated) })
     }
 
-    /// Enqueues an event for each new file that a file poller found. Files that do not fit in the queue are
-    /// found again by the next poll.
-    pub(in crate::apply) fn enqueue_polled_files(&mut self, run: RunHandle) {
+    /// Enqueues the events that a finished run found, if it belongs to a poller. Events that do not fit in the
+    /// queue are found again by the next poll.
+    pub(in crate::apply) fn enqueue_polled_events(&mut self, run: RunHandle) {
         let run = self.state.run(run);
-        let Some(job) = self.state.owner_of_file_poller(run.job) else { return };
+        let Some(job) = self.state.owner_of_poller(run.job) else { return };
         let Some(outputs) = self.state.outputs_of(self.state.step(run.step(0))).next().cloned() else {
             return;
         };
+        let capacity =
+            self.tenant_capacity_left(self.state.job(job).tenant).min(self.queue_capacity_left(job));
+        let (poller, is_current) = (run.job, run.spec == self.state.job(run.job).spec);
+        self.spend_on_reads(self.event_queues_of(self.state.job(job).tenant).count());
+        match self.state.events_of(job).and_then(|events| events.queue.as_ref()) {
+            None => self.enqueue_files(job, poller, &outputs, capacity),
+            // A run of an earlier version may have polled another queue.
+            Some(_) if !is_current => {}
+            Some(queue) => self.enqueue_messages(job, &queue.location.to_string(), &outputs, capacity),
+        }
+    }
+
+    /// Accepts all of a poll's messages together with its checkpoint, or nothing. The next poll acknowledges
+    /// what the checkpoint covers, so a message leaves its queue only after its event is in the log (ADR 98).
+    fn enqueue_messages(&mut self, job: JobHandle, queue: &str, outputs: &Outputs, capacity: u64) {
+        let [checkpoint] = outputs.values("checkpoint") else { return };
+        let messages = outputs.values("message").iter().filter_map(|line| line.split_once(' '));
+        let mut new: Vec<(&str, &str)> = messages.collect();
+        self.spend_on_reads(new.len());
+        let known = &self.state.index.links.trigger_events;
+        let mut ids = BTreeSet::new();
+        new.retain(|(id, _)| ids.insert(*id) && !known.contains(&(job, queue.to_owned(), (*id).to_owned())));
+        if new.len() as u64 > capacity || new.iter().any(|(id, data)| validate_event(id, data).is_err()) {
+            return;
+        }
+        for (id, data) in new {
+            self.add_trigger_event(job, queue, id, data);
+        }
+        self.state.tables.poller_checkpoints.insert(job, Arc::new(checkpoint.clone()));
+    }
+
+    fn enqueue_files(&mut self, job: JobHandle, poller: JobHandle, outputs: &Outputs, mut capacity: u64) {
         let hash = |text: &str| u64::from_str_radix(text, 16).ok();
-        let mut listed: BTreeSet<u64> = self.state.known_files(run.job).iter().copied().collect();
+        let mut listed: BTreeSet<u64> = self.state.known_files(poller).iter().copied().collect();
         for gone in outputs.values("gone").iter().filter_map(|text| hash(text)) {
             listed.remove(&gone);
         }
-        let mut capacity =
-            self.tenant_capacity_left(self.state.job(job).tenant).min(self.queue_capacity_left(job));
         for (id, uri) in outputs.values("file").iter().filter_map(|line| line.split_once(' ')) {
             let fits = capacity > 0 && listed.len() < KNOWN_FILES_MAX && validate_event(id, uri).is_ok();
             if fits && hash(id).is_some_and(|hash| listed.insert(hash)) {
@@ -107,7 +137,7 @@ impl Change<'_> {
                 capacity -= 1;
             }
         }
-        self.spend_on_reads(listed.len() + self.event_queues_of(self.state.job(job).tenant).count());
+        self.spend_on_reads(listed.len());
         self.state.tables.known_files.insert(job, Arc::new(listed.into_iter().collect()));
     }
 
@@ -153,22 +183,19 @@ impl Change<'_> {
         self.recheck_event_queue(job);
     }
 
-    pub(in crate::apply) fn check_not_file_poller(&self, spec: &JobSpec) -> Result<(), Rejection> {
-        let Some(owner) = spec.name.strip_suffix(POLLER_SUFFIX) else { return Ok(()) };
-        match self
-            .resolve_job(&spec.tenant, &spec.name)
-            .ok()
-            .and_then(|job| self.state.owner_of_file_poller(job))
+    pub(in crate::apply) fn check_not_poller(&self, spec: &JobSpec) -> Result<(), Rejection> {
+        match self.resolve_job(&spec.tenant, &spec.name).ok().and_then(|job| self.state.owner_of_poller(job))
         {
-            Some(_) => Err(Rejection::Invalid(format!(
-                "`{}` is the file poller of job `{owner}`; modify that job instead",
-                spec.name
+            Some(owner) => Err(Rejection::Invalid(format!(
+                "`{}` is the poller of job `{}`; modify that job instead",
+                spec.name,
+                self.state.job(owner).name
             ))),
             None => Ok(()),
         }
     }
 
-    /// Creates or removes a job's event queue and file poller to match its new spec. If the spec has
+    /// Creates or removes a job's event queue and poller to match its new spec. If the spec has
     /// `events`, this can fail after modifying the state, so the caller must roll back.
     pub(in crate::apply) fn sync_event_queue(&mut self, spec: &JobSpec) -> Result<(), Rejection> {
         let job = self.resolve_job(&spec.tenant, &spec.name)?;
@@ -181,15 +208,18 @@ impl Change<'_> {
             }
             (Some(_), Some(_)) => self.recheck_event_queue(job),
         }
-        let Some(poller) = spec.file_poller() else {
-            self.remove_file_poller(job);
+        let Some(poller) = spec.poller() else {
+            self.remove_poller(job);
             return Ok(());
         };
+        if self.state.poller_of(job).is_some_and(|old| self.state.job(old).name != poller.name) {
+            self.remove_poller(job);
+        }
         match self.state.job_named(tenant, &poller.name) {
-            Some(other) if self.state.file_poller_of(job).is_none() => {
+            Some(other) if self.state.poller_of(job).is_none() => {
                 let name = &self.state.job(other).name;
                 return Err(Rejection::Invalid(format!(
-                    "`events.files` requires the job name `{name}`, which is already in use"
+                    "`events` requires the job name `{name}`, which is already in use"
                 )));
             }
             // Stop the old poller, whose run would keep polling the previous location.
@@ -201,8 +231,8 @@ impl Change<'_> {
             .map(drop)
     }
 
-    pub(in crate::apply) fn remove_file_poller(&mut self, job: JobHandle) {
-        if let Some(poller) = self.state.file_poller_of(job) {
+    pub(in crate::apply) fn remove_poller(&mut self, job: JobHandle) {
+        if let Some(poller) = self.state.poller_of(job) {
             self.disable_job(poller);
             self.remove_job(poller);
         }
@@ -213,6 +243,7 @@ impl Change<'_> {
         self.set_due(job, None);
         self.delete_events(job, queue.first..queue.next);
         self.state.tables.known_files.remove(&job);
+        self.state.tables.poller_checkpoints.remove(&job);
         self.state.tables.event_queues.remove(&(self.state.job(job).tenant, job));
     }
 

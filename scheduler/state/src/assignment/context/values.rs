@@ -29,7 +29,9 @@ impl LaunchContext<'_> {
             Variable::Attempt => self.attempt.number.to_string(),
             Variable::NodeName => self.node.name.clone(),
             Variable::Param(name) => self.param(name)?,
-            Variable::Secret(name) => return Err(Error::MisplacedSecret { name: name.clone() }),
+            Variable::Secret(_) | Variable::Connection { .. } => {
+                return Err(Error::MisplacedSecret { name: variable.stored_secret().unwrap_or_default() });
+            }
             Variable::Output { task, key, element } => self.output(task, key, *element)?,
         })
     }

@@ -51,7 +51,8 @@ fn with_schedule(mut spec: JobSpec, change: impl FnOnce(&mut Schedule)) -> JobSp
 
 fn on_events(name: &str) -> JobSpec {
     let (names, second) = (vec!["order".to_owned()], Millis(1000));
-    let events = Events { names, files: None, every: second, quiet: Millis(0), max_wait: second, max: 2 };
+    let events =
+        Events { names, files: None, queue: None, every: second, quiet: Millis(0), max_wait: second, max: 2 };
     JobSpec { events: Some(events), params: vec![Events::param()], ..job(name) }
 }
 

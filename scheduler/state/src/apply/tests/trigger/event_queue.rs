@@ -6,7 +6,7 @@ use berth_types::command::{Command, Emit, PauseRequest};
 use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::RunHandle;
 use berth_types::job_spec::template::Template;
-use berth_types::job_spec::{Data, Events, ExecutorKind, Input, JobSpec, Uri};
+use berth_types::job_spec::{Data, Events, ExecutorKind, Input, JobSpec, Queue, Uri};
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 use berth_types::time::window::Size;
@@ -19,7 +19,7 @@ const SECOND: Millis = Millis(1000);
 
 fn job(change: impl FnOnce(&mut Events)) -> JobSpec {
     let (names, quiet, max_wait) = (vec!["order".to_owned()], Millis(0), Millis::from_secs(300));
-    let mut events = Events { names, files: None, every: SECOND, quiet, max_wait, max: 100 };
+    let mut events = Events { names, files: None, queue: None, every: SECOND, quiet, max_wait, max: 100 };
     change(&mut events);
     JobSpec {
         events: Some(events),
@@ -129,15 +129,16 @@ fn input_uri_selects_run_window() {
     assert_eq!(Vec::from_iter(windows), ["default/load 2026-03-01", "default/load 2026-03-07"]);
 }
 
-#[test]
-fn file_poller_follows_job_lifecycle_and_deduplicates_files() {
+/// Returns a cluster that runs `spec`, and a function that finishes a run of its poller with a report and returns the
+/// conditions that the run was given.
+fn polling(spec: JobSpec) -> (Cluster, impl Fn(&mut Cluster, &str) -> String) {
     let mut cluster = Cluster::new();
     let mut node = test_node("n");
     node.facts.capacity.insert("memory".into(), 1 << 30);
     node.facts.executors.insert(ExecutorKind::Transfer, node.facts.executors[&ExecutorKind::Fake].clone());
     let Reply::Registered { node, .. } = cluster.execute(Command::RegisterNode(node)) else { panic!() };
-    cluster.execute(submit(unlimited(|events| events.files = Some(Template::literal("/in/"))), None));
-    let list = |cluster: &mut Cluster, report: &str| {
+    cluster.execute(submit(spec, None));
+    let poll = move |cluster: &mut Cluster, report: &str| {
         cluster.sleep(SECOND);
         cluster.fire_all();
         let run: RunHandle =
@@ -152,6 +153,31 @@ fn file_poller_follows_job_lifecycle_and_deduplicates_files() {
         cluster.end_with_output(attempt, EndReason::Succeeded, report);
         spec_file
     };
+    (cluster, poll)
+}
+
+#[test]
+fn queue_poller_accepts_messages_once_and_only_with_their_checkpoint() {
+    let queue = Queue { location: Template::literal("azqueue://acme/orders"), base64: false };
+    let (mut cluster, poll) = polling(unlimited(|events| events.queue = Some(queue)));
+    let first = poll(&mut cluster, "message=1 a\nmessage=2 b\ncheckpoint=one\n");
+    assert_eq!(first, "every 1000\nmessages azqueue://acme/orders\n");
+    cluster.restore();
+    assert!(poll(&mut cluster, "message=2 b\nmessage=3 c\ncheckpoint=two\n").ends_with("checkpoint one\n"));
+    cluster.state.limits.trigger_events = 1;
+    assert!(poll(&mut cluster, "message=4 d\nmessage=5 e\ncheckpoint=full\n").ends_with("checkpoint two\n"));
+    assert!(poll(&mut cluster, "message=4 d\ncheckpoint=three\n").ends_with("checkpoint two\n"));
+    assert_eq!(cluster.batches(), ["a b", "c", "d"]);
+
+    cluster.execute(submit(unlimited(|events| events.files = Some(Template::literal("/in/"))), None));
+    let tenant = cluster.state.tenant_named("default").unwrap();
+    let exists = |name| cluster.state.job_named(tenant, name).is_some();
+    assert!(exists("load-files") && !exists("load-queue"));
+}
+
+#[test]
+fn file_poller_follows_job_lifecycle_and_deduplicates_files() {
+    let (mut cluster, list) = polling(unlimited(|events| events.files = Some(Template::literal("/in/"))));
     list(&mut cluster, "file=a /in/1\nfile=b /in/2\n");
     assert_eq!(
         list(&mut cluster, "file=b /in/2\nfile=c /in/3\ngone=a\n"),

@@ -1,0 +1,272 @@
+//! Runs the statements of an `sql` task (ADR 97).
+//!
+//! ```text
+//! connection crm
+//! transaction true
+//! statement                           followed by its text, with a value in place of each parameter
+//! text DELETE FROM orders WHERE day <
+//! value 2026-12-22
+//! ```
+//!
+//! A transaction starts by inserting a receipt with the task's key. An attempt that finds the receipt knows that an
+//! earlier one has committed, and returns that attempt's outputs.
+
+use std::fs;
+use std::path::Path;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
+
+use crate::error::{Error, Kind};
+use crate::spec::{Connection, SpecLine};
+use crate::store::{mysql, postgres};
+use crate::task::{self, progress, shutdown};
+
+/// Name of the file that holds the statements.
+pub const SQL_FILE: &str = "sql";
+/// The table of receipts, in the connection's default schema.
+pub(crate) const RECEIPTS_TABLE: &str = "berth_sql_receipts";
+/// The servers' limit on a task's outputs.
+const OUTPUT_BYTES_MAX: usize = 64 << 10;
+/// How often a running statement checks for shutdown, and repeats its cancellation.
+const CANCEL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A connection that runs statements. Dropping it rolls back its transaction.
+pub(crate) trait Session {
+    /// Starts a transaction by inserting the receipt `key`. Waits for a transaction that has inserted the same one.
+    ///
+    /// # Errors
+    /// Returns [`Kind::AccessDenied`], with no transaction open, if the receipt cannot be written.
+    fn begin(&mut self, key: &str) -> Result<Receipt, Error>;
+
+    fn begin_read_only(&mut self) -> Result<(), Error>;
+
+    fn execute(&mut self, statement: &Statement) -> Result<Executed, Error>;
+
+    /// Stores outputs in the receipt that [`Session::begin`] inserted.
+    fn save_outputs(&mut self, key: &str, outputs: &str) -> Result<(), Error>;
+
+    fn commit(&mut self) -> Result<(), Error>;
+
+    /// Returns a function that asks the server to cancel the running statement, from another thread.
+    fn canceller(&self) -> Box<dyn Fn() + Send>;
+}
+
+pub(crate) enum Receipt {
+    Inserted,
+    /// An earlier attempt has committed, with these outputs.
+    Found(String),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Statement {
+    pieces: Vec<Piece>,
+}
+
+#[derive(Debug)]
+enum Piece {
+    Text(String),
+    Value(String),
+}
+
+/// The result of a statement.
+#[derive(Debug, Default)]
+pub(crate) struct Executed {
+    /// The number of rows that it returned or changed.
+    pub(crate) rows: u64,
+    /// The names and values of the columns, if it returned exactly one row. NULL is an empty string.
+    pub(crate) only_row: Vec<(String, String)>,
+    pub(crate) warnings: Vec<String>,
+}
+
+impl Statement {
+    /// Returns the text with a placeholder for each value. They are numbered from 1.
+    pub(crate) fn text(&self, placeholder: fn(usize) -> String) -> String {
+        let mut number = 0;
+        let text = |piece: &Piece| match piece {
+            Piece::Text(text) => text.clone(),
+            Piece::Value(_) => {
+                number += 1;
+                placeholder(number)
+            }
+        };
+        self.pieces.iter().map(text).collect()
+    }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = &str> {
+        self.pieces.iter().filter_map(|piece| match piece {
+            Piece::Text(_) => None,
+            Piece::Value(value) => Some(value.as_str()),
+        })
+    }
+
+    /// Fails unless the server has found one parameter per value.
+    pub(crate) fn check_parameters(&self, found: usize) -> Result<(), Error> {
+        let values = self.values().count();
+        if found == values {
+            return Ok(());
+        }
+        Err(Error::invalid(format!(
+            "it has {values} variables, but the server found {found} parameters; a variable is bound as a value, so \
+             it cannot be inside quotes or a comment"
+        )))
+    }
+}
+
+/// The result of a task that has succeeded.
+#[derive(Debug)]
+pub struct Applied {
+    pub summary: String,
+    /// `key=value` lines.
+    pub outputs: String,
+}
+
+/// The statements of a task.
+#[derive(Debug, Default)]
+pub struct Script {
+    connection: String,
+    transaction: bool,
+    statements: Vec<Statement>,
+}
+
+impl Script {
+    /// Reads the statements that the agent wrote to `dir`.
+    ///
+    /// # Errors
+    /// Returns an error if the file cannot be read, or uses a setting that this release does not support.
+    pub fn read(dir: &Path) -> Result<Script, Error> {
+        let text = fs::read_to_string(dir.join(SQL_FILE));
+        let text = text.map_err(|error| Error::from_disk("read the statements", &error))?;
+        let mut script = Script::default();
+        for line in SpecLine::all(&text) {
+            match (line.name, script.statements.last_mut()) {
+                ("connection", _) => script.connection = line.value,
+                ("transaction", _) => script.transaction = line.value == "true",
+                ("statement", _) => script.statements.push(Statement::default()),
+                ("text", Some(last)) => last.pieces.push(Piece::Text(line.value)),
+                ("value", Some(last)) => last.pieces.push(Piece::Value(line.value)),
+                _ => return Err(line.unknown()),
+            }
+        }
+        Ok(script)
+    }
+
+    /// Runs the statements, and passes a line about each to `log`.
+    ///
+    /// # Errors
+    /// Returns an error if the database is unreachable or rejects a statement, or shutdown was requested.
+    pub fn run(&self, dir: &Path, log: fn(&str)) -> Result<Applied, Error> {
+        let mut session = self.connect(dir)?;
+        let cancel = session.canceller();
+        let (running, finished) = mpsc::channel::<()>();
+        // The cancellation is repeated, because it has no effect between two statements.
+        thread::spawn(move || {
+            while finished.recv_timeout(CANCEL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                if shutdown::is_requested() {
+                    cancel();
+                }
+            }
+        });
+        let result = if self.transaction {
+            self.run_in_transaction(&mut *session, log)
+        } else {
+            self.execute(&mut *session, log)
+        };
+        drop(running);
+        result.map_err(|error| if shutdown::is_requested() { stopped() } else { error })
+    }
+
+    fn connect(&self, dir: &Path) -> Result<Box<dyn Session>, Error> {
+        let name = &self.connection;
+        match Connection::read_any(dir, name)?.get("kind") {
+            Some(kind @ "pg") => {
+                Ok(Box::new(postgres::Session::open(name, &Connection::read(dir, name, kind)?)?))
+            }
+            Some(kind @ "mysql") => {
+                Ok(Box::new(mysql::Session::open(name, Connection::read(dir, name, kind)?)?))
+            }
+            _ => Err(Error::invalid(format!(
+                "cannot run SQL on connection `{name}`; use a connection of kind pg or mysql"
+            ))),
+        }
+    }
+
+    fn run_in_transaction(&self, session: &mut dyn Session, log: fn(&str)) -> Result<Applied, Error> {
+        let key =
+            task::run_key().ok_or_else(|| Error::invalid("statements can run only as a task of a job"))?;
+        let applied = match session.begin(&key) {
+            Ok(Receipt::Found(outputs)) => {
+                let summary = format!("an earlier attempt has committed the statements ({RECEIPTS_TABLE})");
+                return Ok(Applied { summary, outputs });
+            }
+            Ok(Receipt::Inserted) => {
+                let applied = self.execute(session, log)?;
+                session.save_outputs(&key, &applied.outputs)?;
+                applied
+            }
+            // Queries need no receipt, and the server rejects everything else.
+            Err(denied) if denied.kind == Kind::AccessDenied => {
+                log(&format!(
+                    "the transaction is read-only, because it cannot be recorded in {RECEIPTS_TABLE}: {denied}; to \
+                     change data, let the account write that table, or set `transaction: false`"
+                ));
+                session.begin_read_only()?;
+                self.execute(session, log)?
+            }
+            Err(error) => return Err(error),
+        };
+        session.commit()?;
+        Ok(applied)
+    }
+
+    fn execute(&self, session: &mut dyn Session, log: fn(&str)) -> Result<Applied, Error> {
+        let (count, mut last) = (self.statements.len(), Executed::default());
+        let mut summary = String::new();
+        for (number, statement) in (1..).zip(&self.statements) {
+            progress::note(&format!("running statement {number} of {count}"));
+            let failed =
+                |error: Error| Error::new(error.kind, format!("cannot run statement {number}: {error}"));
+            last = session.execute(statement).map_err(failed)?;
+            // MySQL reports no error for some statements that were cancelled.
+            if shutdown::is_requested() {
+                return Err(stopped());
+            }
+            last.warnings.iter().for_each(|warning| log(&format!("warning: statement {number}: {warning}")));
+            summary = format!(
+                "statement {number} of {count}: {} {}",
+                last.rows,
+                if last.rows == 1 { "row" } else { "rows" }
+            );
+            log(&summary);
+        }
+        Ok(Applied { summary: format!("complete; {summary}"), outputs: outputs(&last, log)? })
+    }
+}
+
+fn stopped() -> Error {
+    Error::new(Kind::Stopped, "stopped on request; the running statement was cancelled")
+}
+
+/// Formats the number of rows and the columns of a single row as outputs.
+fn outputs(result: &Executed, log: fn(&str)) -> Result<String, Error> {
+    let mut outputs = String::new();
+    for (name, value) in &result.only_row {
+        if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-') {
+            log(&format!("warning: column {name:?} is not an output; give it a simple name with AS"));
+        } else if value.contains(['\n', '\r', '\0']) {
+            let message = format!("cannot output column `{name}`: its value is not a single line of text");
+            return Err(Error::new(Kind::Rejected, message));
+        } else {
+            outputs.push_str(&format!("{name}={value}\n"));
+        }
+    }
+    if result.only_row.iter().all(|(name, _)| name != "rows") {
+        outputs.push_str(&format!("rows={}\n", result.rows));
+    }
+    if outputs.len() > OUTPUT_BYTES_MAX {
+        let message =
+            format!("cannot output the row: it exceeds {OUTPUT_BYTES_MAX} bytes; export it with a transfer");
+        return Err(Error::new(Kind::Rejected, message));
+    }
+    Ok(outputs)
+}

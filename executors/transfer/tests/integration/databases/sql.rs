@@ -1,0 +1,161 @@
+//! The `sql` task, with the same checks on PostgreSQL and MariaDB.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::servers::Databases;
+use crate::support::{Run, wait_for};
+
+struct Database<'a> {
+    servers: &'a Databases,
+    connection: &'static str,
+}
+
+impl Database<'_> {
+    fn is_postgres(&self) -> bool {
+        self.connection == "crm"
+    }
+
+    /// Runs SQL with the database's own client.
+    fn query(&self, text: &str) -> Result<String> {
+        if self.is_postgres() { self.servers.pg(text) } else { self.servers.maria(text) }
+    }
+
+    /// Returns the command for a task of the run `run`. In a statement, `«a»` is a variable with the value `a`.
+    fn task(&self, run: &str, transaction: bool, statements: &[&str]) -> Result<Command> {
+        let mut command = self.servers.command("")?;
+        let mut spec = format!("connection {}\ntransaction {transaction}\n", self.connection);
+        for statement in statements {
+            spec +=
+                &format!("statement \ntext {}\n", statement.replace('«', "\nvalue ").replace('»', "\ntext "));
+        }
+        fs::write(self.servers.home.path().join("order/sql"), spec)?;
+        command.env("BERTH_RUN_ID", run);
+        Ok(command)
+    }
+
+    fn run(&self, run: &str, statements: &[&str]) -> Result<Run> {
+        Run::of(&mut self.task(run, true, statements)?)
+    }
+
+    /// Starts a task that inserts a row and sleeps, and waits until it does.
+    fn start_sleeping(&self, run: &str, seconds: &str) -> Result<Child> {
+        let sleep = format!("SELECT {}({seconds})", if self.is_postgres() { "pg_sleep" } else { "sleep" });
+        let insert = format!("INSERT INTO orders (note) VALUES («{run}»)");
+        let child = self.task(run, true, &[&insert, &sleep])?.stderr(Stdio::null()).spawn()?;
+        wait_for("the statement", || self.is_sleeping().ok()?.then_some(()))?;
+        Ok(child)
+    }
+
+    fn is_sleeping(&self) -> Result<bool> {
+        let sleepers = if self.is_postgres() {
+            "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
+        } else {
+            "SELECT count(*) FROM information_schema.processlist WHERE state = 'User sleep'"
+        };
+        Ok(self.query(sleepers)? != "0")
+    }
+
+    fn count(&self, note: &str) -> Result<String> {
+        self.query(&format!("SELECT count(*) FROM orders WHERE note = '{note}'"))
+    }
+}
+
+#[test]
+fn runs_statements_once_and_atomically() -> Result<()> {
+    let Some(servers) = Databases::start()? else { return Ok(()) };
+    for connection in ["crm", "shop"] {
+        let database = Database { servers: &servers, connection };
+        database.query("CREATE TABLE orders (id int UNIQUE, note text, day date, price decimal(20, 2))")?;
+        binds_values_and_returns_outputs(&database)?;
+        rolls_back_on_error(&database)?;
+        cancels_the_statement_when_stopped(&database)?;
+        applies_once_despite_kills(&database)?;
+        reads_without_permission_to_write(&database)?;
+    }
+    Ok(())
+}
+
+fn binds_values_and_returns_outputs(database: &Database<'_>) -> Result<()> {
+    let note = "'); DROP TABLE orders; -- é";
+    let insert = format!(
+        "INSERT INTO orders VALUES («1», «{note}», «2026-12-22», «12345678901234567.50»), (2, '', NULL, 0)"
+    );
+    let statements = [&insert, "SELECT note, day, price, NULL AS nothing, 1 + 1 FROM orders WHERE id = «1»"];
+    for expected in ["statement 1 of 2: 2 rows", "an earlier attempt has committed"] {
+        let run = database.run("first", &statements)?.expect(0, expected)?.expect_output("note", note)?;
+        let run = run.expect_output("day", "2026-12-22")?.expect_output("price", "12345678901234567.50")?;
+        ensure!(run.outputs.keys().eq(["day", "note", "nothing", "price", "rows"]), "{run:?}");
+        ensure!(database.query("SELECT count(*) FROM orders")? == "2");
+    }
+    let several = database.run("several", &["SELECT id FROM orders"])?.expect_output("rows", 2)?;
+    ensure!(several.outputs.len() == 1, "{several:?}");
+    database.run("quoted", &["SELECT '«1»'"])?.expect(64, "cannot be inside quotes").map(drop)
+}
+
+fn rolls_back_on_error(database: &Database<'_>) -> Result<()> {
+    let insert = "INSERT INTO orders (note) VALUES ('failed')";
+    let duplicate = "INSERT INTO orders (id) VALUES (1)";
+    let maintenance = if database.is_postgres() { "VACUUM orders" } else { "CREATE TABLE other (id int)" };
+    database.run("failed", &[insert, duplicate])?.expect(79, "cannot run statement 2")?;
+    database.run("failed", &[insert, maintenance])?.expect(64, "set `transaction: false`")?;
+    database.run("failed", &[insert, "SELECT 'a\\nb=c' AS note"])?.expect(79, "not a single line")?;
+    ensure!(database.count("failed")? == "0");
+    Run::of(&mut database.task("failed", false, &[insert, maintenance, duplicate])?)?
+        .expect(79, "statement 3")?;
+    ensure!(database.count("failed")? == "1");
+    Ok(())
+}
+
+fn cancels_the_statement_when_stopped(database: &Database<'_>) -> Result<()> {
+    let mut child = database.start_sleeping("stopped", "3600")?;
+    kill(Pid::from_raw(child.id().cast_signed()), Signal::SIGTERM)?;
+    let status = wait_for("the task to stop", || child.try_wait().ok().flatten())?;
+    ensure!(status.code() == Some(75) && !database.is_sleeping()? && database.count("stopped")? == "0");
+    Ok(())
+}
+
+fn applies_once_despite_kills(database: &Database<'_>) -> Result<()> {
+    // The second attempt starts while the first one is still in its transaction.
+    let mut first = database.start_sleeping("overlap", "2")?;
+    database
+        .run("overlap", &["INSERT INTO orders (note) VALUES ('overlap')"])?
+        .expect(0, "an earlier attempt")?;
+    ensure!(first.wait()?.success() && database.count("overlap")? == "1");
+    // Each kill follows a line of the log, so some come before the commit and some after it.
+    let statements = ["INSERT INTO orders (note) VALUES ('killed')"; 2];
+    for run in 0..20 {
+        let name = format!("killed-{run}");
+        let mut child = database.task(&name, true, &statements)?.stderr(Stdio::piped()).spawn()?;
+        let mut lines = child.stderr.take().map(|log| BufReader::new(log).lines());
+        lines.as_mut().and_then(|lines| lines.nth(run % 3)).transpose()?;
+        child.kill()?;
+        child.wait()?;
+        database.run(&name, &statements)?.expect(0, "")?;
+    }
+    ensure!(database.count("killed")? == "40");
+    Ok(())
+}
+
+fn reads_without_permission_to_write(database: &Database<'_>) -> Result<()> {
+    database.query("CREATE USER analyst; GRANT SELECT, INSERT ON orders TO analyst")?;
+    let run = |statement: &str| {
+        let mut command = database.task("analyst", true, &[statement])?;
+        let file = database.servers.home.path().join(format!("order/{}.connection", database.connection));
+        let text = fs::read_to_string(&file)?;
+        fs::write(
+            &file,
+            format!("{}account=analyst\n\n", text.split("account=").next().unwrap_or_default()),
+        )?;
+        Run::of(&mut command)
+    };
+    run("SELECT max(id) AS id FROM orders")?.expect(0, "read-only")?.expect_output("id", 2)?;
+    run("INSERT INTO orders (note) VALUES ('unrecorded')")?.expect(77, "cannot run statement 1")?;
+    ensure!(database.count("unrecorded")? == "0");
+    Ok(())
+}

@@ -1,0 +1,115 @@
+//! The poller of an Azure queue, against Azurite. The test takes the part of the servers.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::process::Stdio;
+
+use anyhow::{Result, ensure};
+
+use crate::support::{AzureAccount, Azurite, ObjectStore as _, Workspace, wait_for};
+
+/// A queue, and the state that the servers keep for its job.
+struct Queue<'a> {
+    account: &'a AzureAccount,
+    name: &'static str,
+    workspace: Workspace,
+    settings: &'static str,
+    checkpoint: String,
+    /// The data of the accepted events, by ID.
+    events: BTreeMap<String, String>,
+}
+
+impl<'a> Queue<'a> {
+    fn create(account: &'a AzureAccount, name: &'static str, settings: &'static str) -> Result<Queue<'a>> {
+        account.request("PUT", name, &[], &[])?.ensure_success()?;
+        let workspace = Workspace::new()?;
+        workspace.connect("acme", &account.connection())?;
+        Ok(Queue { account, name, workspace, settings, checkpoint: String::new(), events: BTreeMap::new() })
+    }
+
+    fn send(&self, text: &str) -> Result<()> {
+        let body = format!("<QueueMessage><MessageText>{text}</MessageText></QueueMessage>");
+        let path = format!("{}/messages", self.name);
+        self.account.request("POST", &path, &[], body.as_bytes())?.ensure_success().map(drop)
+    }
+
+    /// Returns whether the queue has no messages, not even hidden ones.
+    fn is_empty(&self) -> Result<bool> {
+        let metadata = self.account.get(&format!("{}?comp=metadata", self.name))?;
+        Ok(metadata.header("x-ms-approximate-messages-count") == "0")
+    }
+
+    /// Returns a command that polls once, and writes its outputs to the file `report`.
+    fn poller(&self) -> Result<std::process::Command> {
+        let Queue { name, settings, checkpoint, .. } = self;
+        let checkpoint = checkpoint.replace('\\', "\\\\");
+        let conditions =
+            format!("until 1\nmessages azqueue://acme/{name}\n{settings}checkpoint {checkpoint}\n");
+        self.workspace.write("spec/wait", conditions)?;
+        let mut command = self.workspace.command("")?;
+        command.env("BERTH_OUTPUT", self.workspace.write("report", "")?);
+        Ok(command)
+    }
+
+    /// Polls once and accepts the report. Returns the log.
+    fn poll(&mut self) -> Result<String> {
+        let output = self.poller()?.output()?;
+        let report = fs::read_to_string(self.workspace.path("report"))?;
+        ensure!(report.len() <= 64 << 10);
+        for (name, value) in report.lines().filter_map(|line| line.split_once('=')) {
+            match value.split_once(' ').filter(|_| name == "message") {
+                Some((id, data)) => drop(self.events.insert(id.to_owned(), data.to_owned())),
+                None => value.clone_into(&mut self.checkpoint),
+            }
+        }
+        Ok(String::from_utf8(output.stderr)?)
+    }
+
+    /// Polls until the queue is empty, and returns the sorted data of all events.
+    fn drain(&mut self) -> Result<Vec<String>> {
+        wait_for("an empty queue", || self.poll().and_then(|_| self.is_empty()).ok()?.then_some(()))?;
+        let mut events: Vec<String> = self.events.values().cloned().collect();
+        events.sort();
+        Ok(events)
+    }
+}
+
+#[test]
+fn deletes_a_message_only_after_its_event_was_accepted() -> Result<()> {
+    let Some(azurite) = Azurite::start_queues()? else { return Ok(()) };
+    let mut queue = Queue::create(azurite.account(), "orders", "")?;
+    queue.workspace.test_connection("acme")?.expect(0, "")?;
+    let sent: Vec<String> = (0..80).map(|n| format!("{n:02}{}", "x".repeat(n * 50))).collect();
+    for (round, messages) in sent.chunks(4).enumerate() {
+        messages.iter().try_for_each(|text| queue.send(text))?;
+        // Lose a report, or kill the poller after it has had some time to delete and to receive.
+        let mut child = queue.poller()?.stderr(Stdio::null()).spawn()?;
+        if round % 4 > 0 {
+            queue.is_empty()?;
+            child.kill()?;
+        }
+        child.wait()?;
+        queue.poll()?;
+    }
+    ensure!(queue.drain()? == sent);
+    Ok(())
+}
+
+#[test]
+fn decodes_base64_and_moves_unusable_messages_to_the_poison_queue() -> Result<()> {
+    let Some(azurite) = Azurite::start_queues()? else { return Ok(()) };
+    let mut queue = Queue::create(azurite.account(), "orders", "encoding base64\n")?;
+    let unusable = ["eHh4".repeat(2000), "a &lt; b &amp; c".to_owned(), "/w==".to_owned(), "AA==".to_owned()];
+    unusable.iter().try_for_each(|text| queue.send(text))?;
+    queue.send("ewoiw6kiOiAxfQ==")?;
+    let log = queue.poll()?;
+    for expected in ["moved 4 messages to azqueue://acme/orders-poison", "has 6000 bytes", "is not Base64"] {
+        ensure!(log.contains(expected), "{log}");
+    }
+    ensure!(queue.drain()? == ["{ \"é\": 1}"]);
+    let poisoned = queue.account.get("orders-poison/messages?peekonly=true&numofmessages=32")?.text();
+    ensure!(unusable.iter().all(|text| poisoned.contains(&format!(">{text}<"))), "{poisoned}");
+    queue.name = "missing";
+    ensure!(queue.poll()?.contains("azqueue://acme/missing does not exist"));
+    Ok(())
+}
