@@ -5,8 +5,8 @@ use std::io::{self, Read, Write};
 use std::mem;
 
 use berth_connector::{
-    Batch, Capability, Checkpoints, Column, Commit, Error, ErrorKind, Frame, Hello, Mode, Range, Rejection,
-    Reply, Request, Row, Selection, VERSION,
+    Batch, Capability, Checkpoints, Column, Commit, Error, ErrorKind, Executed, Frame, Hello, Mode, Range,
+    Rejection, Reply, Request, Row, Selection, Statement, VERSION,
 };
 
 /// A frame of rows is sent once it takes about this many bytes.
@@ -36,6 +36,21 @@ pub(crate) trait Connector {
     /// Only for [`Capability::Splits`].
     fn plan(&self, _count: u32) -> Result<Vec<String>> {
         Err(unsupported("plan"))
+    }
+
+    /// Only for [`Capability::Execute`].
+    fn begin(&self, _receipt: &str) -> Result<Option<String>> {
+        Err(unsupported("begin"))
+    }
+
+    /// Only for [`Capability::Execute`].
+    fn execute(&self, _statement: &Statement) -> Result<Executed> {
+        Err(unsupported("execute"))
+    }
+
+    /// Only for [`Capability::Execute`].
+    fn end(&self, _receipt: &str, _outputs: &str) -> Result<()> {
+        Err(unsupported("end"))
     }
 
     /// Only for [`Capability::Stream`].
@@ -173,6 +188,13 @@ impl Session {
             }
             Frame::Control(Request::Commit(commit)) => {
                 load.take().ok_or_else(misplaced)?.commit(&commit).map(|()| Reply::Done)?
+            }
+            Frame::Control(Request::Begin { receipt }) => {
+                Reply::Receipt { outputs: connector.begin(&receipt)? }
+            }
+            Frame::Control(Request::Execute(statement)) => Reply::Executed(connector.execute(&statement)?),
+            Frame::Control(Request::End { receipt, outputs }) => {
+                connector.end(&receipt, &outputs).map(|()| Reply::Done)?
             }
             Frame::Control(Request::Hello(_)) | Frame::Error(_) => return Err(misplaced()),
         })

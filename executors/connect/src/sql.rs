@@ -11,6 +11,7 @@ pub(crate) mod mssql;
 #[cfg(feature = "oracle")]
 pub(crate) mod oracle;
 mod read;
+mod script;
 mod staging;
 #[cfg(feature = "sql-stand-in")]
 pub(crate) mod stand_in;
@@ -24,7 +25,7 @@ use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::rc::Rc;
 
-use berth_connector::{Capability, Checkpoints, Column, Error, Hello, Mode, Selection};
+use berth_connector::{Capability, Checkpoints, Column, Error, Executed, Hello, Mode, Selection, Statement};
 
 use crate::server::{Connector, Emit, Load, Result};
 use catalog::TableName;
@@ -79,7 +80,7 @@ impl<D: Dialect> Sql<D> {
 impl<D: Dialect> Connector for Sql<D> {
     fn capabilities(&self) -> Vec<Capability> {
         use Capability::*;
-        vec![Read, Query, Since, Splits, Schema, Replace, Merge, Delete, Append, Checkpoints]
+        vec![Read, Query, Since, Splits, Schema, Replace, Merge, Delete, Append, Checkpoints, Execute]
     }
 
     /// Does nothing, because the session has logged in.
@@ -110,6 +111,18 @@ impl<D: Dialect> Connector for Sql<D> {
     fn checkpoints(&self) -> Result<Checkpoints> {
         let table = self.database.table(&self.name()?)?;
         table.map_or_else(|| Ok(Checkpoints::new()), |table| checkpoints::read(&self.database, &table))
+    }
+
+    fn begin(&self, receipt: &str) -> Result<Option<String>> {
+        script::begin(&self.database, receipt)
+    }
+
+    fn execute(&self, statement: &Statement) -> Result<Executed> {
+        script::execute(&self.database, statement)
+    }
+
+    fn end(&self, receipt: &str, outputs: &str) -> Result<()> {
+        script::end(&self.database, receipt, outputs)
     }
 
     fn write(&self, columns: Vec<Column>, mode: Mode) -> Result<Box<dyn Load>> {

@@ -17,9 +17,11 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 use std::time::Duration;
 
+pub(crate) use berth_connector::Executed;
+
 use crate::error::{Error, Kind};
 use crate::spec::{Connection, SpecLine};
-use crate::store::{mysql, postgres};
+use crate::store::{connector, mysql, postgres};
 use crate::task::{self, progress, shutdown};
 
 /// Name of the file that holds the statements.
@@ -69,16 +71,6 @@ enum Piece {
     Value(String),
 }
 
-/// The result of a statement.
-#[derive(Debug, Default)]
-pub(crate) struct Executed {
-    /// The number of rows that it returned or changed.
-    pub(crate) rows: u64,
-    /// The names and values of the columns, if it returned exactly one row. NULL is an empty string.
-    pub(crate) only_row: Vec<(String, String)>,
-    pub(crate) warnings: Vec<String>,
-}
-
 impl Statement {
     /// Returns the text with a placeholder for each value. They are numbered from 1.
     pub(crate) fn text(&self, placeholder: fn(usize) -> String) -> String {
@@ -91,6 +83,18 @@ impl Statement {
             }
         };
         self.pieces.iter().map(text).collect()
+    }
+
+    /// Returns the text before, between and after the values.
+    pub(crate) fn parts(&self) -> Vec<String> {
+        let text = |piece: &Piece| match piece {
+            Piece::Text(text) => text.clone(),
+            Piece::Value(_) => String::new(),
+        };
+        self.pieces
+            .split(|piece| matches!(piece, Piece::Value(_)))
+            .map(|part| part.iter().map(text).collect())
+            .collect()
     }
 
     pub(crate) fn values(&self) -> impl Iterator<Item = &str> {
@@ -185,8 +189,11 @@ impl Script {
             Some(kind @ "mysql") => {
                 Ok(Box::new(mysql::Session::open(name, Connection::read(dir, name, kind)?)?))
             }
+            Some(kind @ ("mssql" | "oracle" | "connector")) => {
+                Ok(Box::new(connector::Session::open(kind, name, &Connection::read(dir, name, kind)?)?))
+            }
             _ => Err(Error::invalid(format!(
-                "cannot run SQL on connection `{name}`; use a connection of kind pg or mysql"
+                "cannot run SQL on connection `{name}`; use a connection of kind pg, mysql, mssql or oracle"
             ))),
         }
     }

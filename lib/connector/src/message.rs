@@ -46,6 +46,35 @@ pub enum Request {
     },
     /// Publishes the load.
     Commit(Commit),
+    /// Starts a transaction for statements by inserting a receipt, unless another transaction has committed it.
+    Begin {
+        receipt: String,
+    },
+    Execute(Statement),
+    /// Stores the outputs in the receipt, and commits the transaction.
+    End {
+        receipt: String,
+        outputs: String,
+    },
+}
+
+/// A statement of an `sql` task.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Statement {
+    /// The text before, between and after the values.
+    pub text: Vec<String>,
+    /// They must be bound as parameters.
+    pub values: Vec<String>,
+}
+
+/// The result of a [`Statement`].
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Executed {
+    /// The number of rows that it returned or changed.
+    pub rows: u64,
+    /// The names and values of the columns, if it returned exactly one row. NULL is an empty string.
+    pub only_row: Vec<(String, String)>,
+    pub warnings: Vec<String>,
 }
 
 /// Watermarks, positions and receipts that a destination keeps for its table. Only `berth-transfer` interprets them.
@@ -164,6 +193,7 @@ pub enum Capability {
     Checkpoints,
     Stream,
     Delete,
+    Execute,
     /// A capability of a later release.
     #[serde(other)]
     Unknown,
@@ -176,7 +206,7 @@ pub enum Reply {
         version: u32,
         capabilities: Vec<Capability>,
     },
-    /// Answers `check`, `write`, `delete` and `commit`.
+    /// Answers `check`, `write`, `delete`, `commit` and `end`.
     Done,
     /// Answers `describe` and `map`. `None` means that the table does not exist.
     Columns {
@@ -193,6 +223,11 @@ pub enum Reply {
         position: String,
     },
     Batch(Batch),
+    /// Answers `begin`, with the outputs of a receipt that exists.
+    Receipt {
+        outputs: Option<String>,
+    },
+    Executed(Executed),
     /// Answers `count`, and ends a `read`.
     Count {
         rows: u64,

@@ -159,7 +159,7 @@ pub(super) fn quote(name: &str) -> String {
 }
 
 /// Oracle's `ORDER_ID` is `order_id` elsewhere: each is the name that needs no quotes.
-fn column_name<D: Dialect>(stored: &str) -> String {
+pub(super) fn column_name<D: Dialect>(stored: &str) -> String {
     let is_folded = D::FOLDS_TO_UPPERCASE && is_simple(stored, char::is_ascii_uppercase);
     if is_folded { stored.to_ascii_lowercase() } else { stored.to_owned() }
 }
@@ -222,6 +222,14 @@ impl<D: Dialect> Database<D> {
     pub(super) fn count(&self, from: &str) -> Result<u64> {
         let count = self.value(&format!("SELECT {} FROM {from}", D::COUNT))?;
         count.parse().map_err(|_| unexpected("an invalid count"))
+    }
+
+    /// Creates a table for Berth's own records. That needs no privilege if it exists.
+    pub(super) fn ensure_table(&self, name: &TableName, fields: &[Field]) -> Result<()> {
+        if self.table(name)?.is_some() {
+            return Ok(());
+        }
+        self.create_if_absent(&format!("CREATE TABLE {name} ({})", definitions::<D>(fields, "PRIMARY KEY")))
     }
 
     /// Runs a statement that creates a table, unless the table exists.

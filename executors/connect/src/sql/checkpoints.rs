@@ -38,11 +38,7 @@ impl Layout {
 /// Creates the table if necessary. Must precede the transaction, which the statement might end.
 pub(super) fn prepare<D: Dialect>(database: &Database<D>, table: &TableName) -> Result<()> {
     let layout = Layout::beside::<D>(table);
-    if database.table(&layout.table)?.is_some() {
-        return Ok(());
-    }
-    let definitions = catalog::definitions::<D>(&layout.fields, "PRIMARY KEY");
-    database.create_if_absent(&format!("CREATE TABLE {} ({definitions})", layout.table))
+    database.ensure_table(&layout.table, &layout.fields)
 }
 
 pub(super) fn read<D: Dialect>(database: &Database<D>, table: &Table) -> Result<Checkpoints> {

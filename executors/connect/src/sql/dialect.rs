@@ -1,6 +1,6 @@
 //! What a SQL database has to provide: its SQL, and a way to run it.
 
-use berth_connector::{Row, Type};
+use berth_connector::{Executed, Row, Type};
 
 use super::catalog::Field;
 use super::type_name::TypeName;
@@ -14,7 +14,7 @@ pub(super) trait Session {
     /// Runs a statement without parameters, and discards its results.
     fn execute(&self, sql: &str) -> Result<()>;
 
-    /// Runs an `INSERT`, `MERGE` or `DELETE` with at least one row of parameters, and returns the number of
+    /// Runs an `INSERT`, `UPDATE`, `MERGE` or `DELETE` with at least one row of parameters, and returns the number of
     /// affected rows. See [`Dialect::BINDS_ARRAYS`].
     fn modify(&self, sql: &str, rows: &[&[Value]]) -> Result<u64>;
 
@@ -23,6 +23,9 @@ pub(super) trait Session {
 
     /// Returns the columns of a query without rows, in the form of [`Catalog::columns`].
     fn describe(&self, sql: &str) -> Result<Vec<Row>>;
+
+    /// Runs a user's statement, which may return values of any type.
+    fn run(&self, sql: &str, parameters: &[Value]) -> Result<Executed>;
 
     fn begin(&self) -> Result<()>;
 
@@ -86,6 +89,12 @@ pub(super) trait Dialect: 'static {
 
     /// Returns the placeholder with this number, from 1, converted from the form of [`Value::of`].
     fn parameter(field: &Field, number: usize) -> String;
+
+    /// Returns `true` if a placeholder after this text would be in quotes or a comment. Only for a driver that
+    /// does not reject unused parameters.
+    fn ends_in_quotes(_sql: &str) -> bool {
+        false
+    }
 
     /// Returns why a value cannot be sent to the database, if that is so.
     fn refuse(_value: &Value) -> Option<&'static str> {

@@ -168,6 +168,19 @@ impl Dialect for SqlServer {
         }
     }
 
+    /// A doubled quote ends a string and starts another one.
+    fn ends_in_quotes(mut sql: &str) -> bool {
+        const PAIRS: [(&str, &str); 5] = [("'", "'"), ("\"", "\""), ("[", "]"), ("--", "\n"), ("/*", "*/")];
+        let first = |sql: &str| {
+            PAIRS.iter().filter_map(|(open, close)| Some((sql.find(open)? + open.len(), *close))).min()
+        };
+        while let Some((start, close)) = first(sql) {
+            let Some((_, rest)) = sql[start..].split_once(close) else { return true };
+            sql = rest;
+        }
+        false
+    }
+
     fn refuse(value: &Value) -> Option<&'static str> {
         let is_finite = match value {
             Value::Float32(number) => number.is_none_or(f32::is_finite),

@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use berth_connector::{Error, ErrorKind, Hello, Row, Type};
+use berth_connector::{Error, ErrorKind, Executed, Hello, Row, Type};
 use postgres::fallible_iterator::FallibleIterator as _;
 
 use super::catalog::Field;
@@ -133,6 +133,11 @@ impl Session for Postgres {
     fn describe(&self, sql: &str) -> Result<Vec<Row>> {
         self.execute(&format!("CREATE OR REPLACE TEMPORARY VIEW described AS {sql}"))?;
         self.rows(Postgres::CATALOG.columns, &["pg_temp", "described"].map(Value::text))
+    }
+
+    /// Only counts rows.
+    fn run(&self, sql: &str, parameters: &[Value]) -> Result<Executed> {
+        Ok(Executed { rows: self.modify(sql, &[parameters])?, ..Executed::default() })
     }
 
     fn begin(&self) -> Result<()> {

@@ -7,7 +7,9 @@ use std::path::Path;
 use std::rc::Rc;
 use std::{env, fs};
 
-use berth_connector::{CheckpointUpdate, Column, Commit, Hello, Mode, Row, Selection, Since, Type};
+use berth_connector::{
+    CheckpointUpdate, Column, Commit, Executed, Hello, Mode, Row, Selection, Since, Statement, Type,
+};
 
 use super::catalog::Field;
 use super::dialect::{Dialect, Session};
@@ -125,7 +127,7 @@ impl Session for Recorder {
             self.answer("IN ('U', 'V')", &["orders|7|1"]);
             self.answer("all_objects", &["ORDERS|7|1"]);
         }
-        Ok(2)
+        Ok(if sql.starts_with("UPDATE") { 1 } else { 2 })
     }
 
     fn query(&self, sql: &str, parameters: &[Value], emit: &mut Emit<'_>) -> Result<()> {
@@ -142,6 +144,10 @@ impl Session for Recorder {
     fn describe(&self, sql: &str) -> Result<Vec<Row>> {
         self.record(sql, &[]);
         Ok(rows(&["n|date"]))
+    }
+
+    fn run(&self, sql: &str, parameters: &[Value]) -> Result<Executed> {
+        self.modify(sql, &[parameters]).map(|_| Executed::default())
     }
 
     fn begin(&self) -> Result<()> {
@@ -207,6 +213,13 @@ fn statements<D: Dialect>(existing: &[&str]) -> String {
         let selection = Selection { columns: columns.clone(), since, split: Some(split), mapped: false };
         table.read(&selection, &mut |_| Ok(())).unwrap();
     }
+    recorder.section("Run a statement in a transaction.");
+    recorder.answer(catalog.default_schema, &["main"]);
+    recorder.answer(catalog.table, &[]);
+    assert_eq!(table.begin("run/task").unwrap(), None);
+    let text = ["DELETE FROM t WHERE a = ", " AND b = 'it''s'"].map(String::from).into();
+    table.execute(&Statement { text, values: vec!["1".to_owned()] }).unwrap();
+    table.end("run/task", "rows=2").unwrap();
     recorder.section("Count a query.");
     let query = Some("SELECT n FROM other -- comment\n;".to_owned());
     super::open::<D>(recorder.clone(), &Hello { query, ..hello }).count().unwrap();
@@ -224,6 +237,16 @@ fn oracle_matches_its_golden_files() {
     check_golden("oracle-types.sql", &type_mappings::<Oracle>(ORACLE_TYPES));
     let existing = ["ID|NUMBER(9,0)||1|identity|1", "AT|TIMESTAMP(3) WITH TIME ZONE"];
     check_golden("oracle.sql", &statements::<Oracle>(&existing));
+}
+
+#[test]
+fn placeholders_in_quotes_or_comments_are_found() {
+    for sql in ["a = '", "a = 'it''s ", "[a", "-- a", "/* ' */ /* ", "'--' \""] {
+        assert!(SqlServer::ends_in_quotes(sql), "{sql}");
+    }
+    for sql in ["", "a = 'it''s' AND b = ", "-- it's\n", "[it's] /* \" */ - "] {
+        assert!(!SqlServer::ends_in_quotes(sql), "{sql}");
+    }
 }
 
 #[test]

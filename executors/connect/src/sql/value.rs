@@ -103,7 +103,7 @@ fn is_same_json(one: &Json, other: &Json) -> bool {
 }
 
 /// Writes a number without an exponent, and with trailing zeros only up to `scale` digits after the point.
-fn decimal(text: &str, scale: usize) -> Option<String> {
+pub(super) fn decimal(text: &str, scale: usize) -> Option<String> {
     let (mantissa, exponent) = text.trim_ascii().split_once(['e', 'E']).unwrap_or((text.trim_ascii(), "0"));
     let exponent =
         exponent.parse::<i64>().ok().filter(|value| (-MAX_EXPONENT..=MAX_EXPONENT).contains(value))?;

@@ -21,9 +21,11 @@ use crate::table::rows::{self, Reader, Row};
 use crate::table::split::Splittable;
 use crate::table::{BUFFER_SIZE, Export, Import, Table};
 use process::{Process, Program};
+pub(crate) use session::Session;
 
 mod columns;
 mod process;
+mod session;
 mod stream;
 
 /// A frame of rows ends when it has this many rows, or this many bytes of values.

@@ -84,6 +84,19 @@ IF (SELECT snapshot_isolation_state FROM sys.databases WHERE name = DB_NAME()) =
 -- [Text(Some("2026-01-31 02:00:00.0")), Text(Some("20"))]
 IF (SELECT snapshot_isolation_state FROM sys.databases WHERE name = DB_NAME()) = 1 SET TRANSACTION ISOLATION LEVEL SNAPSHOT; SELECT "id", CONVERT(nvarchar(50), CONVERT(datetime2(7), SWITCHOFFSET("at", '+00:00')), 121) FROM "sales"."orders" WHERE ("at" IS NULL OR "at" >= CONVERT(datetimeoffset(3), @P1, 121)) AND "id" >= CONVERT(bigint, @P2);
 
+-- Run a statement in a transaction.
+SELECT SCHEMA_NAME();
+CREATE TABLE "main"."berth_sql_receipts" ("receipt" nvarchar(450) COLLATE Latin1_General_100_BIN2 NOT NULL, "outputs" nvarchar(max) COLLATE DATABASE_DEFAULT NULL, PRIMARY KEY ("receipt"));
+-- begin
+-- [Text(Some("run/task"))]
+INSERT INTO "main"."berth_sql_receipts" ("receipt") VALUES (@P1);
+-- [Text(Some("1"))]
+DELETE FROM t WHERE a = @P1 AND b = 'it''s';
+SELECT SCHEMA_NAME();
+-- [Text(Some("rows=2")), Text(Some("run/task"))]
+UPDATE "main"."berth_sql_receipts" SET "outputs" = @P1 WHERE "receipt" = @P2;
+-- commit
+
 -- Count a query.
 SELECT * FROM (SELECT n FROM other -- comment
 

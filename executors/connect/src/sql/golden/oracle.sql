@@ -80,6 +80,19 @@ SELECT "ID", TO_CHAR(SYS_EXTRACT_UTC("AT"), 'SYYYY-MM-DD HH24:MI:SS.FF9') FROM "
 -- [Text(Some("2026-01-31 02:00:00.0")), Text(Some("20"))]
 SELECT "ID", TO_CHAR(SYS_EXTRACT_UTC("AT"), 'SYYYY-MM-DD HH24:MI:SS.FF9') FROM "SALES"."ORDERS" WHERE ("AT" IS NULL OR "AT" >= FROM_TZ(TO_TIMESTAMP(:1, 'YYYY-MM-DD HH24:MI:SS.FF'), '+00:00')) AND "ID" >= TO_NUMBER(:2);
 
+-- Run a statement in a transaction.
+SELECT SYS_CONTEXT('USERENV', 'CURRENT_SCHEMA') FROM dual;
+CREATE TABLE "main"."BERTH_SQL_RECEIPTS" ("RECEIPT" VARCHAR2(1000 BYTE) NOT NULL, "OUTPUTS" CLOB NULL, PRIMARY KEY ("RECEIPT"));
+-- begin
+-- [Text(Some("run/task"))]
+INSERT INTO "main"."BERTH_SQL_RECEIPTS" ("RECEIPT") VALUES (:1);
+-- [Text(Some("1"))]
+DELETE FROM t WHERE a = :1 AND b = 'it''s';
+SELECT SYS_CONTEXT('USERENV', 'CURRENT_SCHEMA') FROM dual;
+-- [Text(Some("rows=2")), Text(Some("run/task"))]
+UPDATE "main"."BERTH_SQL_RECEIPTS" SET "OUTPUTS" = :1 WHERE "RECEIPT" = :2;
+-- commit
+
 -- Count a query.
 SELECT * FROM (SELECT n FROM other -- comment
 

@@ -4,11 +4,12 @@ use std::cell::RefCell;
 use std::io;
 use std::time::Duration;
 
-use berth_connector::{Connection, Error, ErrorKind, Row};
+use berth_connector::{Connection, Error, ErrorKind, Executed, Row};
 use futures_util::TryStreamExt as _;
 use socket2::{SockRef, TcpKeepalive};
 use tiberius::error::Error as DriverError;
-use tiberius::{AuthMethod, ColumnData, Config, EncryptionLevel, QueryStream, ToSql};
+use tiberius::time::{Date, DateTime2, Time};
+use tiberius::{AuthMethod, ColumnData, Config, EncryptionLevel, QueryItem, QueryStream, ToSql};
 use tokio::net::TcpStream;
 use tokio::runtime::{self, Runtime};
 use tokio_util::compat::{Compat, TokioAsyncWriteCompatExt as _};
@@ -17,15 +18,20 @@ use crate::server::{Emit, Result};
 use crate::sql::dialect::Session;
 use crate::sql::endpoint::{Endpoint, LOGIN_TIMEOUT};
 use crate::sql::unexpected;
-use crate::sql::value::Value;
+use crate::sql::value::{Value, decimal};
+use crate::text::Unit;
 use crate::{pem, text};
 
 const DEFAULT_PORT: u16 = 1433;
+const DAYS_FROM_YEAR_1_TO_1970: i64 = 719_162;
+const DAYS_FROM_1900_TO_1970: i64 = 25_567;
 /// Requests have no timeout, so only probes reveal that the server is gone.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 /// Overrides the server's defaults. With these, truncation and overflow are errors, and an error ends a transaction.
 const SETTINGS: &str = "SET ANSI_NULLS, ANSI_PADDING, ANSI_WARNINGS, ARITHABORT, CONCAT_NULL_YIELDS_NULL, \
     QUOTED_IDENTIFIER, XACT_ABORT ON; SET IMPLICIT_TRANSACTIONS, NUMERIC_ROUNDABORT OFF; SET TEXTSIZE 2147483647";
+/// The driver's own counts include the statements of triggers.
+const ROW_COUNT: &str = "SELECT ROWCOUNT_BIG()";
 /// The function reports errors as rows.
 const DESCRIBE: &str = "SELECT name, COALESCE(system_type_name, user_type_name), collation_name, \
     IIF(is_nullable = 0, 1, 0), error_number, error_message \
@@ -95,6 +101,12 @@ async fn log_in_at(config: Config, host: &str, port: u16) -> tiberius::Result<Cl
 }
 
 impl Tds {
+    /// Sends a batch. A request with parameters would end its temporary tables and settings with it.
+    fn batch(&self, sql: &str, emit: &mut Emit<'_>) -> Result<()> {
+        let client = &mut *self.client.borrow_mut();
+        self.runtime.block_on(async { drain(client.simple_query(sql).await, emit).await })
+    }
+
     fn request<'a>(
         &self,
         sql: &str,
@@ -107,16 +119,48 @@ impl Tds {
     }
 }
 
+/// Sends a request that ends with [`ROW_COUNT`]. The results of triggers may precede that one.
+fn affected_rows(send: impl FnOnce(&mut Emit<'_>) -> Result<()>) -> Result<u64> {
+    let mut count = None;
+    send(&mut |mut row| {
+        count = row.pop().flatten();
+        Ok(())
+    })?;
+    count.and_then(|count| count.parse().ok()).ok_or_else(|| unexpected("no count of affected rows"))
+}
+
 /// Reads a response to its end, because the driver reports an error only there.
 async fn drain(response: tiberius::Result<QueryStream<'_>>, emit: &mut Emit<'_>) -> Result<()> {
     let mut rows = response.map_err(failure)?.into_row_stream();
     while let Some(row) = rows.try_next().await.map_err(failure)? {
-        emit(row.into_iter().map(to_text).collect::<Result<_>>()?)?;
+        emit(row.cells().map(|(_, value)| to_text(value)).collect::<Result<_>>()?)?;
     }
     Ok(())
 }
 
-fn to_text(value: ColumnData<'_>) -> Result<Option<String>> {
+/// Returns the last result set of a response, if it has any.
+async fn last_result(mut response: QueryStream<'_>) -> Result<Option<Executed>> {
+    let mut result = None;
+    while let Some(item) = response.try_next().await.map_err(failure)? {
+        match (item, &mut result) {
+            (QueryItem::Row(row), Some(Executed { rows, only_row, .. })) => {
+                *rows += 1;
+                only_row.clear();
+                for (column, value) in row.cells().filter(|_| *rows == 1) {
+                    only_row.push((column.name().to_owned(), to_text(value)?.unwrap_or_default()));
+                }
+            }
+            _ => result = Some(Executed::default()),
+        }
+    }
+    Ok(result)
+}
+
+/// Returns `None` for NULL. A transfer selects only the types up to `Binary`.
+fn to_text(value: &ColumnData<'_>) -> Result<Option<String>> {
+    let valid = |text: Option<Option<String>>| {
+        text.map(|text| text.ok_or_else(|| unexpected("an invalid time"))).transpose()
+    };
     Ok(match value {
         ColumnData::Bit(value) => value.map(|value| u8::from(value).to_string()),
         ColumnData::U8(value) => value.map(|value| value.to_string()),
@@ -125,10 +169,45 @@ fn to_text(value: ColumnData<'_>) -> Result<Option<String>> {
         ColumnData::I64(value) => value.map(|value| value.to_string()),
         ColumnData::F32(value) => value.map(text::format_float),
         ColumnData::F64(value) => value.map(text::format_float),
-        ColumnData::String(value) => value.map(String::from),
-        ColumnData::Binary(value) => value.map(|bytes| text::format_bytes(&bytes)),
-        _ => return Err(unexpected("a value that was not converted to text")),
+        ColumnData::String(value) => value.as_deref().map(str::to_owned),
+        ColumnData::Binary(value) => value.as_deref().map(text::format_bytes),
+        ColumnData::Guid(value) => value.map(|value| value.to_string()),
+        ColumnData::Xml(value) => value.as_ref().map(ToString::to_string),
+        ColumnData::Numeric(value) => value.and_then(|value| {
+            decimal(&format!("{}e-{}", value.value(), value.scale()), value.scale().into())
+        }),
+        ColumnData::Date(date) => valid(date.map(format_date))?,
+        ColumnData::Time(time) => valid(time.map(format_time))?,
+        ColumnData::DateTime2(moment) => valid(moment.map(format_timestamp))?,
+        // It is sent in UTC.
+        ColumnData::DateTimeOffset(moment) => {
+            valid(moment.map(|moment| Some(format_timestamp(moment.datetime2())? + text::UTC)))?
+        }
+        // Its time of day is in 300ths of a second.
+        ColumnData::DateTime(moment) => valid(moment.map(|moment| {
+            format_since_1900(moment.days().into(), (i64::from(moment.seconds_fragments()) * 10 + 1) / 3)
+        }))?,
+        // Despite the method's name, its time of day is in minutes.
+        ColumnData::SmallDateTime(moment) => valid(moment.map(|moment| {
+            format_since_1900(moment.days().into(), i64::from(moment.seconds_fragments()) * 60_000)
+        }))?,
     })
+}
+
+fn format_date(date: Date) -> Option<String> {
+    Unit::DAY.format_date(i64::from(date.days()) - DAYS_FROM_YEAR_1_TO_1970)
+}
+
+fn format_time(time: Time) -> Option<String> {
+    Unit::with_digits(time.scale().min(9)).format_time(time.increments().try_into().ok()?)
+}
+
+fn format_timestamp(moment: DateTime2) -> Option<String> {
+    Some(format!("{} {}", format_date(moment.date())?, format_time(moment.time())?))
+}
+
+fn format_since_1900(days: i64, millis: i64) -> Option<String> {
+    Unit::with_digits(3).format_timestamp((days - DAYS_FROM_1900_TO_1970) * 86_400_000 + millis)
 }
 
 impl ToSql for Value {
@@ -143,24 +222,14 @@ impl ToSql for Value {
 }
 
 impl Session for Tds {
-    /// Sends a batch. A request with parameters would end its temporary tables and settings with it.
     fn execute(&self, sql: &str) -> Result<()> {
-        let client = &mut *self.client.borrow_mut();
-        self.runtime.block_on(async { drain(client.simple_query(sql).await, &mut |_| Ok(())).await })
+        self.batch(sql, &mut |_| Ok(()))
     }
 
     fn modify(&self, sql: &str, rows: &[&[Value]]) -> Result<u64> {
-        // The driver's own counts include the statements of triggers, whose results also precede this one.
-        let mut count = None;
-        self.request(
-            &format!("{sql}; SELECT ROWCOUNT_BIG()"),
-            rows.iter().copied().flatten(),
-            &mut |mut row| {
-                count = row.pop().flatten();
-                Ok(())
-            },
-        )?;
-        count.and_then(|count| count.parse().ok()).ok_or_else(|| unexpected("no count of affected rows"))
+        affected_rows(|emit| {
+            self.request(&format!("{sql}; {ROW_COUNT}"), rows.iter().copied().flatten(), emit)
+        })
     }
 
     fn query(&self, sql: &str, parameters: &[Value], emit: &mut Emit<'_>) -> Result<()> {
@@ -177,12 +246,33 @@ impl Session for Tds {
         }
     }
 
+    fn run(&self, sql: &str, values: &[Value]) -> Result<Executed> {
+        let parameters: Vec<&dyn ToSql> = values.iter().map(|value| value as &dyn ToSql).collect();
+        let returned = {
+            let client = &mut *self.client.borrow_mut();
+            self.runtime.block_on(async {
+                let response = if values.is_empty() {
+                    client.simple_query(sql).await
+                } else {
+                    client.query(sql, &parameters).await
+                };
+                last_result(response.map_err(failure)?).await
+            })?
+        };
+        if let Some(returned) = returned {
+            return Ok(returned);
+        }
+        // Appended to the statement, this could become a part of a procedure that it creates.
+        Ok(Executed { rows: affected_rows(|emit| self.batch(ROW_COUNT, emit))?, ..Executed::default() })
+    }
+
     fn begin(&self) -> Result<()> {
         self.execute("BEGIN TRANSACTION")
     }
 
     fn commit(&self) -> Result<()> {
-        self.execute("COMMIT TRANSACTION")
+        // Only the outermost commit has an effect.
+        self.execute("IF @@TRANCOUNT > 1 THROW 50000, 'A statement has left a transaction open', 1; COMMIT TRANSACTION")
     }
 
     fn roll_back(&self) -> Result<()> {
@@ -267,7 +357,28 @@ fn server_failure(number: u32, severity: u8, message: &str) -> Error {
         1205 | 1222 | 3961 | 4221 | 10928 | 10929 | 40197 | 40501 | 40613 | 49918..=49920 => UNAVAILABLE,
         // From 17 on, the cause is the server's resources or state.
         _ if severity >= 17 => UNAVAILABLE,
-        _ => (ErrorKind::Invalid, "correct the location, the `query` or the `types`"),
+        _ => (ErrorKind::Invalid, "correct the SQL, the location or the `types`"),
     };
     Error::new(kind, format!("{} (error {number}); {remedy}", message.trim_end_matches('.')))
+}
+
+#[cfg(test)]
+mod tests {
+    use tiberius::numeric::Numeric;
+    use tiberius::time::{DateTime, SmallDateTime};
+
+    use super::*;
+
+    #[test]
+    fn results_of_statements_become_text() {
+        let first = DateTime2::new(Date::new(0), Time::new(1, 7));
+        for (value, expected) in [
+            (ColumnData::Numeric(Some(Numeric::new_with_scale(-50, 2))), "-0.50"),
+            (ColumnData::DateTime2(Some(first)), "0001-01-01 00:00:00.0000001"),
+            (ColumnData::DateTime(Some(DateTime::new(-1, 2))), "1899-12-31 00:00:00.007"),
+            (ColumnData::SmallDateTime(Some(SmallDateTime::new(0, 61))), "1900-01-01 01:01:00"),
+        ] {
+            assert_eq!(to_text(&value).unwrap().unwrap(), expected);
+        }
+    }
 }

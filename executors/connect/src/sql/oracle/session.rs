@@ -4,12 +4,14 @@ use std::cell::Cell;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
 
-use berth_connector::{Connection, Error, ErrorKind, Row};
-use oracledb::{Config, ErrorKind as Cause, Metadata, ToDbValue};
+use berth_connector::{Connection, Error, ErrorKind, Executed, Row};
+use oracledb::{Config, ErrorKind as Cause, Metadata, OracleTimestamp, ToDbValue};
 use rustls::pki_types::ServerName;
 use tempfile::TempDir;
 
+use super::Oracle;
 use crate::server::{Emit, Result};
+use crate::sql::catalog;
 use crate::sql::dialect::Session;
 use crate::sql::endpoint::{Endpoint, LOGIN_TIMEOUT};
 use crate::sql::value::Value;
@@ -116,6 +118,15 @@ fn to_text(row: &mut oracledb::Row, index: usize) -> Result<Option<String>, orac
         oracledb::DB_TYPE_RAW | oracledb::DB_TYPE_LONG_RAW => {
             row.take::<Option<Vec<u8>>>(index)?.map(|bytes| text::format_bytes(&bytes))
         }
+        // Only for a user's statement.
+        oracledb::DB_TYPE_DATE | oracledb::DB_TYPE_TIMESTAMP => {
+            row.take::<Option<OracleTimestamp>>(index)?.map(|at| {
+                let date = format!("{:04}-{:02}-{:02}", at.year(), at.month(), at.day());
+                let time =
+                    format!("{:02}:{:02}:{:02}.{:09}", at.hour(), at.minute(), at.second(), at.nanoseconds());
+                format!("{date} {}", time.trim_end_matches('0').trim_end_matches('.'))
+            })
+        }
         // A `NUMBER` keeps all of its digits. Types other than strings are an error.
         _ => row.take(index)?,
     })
@@ -173,6 +184,38 @@ impl Session for Net {
         Ok(cursor.columns().iter().map(describe).collect())
     }
 
+    fn run(&self, sql: &str, parameters: &[Value]) -> Result<Executed> {
+        let statement =
+            self.connection.statement(sql).and_then(|builder| builder.exclude_from_cache().build());
+        let mut statement = statement.map_err(failure)?;
+        if statement.is_ddl() && self.in_transaction.get() {
+            return Err(Error::invalid(
+                "Oracle cannot run it inside a transaction; set `transaction: false`",
+            ));
+        }
+        let mut executed = Executed::default();
+        if !statement.is_query() {
+            executed.rows = self.settle(statement.execute(&bind(parameters)))?.rows_affected();
+            // This reports a procedure that was created, but does not compile.
+            executed
+                .warnings
+                .extend(self.connection.last_warning().map_err(failure)?.filter(|_| statement.is_ddl()));
+            return Ok(executed);
+        }
+        let mut last = None;
+        for row in statement.query(&bind(parameters)).map_err(failure)? {
+            last = Some(row.map_err(failure)?);
+            executed.rows += 1;
+        }
+        if let Some(mut row) = last.filter(|_| executed.rows == 1) {
+            for index in 0..row.columns().len() {
+                let value = to_text(&mut row, index).map_err(failure)?.unwrap_or_default();
+                executed.only_row.push((catalog::column_name::<Oracle>(row.columns()[index].name()), value));
+            }
+        }
+        Ok(executed)
+    }
+
     fn begin(&self) -> Result<()> {
         self.in_transaction.set(true);
         Ok(())
@@ -204,7 +247,7 @@ fn failure(error: oracledb::Error) -> Error {
         }
         Cause::ParseError(..) | Cause::WrongNumPositionalBinds(..) => (ErrorKind::Invalid, "correct the SQL"),
         Cause::InvalidEncodedString | Cause::UnsupportedConversion(..) | Cause::UnsupportedDbType(_) => {
-            (ErrorKind::Invalid, "convert the column in a `query`")
+            (ErrorKind::Invalid, "select the column with `TO_CHAR`")
         }
         _ => (ErrorKind::Unavailable, CHECK_ENDPOINT),
     };
@@ -255,6 +298,6 @@ fn classify(code: usize) -> (ErrorKind, &'static str) {
         | 4031
         | 8103
         | 12150..=12699 => (ErrorKind::Unavailable, "check the server, and run it again"),
-        _ => (ErrorKind::Invalid, "correct the location, the `query` or the `types`"),
+        _ => (ErrorKind::Invalid, "correct the SQL, the location or the `types`"),
     }
 }

@@ -82,6 +82,23 @@ fn reads_a_table_behind_a_gateway() -> Result<()> {
 }
 
 #[test]
+fn statement_returns_outputs() -> Result<()> {
+    let Some(program) = env_or_skip("BERTH_TEST_MOCK_MSSQL")? else { return Ok(()) };
+    let workspace = Workspace::new()?;
+    let responses = json!({"WHERE A = @P1": [[1], [2]], "SELECT ROWCOUNT_BIG()": [[7]]});
+    let server = start_mock(&program, &workspace, json!({"responses": responses}))?;
+    connect(&workspace, server.port, "")?;
+    let run = |statement: &str| {
+        workspace
+            .write("spec/sql", format!("connection erp\ntransaction false\nstatement\n{statement}\n"))?;
+        workspace.run("")
+    };
+    run("text SELECT A FROM T WHERE A = \nvalue 1")?.expect(0, "")?.expect_output("rows", 2)?;
+    run("text DELETE FROM T")?.expect(0, "")?.expect_output("rows", 7)?;
+    run("text SELECT '\nvalue 1\ntext '")?.expect(64, "inside quotes").map(drop)
+}
+
+#[test]
 fn errors_are_classified_and_nothing_is_exported() -> Result<()> {
     let Some(program) = env_or_skip("BERTH_TEST_MOCK_MSSQL")? else { return Ok(()) };
     let workspace = Workspace::new()?;

@@ -175,6 +175,26 @@ fn merge_applies_the_deletions_of_a_stream() -> Result<()> {
 }
 
 #[test]
+fn statements_are_applied_once_or_not_at_all() -> Result<()> {
+    let Some(fixture) = start()? else { return Ok(()) };
+    fixture.sql("CREATE TABLE t (a text)")?;
+    let run = |id: &str, last: &str| {
+        let insert = "statement\ntext INSERT INTO t VALUES (\nvalue it's\ntext )";
+        fixture.workspace.write("spec/sql", format!("connection sql\ntransaction true\n{insert}\n{last}"))?;
+        Run::of(fixture.command("", "", "")?.env("BERTH_RUN_ID", id).env("BERTH_TASK", "task"))
+    };
+    run("1", "statement\ntext SELECT 1 / 0")?.expect(79, "statement 2")?;
+    run("1", "statement\ntext ROLLBACK")?.expect(64, "has ended the task's transaction")?;
+    run("1", "statement\ntext VALUES (1), (2)")?.expect(0, "")?.expect_output("rows", 2)?;
+    run("1", "")?.expect(0, "")?.expect_output("rows", 2)?;
+    ensure!(fixture.sql("SELECT string_agg(a, ' ') FROM t")? == "it's");
+
+    // A statement that commits must not make the next attempt succeed.
+    run("2", "statement\ntext COMMIT\nstatement\ntext SELECT 1 / 0")?.expect(79, "statement 3")?;
+    run("2", "")?.expect(64, "has ended the task's transaction").map(drop)
+}
+
+#[test]
 fn killed_loads_leave_nothing_missing_or_duplicated() -> Result<()> {
     let Some(fixture) = start()? else { return Ok(()) };
     fixture.sql(
