@@ -3,4 +3,5 @@
 mod connections;
 mod examples;
 mod node_policy;
+mod text_pipeline;
 pub(crate) mod transfers;

@@ -129,6 +129,12 @@ pub(super) const SUITES: &[Suite] = &[
                 &["connectors::"],
             ),
             tests("connectors: through a cluster", &[Postgres], "cluster", &["bundled_connector"]),
+            tests(
+                "connectors: text pipeline",
+                &[Azurite, MongoDb, Postgres, Solr, Elasticsearch, ConnectorClients],
+                "cluster",
+                &["stores::text_pipeline::"],
+            ),
         ],
     },
     Suite {

@@ -25,7 +25,7 @@ pub(super) const ACCOUNT: &str = "devstoreaccount1";
 pub(super) const KEY: &str =
     "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
 /// Timeout for a transfer. Long enough for a lost node's lease to expire.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
+pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
 const FILES: usize = 3000;
 
 /// Reads a path from an environment variable. Returns `None` if it is unset, which is an error in CI.
@@ -134,23 +134,60 @@ impl StoreServer {
         StoreServer::start("BERTH_TEST_SEAWEEDFS", &data, flags).await
     }
 
-    /// Starts OpenSearch with the script of `berth-transfer`'s own tests.
-    async fn opensearch(dir: &Path) -> Result<Option<StoreServer>> {
-        let Some(distribution) = path_from_env("BERTH_TEST_OPENSEARCH")? else { return Ok(None) };
+    pub(super) async fn mongodb(dir: &Path) -> Result<Option<StoreServer>> {
+        let data = dir.join("mongodb");
+        fs::create_dir(&data)?;
+        let flags = |address: SocketAddr| {
+            let fixed = ["--bind_ip=127.0.0.1", "--nounixsocket", "--dbpath=."].map(str::to_owned);
+            fixed.into_iter().chain([format!("--port={}", address.port())]).collect()
+        };
+        StoreServer::start("BERTH_TEST_MONGODB", &data, flags).await
+    }
+
+    /// Starts Solr with empty cores, from the files of `berth-transfer`'s own tests.
+    pub(super) async fn solr(dir: &Path, cores: &[&str]) -> Result<Option<StoreServer>> {
+        let Some(jars) = path_from_env("BERTH_TEST_SOLR")? else { return Ok(None) };
+        let files = programs::repository().join("executors/transfer/tests/integration/search/solr");
+        let (address, home) = (ports::free(), dir.join("solr"));
+        for core in cores {
+            let conf = home.join(core).join("conf");
+            fs::create_dir_all(&conf)?;
+            fs::write(home.join(core).join("core.properties"), "")?;
+            for name in ["solrconfig.xml", "schema.xml"] {
+                fs::copy(files.join(name), conf.join(name))?;
+            }
+        }
+        fs::write(home.join("solr.xml"), "<solr/>")?;
+        let mut java = Command::new("java");
+        java.args(["-Xmx512m", "-XX:TieredStopAtLevel=1", "-cp"]).arg(jars.join("*"));
+        java.arg(format!("-Dsolr.install.dir={}", dir.display())).arg(files.join("Solr.java"));
+        java.arg(&home).arg(address.port().to_string()).current_dir(dir).stdout(Stdio::null());
+        let server =
+            StoreServer { address, _daemon: Daemon::start("Solr", &mut java, &dir.join("solr.log"))? };
+        for core in cores {
+            let query = format!("/solr/{core}/select?q=*:*");
+            until("Solr", TRANSFER_TIMEOUT, async || server.get(&query).map(Some)).await?;
+        }
+        Ok(Some(server))
+    }
+
+    /// Starts the Elasticsearch or OpenSearch that a variable names, with the script of `berth-transfer`'s own tests.
+    pub(super) async fn search(variable: &str, dir: &Path) -> Result<Option<StoreServer>> {
+        let Some(distribution) = path_from_env(variable)? else { return Ok(None) };
         let address = ports::free();
         let script = "executors/transfer/tests/integration/search/start-server.sh";
         let mut command = Command::new("sh");
-        command.arg(programs::repository().join(script)).arg(distribution).arg(dir.join("opensearch"));
+        command.arg(programs::repository().join(script)).arg(distribution).arg(dir.join("search"));
         command.arg(address.port().to_string()).stdout(Stdio::null());
-        let daemon = Daemon::start("OpenSearch", &mut command, &dir.join("opensearch.log"))?;
+        let daemon = Daemon::start("the search server", &mut command, &dir.join("search.log"))?;
         let server = StoreServer { address, _daemon: daemon };
         let health = "/_cluster/health?wait_for_status=yellow";
-        until("OpenSearch", TRANSFER_TIMEOUT, async || server.get(health).map(Some)).await?;
+        until("the search server", TRANSFER_TIMEOUT, async || server.get(health).map(Some)).await?;
         Ok(Some(server))
     }
 
     /// Fetches a JSON document with `curl`.
-    fn get(&self, path: &str) -> Result<Value> {
+    pub(super) fn get(&self, path: &str) -> Result<Value> {
         let url = format!("http://{}{path}", self.address);
         let output = Command::new("curl").args(["--silent", "--show-error", "--fail", &url]).output()?;
         ensure!(output.status.success(), "{output:?}");
@@ -462,7 +499,9 @@ fn search_example_indexes_directory_archive_and_table() {
         let Some(azurite) = StoreServer::azurite(cluster.path()).await? else { return Ok(()) };
         let Some(programs) = path_from_env("BERTH_TEST_POSTGRES")? else { return Ok(()) };
         let database = StoreServer::postgres(&programs, cluster.path()).await?;
-        let Some(search) = StoreServer::opensearch(cluster.path()).await? else { return Ok(()) };
+        let Some(search) = StoreServer::search("BERTH_TEST_OPENSEARCH", cluster.path()).await? else {
+            return Ok(());
+        };
         let secure = SecureServer::start(cluster).await?;
         let mut first = secure.node_with_shared_dir("a").await?;
 
