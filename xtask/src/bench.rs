@@ -9,7 +9,7 @@ use anyhow::{Result, bail};
 use crate::command::{cargo, program, run as run_command};
 use crate::host::Host;
 use crate::setup::{Environment, Lifetime, Prerequisite};
-use crate::workspace;
+use crate::{connect, workspace};
 
 const BENCHMARKS: [&str; 13] = [
     "all",
@@ -47,7 +47,10 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
             Prerequisite::Azurite,
             Prerequisite::Postgres,
             Prerequisite::Rclone,
+            Prerequisite::MongoDb,
+            Prerequisite::ConnectorClients,
         ])?;
+        connect::build_release()?;
     }
     // The benchmarks start real servers and agents.
     let binaries = ["berth", "berth-transfer", "berth-search", "berth-bench"].map(|name| ["--bin", name]);

@@ -28,6 +28,10 @@ pub(crate) fn build_and_test() -> Result<()> {
     run(&mut command("test", &[STAND_IN]))
 }
 
+pub(crate) fn build_release() -> Result<()> {
+    run(&mut command("build", &["--release"]))
+}
+
 fn command(subcommand: &str, arguments: &[&str]) -> Command {
     let mut command = cargo(&[subcommand, MANIFEST]);
     command.args(arguments).envs(target_dir());

@@ -1,4 +1,4 @@
-//! Benchmarks `berth-transfer` against `cp`, rclone and `pg_dump`.
+//! Benchmarks `berth-transfer` against `cp`, rclone, `pg_dump` and Python scripts.
 
 use std::fs::{self, File};
 use std::io::{self, Read as _};
@@ -12,6 +12,7 @@ use crate::baseline::Baseline;
 use crate::report::row::Row;
 use crate::report::{Report, Size};
 
+mod connectors;
 mod stores;
 
 /// Minimum throughput, as a fraction of `cp`'s.
@@ -51,7 +52,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         stores::blobs(report, home.path(), &source, name, files == 1)?;
         fs::remove_dir_all(&source)?;
     }
-    stores::tables(report, home.path(), size)
+    stores::tables(report, home.path(), size)?;
+    connectors::run(report, home.path(), size)
 }
 
 fn median(mut all: Vec<f64>) -> f64 {

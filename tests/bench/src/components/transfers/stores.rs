@@ -14,7 +14,7 @@ use crate::baseline::Baseline;
 use crate::report::row::Row;
 use crate::report::{Report, Size};
 
-const ROUNDS: usize = 3;
+pub(super) const ROUNDS: usize = 3;
 /// Minimum throughput for large files, relative to rclone's.
 const RCLONE_LARGE_RATIO_MIN: f64 = 1.0;
 /// Minimum throughput for small files, relative to rclone's.
@@ -28,9 +28,9 @@ const ACCOUNT: &str = "devstoreaccount1";
 const KEY: &str = "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
 
 /// A server process that is stopped on drop.
-struct Server {
+pub(super) struct Server {
     child: Child,
-    port: u16,
+    pub(super) port: u16,
 }
 
 impl Drop for Server {
@@ -42,7 +42,7 @@ impl Drop for Server {
 }
 
 impl Server {
-    fn start(command: impl FnOnce(u16) -> Command) -> Result<Server> {
+    pub(super) fn start(command: impl FnOnce(u16) -> Command) -> Result<Server> {
         let port = TcpListener::bind("127.0.0.1:0")?.local_addr()?.port();
         let child = command(port).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         let (server, started) = (Server { child, port }, Instant::now());
@@ -56,7 +56,7 @@ impl Server {
 
 /// Returns the path in an environment variable set by `cargo xtask bench`, or reports the benchmark as
 /// skipped.
-fn path_from_env(variable: &str, report: &mut Report) -> Option<PathBuf> {
+pub(super) fn path_from_env(variable: &str, report: &mut Report) -> Option<PathBuf> {
     let found = std::env::var_os(variable).map(PathBuf::from);
     if found.is_none() {
         report.note("skipped", &format!("{variable} is not set"));
