@@ -91,9 +91,9 @@ impl Cassandra {
 
 impl Connector for Cassandra {
     fn capabilities(&self) -> Vec<Capability> {
-        use Capability::{Checkpoints, Merge, Query, Read, Schema, Since, Splits};
+        use Capability::{Checkpoints, Delete, Merge, Query, Read, Schema, Since, Splits};
         let splits = self.query.is_none().then_some(Splits);
-        [Read, Query, Since, Schema, Merge, Checkpoints].into_iter().chain(splits).collect()
+        [Read, Query, Since, Schema, Merge, Delete, Checkpoints].into_iter().chain(splits).collect()
     }
 
     /// Does nothing, because opening the connector has logged in and found the keyspace.
@@ -125,6 +125,14 @@ impl Connector for Cassandra {
             Ok(())
         })?;
         Ok(count)
+    }
+
+    fn has_rows(&self) -> Result<bool> {
+        Ok(if self.query.is_some() {
+            self.count()? > 0
+        } else {
+            !self.existing_table()?.is_empty(&self.client)?
+        })
     }
 
     /// Divides the token ring evenly. A split is `START END`, and excludes its start.
@@ -192,10 +200,7 @@ impl Connector for Cassandra {
     }
 
     fn checkpoints(&self) -> Result<Checkpoints> {
-        match self.table() {
-            Some(table) if !table.is_empty(&self.client)? => checkpoints::read(&self.client, &table),
-            _ => Ok(Checkpoints::new()),
-        }
+        self.table().map_or_else(|| Ok(Checkpoints::new()), |table| checkpoints::read(&self.client, &table))
     }
 
     fn write(&self, columns: Vec<Column>, mode: Mode) -> Result<Box<dyn Load>> {

@@ -67,6 +67,10 @@ impl Connector for Kafka {
         stream::format_position(&source::end(&self.cluster, &self.topic)?)
     }
 
+    fn stream_id(&self) -> Result<Option<String>> {
+        Ok(self.cluster.topic(&self.topic)?.filter(client::Topic::has_id).map(|topic| topic.id))
+    }
+
     fn batch(&self, range: &Range) -> Result<(Batch, Replay)> {
         source::batch(&self.cluster, &self.topic, range)
     }

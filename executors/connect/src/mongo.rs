@@ -31,7 +31,9 @@ pub(crate) struct Mongo {
     /// The aggregation stages that select the documents to read.
     pipeline: Vec<Document>,
     /// The documents go to another collection.
-    is_exact: bool,
+    same_kind: bool,
+    /// The fields whose values the transfer interprets.
+    interpreted: Vec<String>,
 }
 
 impl Mongo {
@@ -42,8 +44,14 @@ impl Mongo {
             collection: databases.own.collection(&hello.table),
             databases,
             pipeline,
-            is_exact: hello.same_kind,
+            same_kind: hello.same_kind,
+            interpreted: hello.interpreted.clone(),
         })
+    }
+
+    /// Returns `true` if a field must keep all its BSON types, and stay apart from null where it is missing.
+    fn is_exact(&self, field: &str) -> bool {
+        self.same_kind && self.interpreted.iter().all(|name| name != field)
     }
 
     /// Lists the collections and views that the user may read.
@@ -90,7 +98,7 @@ impl Connector for Mongo {
         let has_key = self.pipeline.iter().flat_map(Document::keys).all(|stage| {
             ["$match", "$project", "$sort", "$skip", "$limit", "$unset", "$group"].contains(&stage.as_str())
         });
-        Ok(Some(schema.columns(has_key, self.is_exact)))
+        Ok(Some(schema.columns(has_key, |field| self.is_exact(field))))
     }
 
     fn count(&self) -> Result<u64> {
@@ -100,6 +108,15 @@ impl Connector for Mongo {
             Ok(())
         })?;
         Ok(count.unsigned_abs())
+    }
+
+    fn has_rows(&self) -> Result<bool> {
+        let mut has_rows = false;
+        self.scan(Some(doc! { "$limit": 1 }), |_| {
+            has_rows = true;
+            Ok(())
+        })?;
+        Ok(has_rows)
     }
 
     fn position(&self) -> Result<String> {
@@ -149,7 +166,12 @@ impl Connector for Mongo {
     }
 
     fn map(&self, columns: Vec<Column>, _: &BTreeMap<String, String>) -> Result<Vec<Column>> {
-        Ok(columns.into_iter().map(schema::map).collect())
+        let has_id = columns.iter().any(|column| column.name == ID);
+        let map = |column: Column| {
+            let key = if has_id { (column.name == ID).then_some(0) } else { column.key };
+            schema::map(Column { key, ..column })
+        };
+        Ok(columns.into_iter().map(map).collect())
     }
 
     fn checkpoints(&self) -> Result<Checkpoints> {

@@ -33,6 +33,10 @@ pub(crate) trait Connector {
 
     fn count(&self) -> Result<u64>;
 
+    fn has_rows(&self) -> Result<bool> {
+        Ok(self.count()? > 0)
+    }
+
     /// Only for [`Capability::Splits`].
     fn plan(&self, _count: u32) -> Result<Vec<String>> {
         Err(unsupported("plan"))
@@ -56,6 +60,11 @@ pub(crate) trait Connector {
     /// Only for [`Capability::Stream`].
     fn position(&self) -> Result<String> {
         Err(unsupported("position"))
+    }
+
+    /// Returns `None` if nothing but its location identifies the stream.
+    fn stream_id(&self) -> Result<Option<String>> {
+        Ok(None)
     }
 
     /// Only for [`Capability::Stream`].
@@ -152,8 +161,13 @@ impl Session {
         Ok(match frame {
             Frame::Control(Request::Check) => connector.check().map(|()| Reply::Done)?,
             Frame::Control(Request::Describe) => Reply::Columns { columns: connector.describe()? },
-            Frame::Control(Request::Count) => Reply::Count { rows: connector.count()? },
-            Frame::Control(Request::Position) => Reply::Position { position: connector.position()? },
+            Frame::Control(Request::Count { any: false }) => Reply::Count { rows: connector.count()? },
+            Frame::Control(Request::Count { any: true }) => {
+                Reply::Count { rows: connector.has_rows()?.into() }
+            }
+            Frame::Control(Request::Position) => {
+                Reply::Position { position: connector.position()?, stream_id: connector.stream_id()? }
+            }
             Frame::Control(Request::Batch(range)) => {
                 *batch = None;
                 let (reply, replay) = connector.batch(&range)?;

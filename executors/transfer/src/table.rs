@@ -67,8 +67,9 @@ pub(crate) trait Table: Send {
         Ok(None)
     }
 
-    /// Announces, before anything is read, that the rows go to a store of the same kind.
-    fn keep_native_types(&mut self) {}
+    /// Announces, before anything is read, that the rows go to a store of the same kind. The transfer needs the
+    /// values of the `interpreted` columns in their usual form.
+    fn keep_native_types(&mut self, _interpreted: Vec<String>) {}
 
     /// Creates the table with these columns and their primary key.
     fn create(&mut self, columns: &[Column]) -> Result<(), Error>;
@@ -94,6 +95,15 @@ pub(crate) trait Table: Send {
         Ok(())
     }
 
+    /// Like [`Table::publish`] for a merge, but leaves the new checkpoints to [`Table::publish_checkpoints`].
+    fn publish_rows(&mut self) -> Result<(), Error> {
+        self.publish()
+    }
+
+    fn publish_checkpoints(&mut self) -> Result<(), Error> {
+        Ok(())
+    }
+
     /// Returns `None` unless the database has a binary row format for the columns that it last described.
     fn as_binary(&mut self) -> Option<&mut dyn BinaryTable> {
         None
@@ -104,6 +114,11 @@ pub(crate) trait Table: Send {
     }
 
     fn count(&mut self) -> Result<u64, Error>;
+
+    /// Avoids counting all rows, where the store can.
+    fn has_rows(&mut self) -> Result<bool, Error> {
+        Ok(self.count()? > 0)
+    }
 
     /// Reads only the rows that a row-level security policy shows. By default, such a policy is an error.
     fn accept_row_security(&mut self) -> Result<(), Error> {
@@ -148,6 +163,8 @@ pub(crate) trait SqlTable: Table + Schema + Staging {
 
     /// Stores a watermark in the open transaction.
     fn save_watermark(&mut self, watermark: &Watermark) -> Result<(), Error>;
+
+    fn forget_watermark(&mut self, load_id: &str) -> Result<(), Error>;
 
     /// Deletes the watermarks of all loads into this table.
     fn forget_watermarks(&mut self) -> Result<(), Error>;
@@ -218,7 +235,7 @@ pub(crate) struct Import {
 /// The primary keys of rows that a stream has deleted. The table may lack some of them.
 #[derive(Debug, Default)]
 pub(crate) struct Deletions {
-    /// The destination's key columns.
+    /// The destination's key columns. Empty unless a stream is merged.
     pub(crate) columns: Vec<Column>,
     pub(crate) keys: Vec<rows::Row>,
 }

@@ -16,7 +16,11 @@ pub enum Request {
     /// Checks that the store is reachable and accepts the credentials.
     Check,
     Describe,
-    Count,
+    Count {
+        /// Only whether there are rows matters, so the count may stop at the first one.
+        #[serde(default)]
+        any: bool,
+    },
     /// Divides the rows into about this many splits, which other processes can read at the same time.
     Plan {
         count: u32,
@@ -105,6 +109,9 @@ pub struct Hello {
     pub query: Option<String>,
     /// The rows go to a store of the same kind, so exact types matter more than convenient ones.
     pub same_kind: bool,
+    /// The columns whose values the transfer interprets. `same_kind` does not apply to them.
+    #[serde(default)]
+    pub interpreted: Vec<String>,
 }
 
 /// The settings and credentials of a store. Strings that are not set are empty.
@@ -164,6 +171,9 @@ pub struct Batch {
     pub deleted: Vec<Row>,
     /// For each record that cannot be made into a row, where it is and why not.
     pub rejected: Vec<String>,
+    /// What the transfer reports about the batch as a whole.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// What a load does with the existing rows.
@@ -221,6 +231,9 @@ pub enum Reply {
     },
     Position {
         position: String,
+        /// Identifies the stream under any name of its connection.
+        #[serde(default)]
+        stream_id: Option<String>,
     },
     Batch(Batch),
     /// Answers `begin`, with the outputs of a receipt that exists.

@@ -1,7 +1,6 @@
 //! Keeps checkpoints in the table `berth_checkpoints` of the keyspace.
 //!
-//! They are stored under the table's ID, so a table that is dropped and created again has none. `TRUNCATE` keeps
-//! the ID, so the callers disregard the checkpoints of an empty table, and [`delete`] them before they fill it.
+//! They are stored under the table's ID, so a table that is dropped and created again has none.
 
 use berth_connector::{CheckpointUpdate, Checkpoints, Error, ErrorKind};
 use scylla::value::CqlValue;
@@ -41,14 +40,6 @@ pub(super) fn store(client: &Client, table: &Table, update: &CheckpointUpdate) -
     let statement = format!("UPDATE {NAME} SET checkpoints = ? WHERE {ROW} IF checkpoints = ?");
     let applied = client.first_value(&statement, (next, &table.name, id(client, table)?, previous))?;
     if applied == Some(CqlValue::Boolean(true)) { Ok(()) } else { Err(conflict()) }
-}
-
-pub(super) fn delete(client: &Client, table: &Table) -> Result<()> {
-    let previous = read(client, table)?;
-    if previous.is_empty() {
-        return Ok(());
-    }
-    store(client, table, &CheckpointUpdate { previous, next: Checkpoints::new() })
 }
 
 fn id(client: &Client, table: &Table) -> Result<CqlValue> {

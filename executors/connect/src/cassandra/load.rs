@@ -30,6 +30,8 @@ pub(super) struct Merge {
     fields: Vec<Field>,
     spool: Spool,
     rows: u64,
+    /// The values of the key fields of the rows to delete.
+    deleted: Vec<Values>,
 }
 
 /// A column that is written.
@@ -103,7 +105,7 @@ impl Merge {
                 "a counter can only be incremented, not set; use a table with `bigint`",
             ));
         }
-        Ok(Merge { client, table, fields, spool: Spool::new()?, rows: 0 })
+        Ok(Merge { client, table, fields, spool: Spool::new()?, rows: 0, deleted: Vec::new() })
     }
 
     fn encode(&self, row: &Row) -> Result<Values, String> {
@@ -119,6 +121,22 @@ impl Merge {
             .map(|(_, value)| value.as_ref())
     }
 
+    /// Returns why no row can have the key of these values, if none can.
+    fn key_defect(&self, values: &Values) -> Option<&'static str> {
+        let length = |value: Option<&CqlValue>| match value? {
+            CqlValue::Text(text) | CqlValue::Ascii(text) => Some(text.len()),
+            other => Some(other.as_blob().map_or(1, Vec::len)),
+        };
+        let key_length = |role| self.select(values, role).map(length).sum::<Option<usize>>();
+        match key_length(Role::PartitionKey).zip(key_length(Role::ClusteringKey)) {
+            None => Some("contains NULL"),
+            Some((0, _)) if self.table.partition_key.len() == 1 => Some("is empty"),
+            Some((partition, clustering)) => {
+                (partition.max(clustering) > MAX_KEY_BYTES).then_some("is longer than 64 KiB")
+            }
+        }
+    }
+
     /// Returns why a row cannot be written, if it cannot. Otherwise, its key is added to `keys`.
     fn defect(&self, row: &Row, keys: &mut Keys<'_>) -> Result<Option<String>> {
         let values = match self.encode(row) {
@@ -131,18 +149,9 @@ impl Merge {
                 self.select(&values, role).map(|value| value.map(value::identity)).collect::<Vec<_>>()
             )
         };
-        let length = |value: Option<&CqlValue>| match value? {
-            CqlValue::Text(text) | CqlValue::Ascii(text) => Some(text.len()),
-            other => Some(other.as_blob().map_or(1, Vec::len)),
-        };
-        let key_length = |role| self.select(&values, role).map(length).sum::<Option<usize>>();
         let (partition, statics) = (identity(Role::PartitionKey), identity(Role::Static));
-        let cause = match key_length(Role::PartitionKey).zip(key_length(Role::ClusteringKey)) {
-            None => "contains NULL",
-            Some((0, _)) if self.table.partition_key.len() == 1 => "is empty",
-            Some((partition, clustering)) if partition.max(clustering) > MAX_KEY_BYTES => {
-                "is longer than 64 KiB"
-            }
+        let cause = match self.key_defect(&values) {
+            Some(cause) => cause,
             _ if !self.table.statics.is_empty()
                 && keys.add(&partition, &statics)?.is_some_and(|known| known != statics) =>
             {
@@ -176,18 +185,32 @@ impl Merge {
         }
     }
 
+    fn key_fields(&self) -> impl Iterator<Item = &Field> {
+        self.fields.iter().filter(|field| field.is_key())
+    }
+
+    fn key_condition(&self) -> String {
+        self.key_fields().map(|field| quoted(&field.name) + " = ?").collect::<Vec<_>>().join(" AND ")
+    }
+
+    fn delete_all(&self) -> Result<()> {
+        if self.deleted.is_empty() {
+            return Ok(());
+        }
+        let delete = format!("DELETE FROM {} WHERE {}", self.table.quoted_name(), self.key_condition());
+        let delete = &self.client.prepare(&delete)?;
+        let keys = stream::iter(&self.deleted).map(Ok);
+        self.client.block_on(keys.try_for_each_concurrent(CONCURRENCY, |key| async move {
+            self.client.execute(delete, key).await.map(drop)
+        }))
+    }
+
     fn write_all(&self, was_empty: bool) -> Result<()> {
         let (table, names) =
             (self.table.quoted_name(), quoted_list(self.fields.iter().map(|field| &field.name)));
         let markers = vec!["?"; self.fields.len()].join(", ");
         let insert = self.client.prepare(&format!("INSERT INTO {table} ({names}) VALUES ({markers})"))?;
-        let key: Vec<String> = self
-            .fields
-            .iter()
-            .filter(|field| field.is_key())
-            .map(|field| quoted(&field.name) + " = ?")
-            .collect();
-        let lookup = format!("SELECT {names} FROM {table} WHERE {}", key.join(" AND "));
+        let lookup = format!("SELECT {names} FROM {table} WHERE {}", self.key_condition());
         let lookup = (!was_empty).then(|| self.client.prepare(&lookup)).transpose()?;
         self.spool.replay(|rows| {
             let writes = stream::iter(rows)
@@ -255,20 +278,30 @@ impl Load for Merge {
         self.spool.append(accepted).map(|()| rejected)
     }
 
+    fn delete(&mut self, keys: &[Row]) -> Result<()> {
+        for key in keys {
+            let mut parts = key.iter();
+            let part = |field: &Field| if field.is_key() { parts.next()?.clone() } else { None };
+            let row: Row = self.fields.iter().map(part).collect();
+            // The table has no row with a key that it cannot hold.
+            if let Some(values) = self.encode(&row).ok().filter(|values| self.key_defect(values).is_none()) {
+                self.deleted.push(values.into_iter().filter(Option::is_some).collect());
+            }
+        }
+        Ok(())
+    }
+
     fn commit(self: Box<Self>, commit: &Commit) -> Result<()> {
         let Merge { client, table, .. } = &*self;
         server::ensure_complete(self.rows, commit.rows)?;
         let exists = !table.types.is_empty();
         let was_empty = !exists || table.is_empty(client)?;
         if let Some(update) = &commit.checkpoints {
-            let stored = if was_empty { Checkpoints::new() } else { checkpoints::read(client, table)? };
+            let stored = if exists { checkpoints::read(client, table)? } else { Checkpoints::new() };
             checkpoints::ensure_current(&stored, update)?;
         }
-        if exists && was_empty {
-            checkpoints::delete(client, table)?;
-        }
         self.define()?;
-        self.write_all(was_empty).map_err(|error| {
+        self.delete_all().and_then(|()| self.write_all(was_empty)).map_err(|error| {
             Error::new(
                 error.kind,
                 format!("{}; some rows may have been written, so run it again", error.message),

@@ -65,6 +65,12 @@ pub(super) struct Topic<'a> {
     partitions: Range<i32>,
 }
 
+impl Topic<'_> {
+    pub(super) fn has_id(&self) -> bool {
+        self.id != URL_SAFE_NO_PAD.encode(0_u128.to_be_bytes())
+    }
+}
+
 pub(super) struct Cluster {
     /// The settings that all clients share.
     pub(super) config: ClientConfig,

@@ -18,7 +18,7 @@ const METADATA: [(&str, Type); 5] = [
     ("_headers", Type::Json),
 ];
 
-/// Returns the first columns of a row. Its key is the record's key if it is the `latest` one, and else its place.
+/// Returns the first columns of a row. The primary key is `_key` for a merge, and otherwise partition and offset.
 pub(super) fn metadata_columns(latest: bool) -> Vec<Column> {
     let key: &[&str] = if latest { &["_key"] } else { &["_partition", "_offset"] };
     let column = |(name, kind): (&str, Type)| {

@@ -52,16 +52,30 @@ pub(super) fn batch(cluster: &Cluster, name: &str, range: &Range) -> Result<(Bat
         unread_offsets(&cluster.offsets(&topic)?, from.as_ref().map(|from| &from.offsets[..]), &to.offsets)?;
     let mut collector =
         Collector::new(range.latest, from.as_ref().map(|from| from.fields.clone()).unwrap_or_default())?;
-    let flow = cluster.read(&topic, &mut unread, |record| collector.add(record))?;
+    let starts = |unread: &[ops::Range<i64>]| Vec::from_iter(unread.iter().map(|offsets| offsets.start));
+    let mut flow = cluster.read(&topic, &mut unread, |record| collector.add(record))?;
+    if flow.is_continue() && !unread.iter().all(ops::Range::is_empty) {
+        // A partition has ended early. That is a gap only if it does so again, with a leader that has caught up.
+        unread = unread_offsets(&cluster.offsets(&topic)?, Some(&starts(&unread)), &to.offsets)?;
+        flow = cluster.read(&topic, &mut unread, |record| collector.add(record))?;
+    }
     ensure_same_topic(&require(cluster, name)?)?;
-    let offsets = unread.iter().map(|offsets| offsets.start).collect();
-    collector.finish(Position { topic_id: topic.id, offsets, fields: Vec::new() }, flow.is_continue())
+    let end = Position { topic_id: topic.id, offsets: starts(&unread), fields: Vec::new() };
+    let (mut batch, replay) = collector.finish(end, flow.is_continue())?;
+    // Only within a batch is a key noticed in two partitions.
+    if range.latest && !batch.last && from.is_some_and(|from| from.offsets.len() < unread.len()) {
+        let risk = "a key that has moved may keep an older value";
+        batch
+            .warnings
+            .push(format!("the topic has new partitions, and more records than one batch holds; {risk}"));
+    }
+    Ok((batch, replay))
 }
 
 /// Returns the offsets to read in each partition.
 ///
 /// # Errors
-/// Returns an error unless the `retained` offsets continue where `from` has stopped.
+/// Returns an error unless the `retained` offsets continue where `from` has stopped, and reach `to`.
 fn unread_offsets(
     retained: &[ops::Range<i64>],
     from: Option<&[i64]>,
@@ -87,7 +101,13 @@ fn unread_offsets(
             );
             return Err(stream::lost(&cause));
         }
-        Ok(start..to.get(partition).copied().unwrap_or(0).max(start))
+        let end = to.get(partition).copied().unwrap_or(0);
+        if end > retained.end {
+            let cause =
+                format!("partition {partition} had reached offset {end}, but now ends at {}", retained.end);
+            return Err(Error::new(ErrorKind::Unavailable, format!("{cause}; check its leader")));
+        }
+        Ok(start..end.max(start))
     };
     retained.iter().enumerate().map(unread).collect()
 }
@@ -191,6 +211,7 @@ impl Collector {
             rows: current.as_ref().map_or(spooled, HashSet::len) as u64,
             deleted: tombstones.map(|(key, _)| vec![Some(key)]).collect(),
             rejected,
+            warnings: Vec::new(),
         };
         let replay: Replay = Box::new(move |emit| {
             let mut numbers = 0..;

@@ -16,8 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::client::failure;
 use super::load::catalog_entry;
-use super::schema::{self, Schema};
-use super::{ID, Mongo, malformed, value};
+use super::{ID, Mongo, malformed, schema, value};
 use crate::server::{Replay, Result};
 use crate::stream::{self, Fields, KEY_OVERHEAD, KnownFields, MAX_KEY_BYTES, Spool};
 
@@ -71,7 +70,7 @@ fn collection_id(mongo: &Mongo) -> Result<String> {
 }
 
 pub(super) fn batch(mongo: &Mongo, range: &Range) -> Result<(Batch, Replay)> {
-    if !range.latest || !mongo.pipeline.iter().all(keeps_documents_apart) {
+    if !range.latest || !mongo.pipeline.iter().all(preserves_id) {
         let supported =
             "`rows: merge`, and no stages in `query` but `$match`, `$project` and `$unset` that keep `_id`";
         return Err(Error::invalid(format!("`changes` requires {supported}")));
@@ -103,7 +102,7 @@ pub(super) fn batch(mongo: &Mongo, range: &Range) -> Result<(Batch, Replay)> {
 }
 
 /// Returns `true` if a stage turns each document into at most one, with the same `_id`.
-fn keeps_documents_apart(stage: &Document) -> bool {
+fn preserves_id(stage: &Document) -> bool {
     let is_id = |path: &str| path.split('.').next() == Some(ID);
     stage.iter().all(|(name, argument)| match (name.as_str(), argument) {
         ("$match", _) => true,
@@ -189,34 +188,22 @@ fn stream_failure(error: error::Error) -> Error {
     }
 }
 
-/// Finds the columns of a batch.
-enum Columns {
-    /// For another collection, which takes any types and replaces whole documents.
-    Exact(Schema),
-    Lasting(Fields),
-}
-
 struct Collector<'a> {
     mongo: &'a Mongo,
     spool: Spool,
     rows: u64,
-    columns: Columns,
+    fields: Fields,
     deleted: Vec<Key>,
     rejected: Vec<String>,
 }
 
 impl<'a> Collector<'a> {
     fn new(mongo: &'a Mongo, known: KnownFields) -> Result<Collector<'a>> {
-        let columns = if mongo.is_exact {
-            Columns::Exact(Schema::default())
-        } else {
-            Columns::Lasting(Fields::new(known))
-        };
         Ok(Collector {
             mongo,
             spool: Spool::new()?,
             rows: 0,
-            columns,
+            fields: Fields::new(known),
             deleted: Vec::new(),
             rejected: Vec::new(),
         })
@@ -265,33 +252,24 @@ impl<'a> Collector<'a> {
 
     /// Makes the columns hold a document, or returns why they cannot.
     fn add_columns(&mut self, document: &RawDocument) -> Result<Option<String>> {
-        let fields = match &mut self.columns {
-            Columns::Exact(schema) => return schema.add(document).map(|()| None),
-            Columns::Lasting(fields) => fields,
-        };
         let mut types = Vec::new();
         for field in document {
             let (name, value) = field.map_err(malformed)?;
-            types.extend(schema::field_type(value).map(|found| (name.as_str(), found)));
+            let found = schema::field_type(value, self.mongo.is_exact(name.as_str()));
+            types.extend(found.map(|found| (name.as_str(), found)));
         }
         let mut names: Vec<&str> = types.iter().map(|(name, _)| *name).collect();
         names.sort_unstable();
         Ok(match names.windows(2).find(|pair| pair[0] == pair[1]) {
             Some(pair) => Some(format!("it has the field `{}` twice", pair[0])),
-            None => fields.add(&types).err(),
+            None => self.fields.add(&types).err(),
         })
     }
 
     fn finish(self, mut end: Position, last: bool) -> Result<(Batch, Replay)> {
-        let Collector { mut spool, rows, columns, deleted, rejected, .. } = self;
-        let mut columns = match columns {
-            Columns::Exact(schema) => schema.columns(true, true),
-            Columns::Lasting(fields) => {
-                let columns = fields.columns();
-                end.fields = fields.into_known();
-                columns
-            }
-        };
+        let Collector { mut spool, rows, fields, deleted, rejected, .. } = self;
+        let mut columns = fields.columns();
+        end.fields = fields.into_known();
         let id = columns.iter().position(|column| column.name == ID).unwrap_or_else(|| {
             columns.push(Column::new(ID, Type::Text));
             columns.len() - 1
@@ -306,6 +284,7 @@ impl<'a> Collector<'a> {
             rows,
             deleted,
             rejected,
+            warnings: Vec::new(),
         };
         let replay: Replay = Box::new(move |emit| {
             let indexes = columns.iter().map(|column| column.name.as_str()).zip(0..).collect();

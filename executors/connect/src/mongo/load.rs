@@ -290,7 +290,6 @@ impl Encoder {
     fn new(columns: Vec<Column>, mode: Mode) -> Result<Encoder> {
         let mut key: Vec<usize> = (0..columns.len()).filter(|index| columns[*index].key.is_some()).collect();
         key.sort_by_key(|index| columns[*index].key);
-        let key = columns.iter().position(|column| column.name == ID).map_or(key, |index| vec![index]);
         if key.is_empty() && mode == Mode::Merge {
             return Err(Error::invalid(
                 "the rows have no primary key to merge by; `rename` a column to `_id`",
@@ -333,10 +332,7 @@ impl Encoder {
                 text.as_ref().map_or(Ok(Bson::Null), |text| value::from_text(text, column))?,
             );
         }
-        let id = self.id(&document).ok().flatten();
-        id.ok_or_else(|| {
-            "`_id` is not the key of the source, so deletions cannot be applied; `drop` it".to_owned()
-        })
+        self.id(&document)?.ok_or_else(|| "the rows have no key to delete by".to_owned())
     }
 
     /// Returns the value of a single key column, or a document of several.

@@ -57,9 +57,11 @@ impl Shape {
     }
 }
 
-/// Returns the type of a value in a change stream, or `None` for null.
-pub(super) fn field_type(value: RawBsonRef<'_>) -> Option<FieldType> {
+/// Returns the type of a value in a change stream, or `None` if it is NULL. An exact field is always JSON, because a
+/// later document may lack it.
+pub(super) fn field_type(value: RawBsonRef<'_>, is_exact: bool) -> Option<FieldType> {
     match Shape::of(value) {
+        _ if is_exact => Some(FieldType { kind: Type::Json, native_type: Some(CANONICAL.into()) }),
         Shape::Null => None,
         Shape::ObjectId => Some(FieldType { kind: Type::Text, native_type: Some(OBJECT_ID.into()) }),
         Shape::Plain(kind) => Some(kind.into()),
@@ -123,14 +125,14 @@ impl Schema {
         Ok(&mut self.fields[index])
     }
 
-    /// Returns one column for each field. `has_key` says that `_id` is unique. With `is_exact`, the columns also
+    /// Returns one column for each field. `has_key` says that `_id` is unique. Where `is_exact`, they also
     /// keep number types apart, and missing fields from null.
-    pub(super) fn columns(&self, has_key: bool, is_exact: bool) -> Vec<Column> {
+    pub(super) fn columns(&self, has_key: bool, is_exact: impl Fn(&str) -> bool) -> Vec<Column> {
         let column = |field: &Field| {
             let is_sparse = field.documents < self.documents;
             let needs_json = field.is_mixed || is_sparse || field.shape == Shape::Plain(Type::Json);
             let (kind, native_type) = match field.shape {
-                _ if is_exact && needs_json => (Type::Json, Some(CANONICAL)),
+                _ if needs_json && is_exact(&field.name) => (Type::Json, Some(CANONICAL)),
                 Shape::ObjectId => (Type::Text, Some(OBJECT_ID)),
                 Shape::Null => (Type::Text, None),
                 Shape::Plain(kind) => (kind, None),

@@ -11,6 +11,7 @@ use berth_transfer_spec::Store;
 use jiff::Timestamp;
 use serde_json::{Map, json};
 
+use super::table_copy::load::refuse_empty;
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::spec::options::RowsMode;
@@ -80,10 +81,10 @@ fn connect(spec: &TransferSpec) -> Result<(Search, &str), Error> {
     Ok((search, name))
 }
 
-/// Returns the position of a stream that the destination stores under `id`.
-pub(crate) fn position(spec: &TransferSpec, id: &str) -> Result<Option<String>, Error> {
+/// Returns the positions of streams that the destination stores, by their IDs.
+pub(crate) fn positions(spec: &TransferSpec) -> Result<BTreeMap<String, String>, Error> {
     let (search, name) = connect(spec)?;
-    Ok(search.target(name)?.and_then(|mut target| target.state.positions.remove(id)))
+    Ok(search.target(name)?.map(|target| target.state.positions).unwrap_or_default())
 }
 
 /// Counts the destination's documents.
@@ -91,15 +92,6 @@ pub(crate) fn count(spec: &TransferSpec) -> Result<u64, Error> {
     let (search, name) = connect(spec)?;
     search.refresh(name)?;
     search.count(name)
-}
-
-/// Fails if a replacement with this number of rows would empty the destination by accident.
-fn refuse_empty(spec: &TransferSpec, rows: u64) -> Result<(), Error> {
-    if rows > 0 || spec.options.allow_empty {
-        return Ok(());
-    }
-    let cause = "the source has no valid rows; set `allow_empty` to empty the index";
-    Err(Error::new(Kind::Rejected, format!("cannot replace {}: {cause}", spec.to)))
 }
 
 struct Destination<'a> {

@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 use berth_connector::Range;
 use berth_transfer_spec::{Store, rules};
 
+use super::table_copy::validity::POSITION_PREFIX;
 use super::{search_index, table_copy};
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
@@ -36,17 +37,26 @@ pub(crate) fn applies_to(spec: &TransferSpec) -> bool {
 /// If this fails, the destination keeps the batches that were committed, and the next transfer continues there.
 pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
     let mut source = open(spec)?;
-    let (end, id) = (source.position()?, position_id(spec));
+    let (end, stream_id) = source.position()?;
+    let new_id = position_id(spec, stream_id.as_deref());
     let source = Arc::new(Mutex::new(source));
     let mut total = Summary { files: 1, rows: Some(0), ..Summary::default() };
     for number in 1.. {
         let mut destination = Destination::open(spec)?;
-        let from = destination.position(spec, &id)?;
+        let stored = destination.position(spec, &new_id)?;
+        if number == 1 {
+            destination.warn_of_mismatch(spec, stored.as_ref());
+        }
+        let (id, from) = stored.map_or((new_id.clone(), None), |stored| (stored.id, Some(stored.value)));
         let unfinished = destination.unfinished_end();
         let to = unfinished.unwrap_or(&end).to_owned();
         let batch =
             Batch::collect(&source, &id, Range { from, to, latest: spec.options.rows == RowsMode::Merge })?;
         let is_last = batch.is_last() && unfinished.is_none();
+        batch
+            .warnings()
+            .iter()
+            .for_each(|warning| spec.report.warn(format_args!("{}: {warning}", spec.from)));
         if batch.is_needed() {
             total.rejected_rows += skip_records(spec, batch.rejected(), total.rejected_rows)?;
             let options =
@@ -70,17 +80,36 @@ fn open(spec: &TransferSpec) -> Result<Connector, Error> {
     let (scheme, rest) = spec.from.split_once("://").unwrap_or_default();
     let name = rest.split('/').next().unwrap_or_default();
     let mut source = Connector::open(scheme, name, &connection, table, spec.options.query.as_deref())?;
-    if Store::of(&spec.from) == Store::of(&spec.to) {
-        source.keep_native_types();
-    }
+    table_copy::source::keep_native_types(spec, &mut source);
     Ok(source)
 }
 
-/// Returns the name under which the destination stores the position. Unlike a watermark's, it does not depend on
-/// transformations or columns, because reading a stream again would duplicate its records.
-fn position_id(spec: &TransferSpec) -> String {
-    let source = format!("{}\n{}", spec.from, spec.options.query.as_deref().unwrap_or_default());
-    format!("position-{}", &blake3::hash(source.as_bytes()).to_hex()[..32])
+/// Returns the name under which the destination stores a new position: `position-LOCATION-STREAM`. Either hash finds
+/// it again, so that a renamed connection continues, and a recreated stream is noticed. Unlike a watermark's ID, it
+/// does not depend on transformations or columns, because reading a stream again would duplicate its records.
+fn position_id(spec: &TransferSpec, stream_id: Option<&str>) -> String {
+    let query = spec.options.query.as_deref().unwrap_or_default();
+    let hash = |name: &str| blake3::hash(format!("{name}\n{query}").as_bytes()).to_hex()[..24].to_owned();
+    format!("{POSITION_PREFIX}{}-{}", hash(&spec.from), hash(stream_id.unwrap_or(&spec.from)))
+}
+
+/// Returns the hashes of the location and the stream in a [`position_id`].
+fn hashes(id: &str) -> Option<(&str, &str)> {
+    id.strip_prefix(POSITION_PREFIX)?.split_once('-')
+}
+
+/// A position that a destination stores.
+struct Position {
+    id: String,
+    value: String,
+    /// The table was rewritten or created again since, and has rows.
+    predates_rewrite: bool,
+}
+
+impl From<(String, String)> for Position {
+    fn from((id, value): (String, String)) -> Position {
+        Position { id, value, predates_rewrite: false }
+    }
 }
 
 /// Reports the records that did not become rows, and returns their number. `earlier` were rejected before.
@@ -128,27 +157,46 @@ impl Destination {
         })
     }
 
-    fn position(&mut self, spec: &TransferSpec, id: &str) -> Result<Option<String>, Error> {
-        let position = match self {
-            Destination::Table(destination) => table::position(&mut **destination, id)?,
-            Destination::Index => search_index::position(spec, id)?,
-            Destination::Files(directory) => directory.position(),
+    /// Returns the stored position of the stream in a [`position_id`], or else that of its location.
+    fn position(&mut self, spec: &TransferSpec, id: &str) -> Result<Option<Position>, Error> {
+        let mut all = match self {
+            Destination::Table(destination) => table::positions(&mut **destination)?,
+            Destination::Index => search_index::positions(spec)?.into_iter().map(Position::from).collect(),
+            Destination::Files(directory) => {
+                return Ok(directory.position().map(|value| (id.to_owned(), value).into()));
+            }
         };
-        if spec.options.changes && position.is_none() && self.count(spec).is_ok_and(|rows| rows > 0) {
-            spec.report.warn(format_args!(
-                "{} already has rows; those that {} has deleted before this first run will stay",
-                spec.to, spec.from
-            ));
-        }
-        Ok(position)
+        let (location, stream) = hashes(id).unwrap_or_default();
+        let of_stream = all.iter().position(|other| hashes(&other.id).is_some_and(|other| other.1 == stream));
+        let of_location =
+            || all.iter().position(|other| hashes(&other.id).is_some_and(|other| other.0 == location));
+        Ok(of_stream.or_else(of_location).map(|index| all.swap_remove(index)))
     }
 
-    /// Fails if the destination does not exist or cannot count its rows.
-    fn count(&mut self, spec: &TransferSpec) -> Result<u64, Error> {
+    /// Warns if the destination's rows may not be those up to the `stored` position.
+    fn warn_of_mismatch(&mut self, spec: &TransferSpec, stored: Option<&Position>) {
+        let TransferSpec { from, to, report, .. } = spec;
+        let state = match stored {
+            None if spec.options.changes && self.has_rows(spec) == Some(true) => {
+                return report.warn(format_args!(
+                    "{to} already has rows; those that {from} has deleted before this first run will stay"
+                ));
+            }
+            Some(stored) if stored.predates_rewrite => "was rewritten or created again",
+            Some(_) if self.has_rows(spec) == Some(false) => "is empty",
+            _ => return,
+        };
+        report.warn(format_args!(
+            "{to} {state}, but {from} continues at its stored position; drop the destination to start over"
+        ));
+    }
+
+    /// Returns `None` if the destination does not exist or cannot tell.
+    fn has_rows(&mut self, spec: &TransferSpec) -> Option<bool> {
         match self {
-            Destination::Table(table) => table.count(),
-            Destination::Index => search_index::count(spec),
-            Destination::Files(_) => Ok(0),
+            Destination::Table(table) => table.has_rows().ok(),
+            Destination::Index => search_index::count(spec).ok().map(|count| count > 0),
+            Destination::Files(_) => None,
         }
     }
 

@@ -21,12 +21,14 @@ use crate::store::{Entry, Source};
 use crate::table::Table;
 use crate::table::column::Column;
 use crate::task::progress::Counts;
+pub(crate) use deletions::ensure_source_key;
 pub(crate) use file::reader;
 use source::RowSource;
 pub(crate) use split::lock;
 
 pub(crate) mod load;
 pub(crate) mod source;
+pub(crate) mod validity;
 mod checkpoints;
 mod deletions;
 mod export;

@@ -208,6 +208,25 @@ impl Connector {
         self.columns.as_ref().map(|all| all.iter().map(columns::from_wire).collect())
     }
 
+    fn request_count(&mut self, any: bool) -> Result<u64, Error> {
+        self.require_reading()?;
+        self.exchange("read", |process| match process.call(Request::Count { any })? {
+            Reply::Count { rows } => Ok(rows),
+            _ => Err(process.unexpected()),
+        })
+    }
+
+    fn begin_load(&mut self, mode: Mode) -> Result<(), Error> {
+        self.accepted = 0;
+        self.run("write to", Request::Write { columns: self.columns.clone().unwrap_or_default(), mode })
+    }
+
+    fn commit(&mut self, next: Option<Checkpoints>) -> Result<(), Error> {
+        let checkpoints =
+            next.map(|next| CheckpointUpdate { previous: self.stored_checkpoints.clone(), next });
+        self.run("write to", Request::Commit(Commit { rows: self.accepted, checkpoints }))
+    }
+
     /// Sends a frame of rows, and records those that the connector rejects.
     fn write_rows(&mut self, rows: &[Row], log: &mut RejectedRows) -> Result<(), Error> {
         let rejected = self.exchange("write to", |process| {
@@ -273,8 +292,8 @@ impl Table for Connector {
         if source.is_empty() { Ok(Some(Vec::new())) } else { self.map(source, self.types.clone()).map(Some) }
     }
 
-    fn keep_native_types(&mut self) {
-        self.hello.same_kind = true;
+    fn keep_native_types(&mut self, interpreted: Vec<String>) {
+        (self.hello.same_kind, self.hello.interpreted) = (true, interpreted);
     }
 
     /// Does nothing, because a load creates the table.
@@ -318,8 +337,7 @@ impl Table for Connector {
             RowsMode::Merge => self.require(Capability::Merge, "`rows: merge`").map(|()| Mode::Merge),
             RowsMode::Append => self.require(Capability::Append, "`rows: append`").map(|()| Mode::Append),
         }?;
-        self.accepted = 0;
-        self.run("write to", Request::Write { columns: self.columns.clone().unwrap_or_default(), mode })?;
+        self.begin_load(mode)?;
         self.delete(&options.deletions)?;
         let mut from = Reader::new(BufReader::with_capacity(BUFFER_SIZE, from));
         from.read_header().map_err(Error::from_read)?;
@@ -347,9 +365,22 @@ impl Table for Connector {
     }
 
     fn publish(&mut self) -> Result<(), Error> {
-        let previous = self.stored_checkpoints.clone();
-        let checkpoints = self.next_checkpoints.take().map(|next| CheckpointUpdate { previous, next });
-        self.run("write to", Request::Commit(Commit { rows: self.accepted, checkpoints }))
+        let next = self.next_checkpoints.take();
+        self.commit(next)
+    }
+
+    /// Stores the old checkpoints again, so that another transfer's commit is noticed before the rows are written.
+    fn publish_rows(&mut self) -> Result<(), Error> {
+        self.commit(self.next_checkpoints.as_ref().map(|_| self.stored_checkpoints.clone()))
+    }
+
+    /// Commits them with a merge of no rows.
+    fn publish_checkpoints(&mut self) -> Result<(), Error> {
+        if self.next_checkpoints.is_none() {
+            return Ok(());
+        }
+        self.begin_load(Mode::Merge)?;
+        self.publish()
     }
 
     fn as_splittable(&mut self) -> Option<&mut dyn Splittable> {
@@ -357,11 +388,11 @@ impl Table for Connector {
     }
 
     fn count(&mut self) -> Result<u64, Error> {
-        self.require_reading()?;
-        self.exchange("read", |process| match process.call(Request::Count)? {
-            Reply::Count { rows } => Ok(rows),
-            _ => Err(process.unexpected()),
-        })
+        self.request_count(false)
+    }
+
+    fn has_rows(&mut self) -> Result<bool, Error> {
+        Ok(self.request_count(true)? > 0)
     }
 }
 

@@ -330,6 +330,11 @@ impl Table for Mysql {
         self.count_exported(&Export::default())
     }
 
+    fn has_rows(&mut self) -> Result<bool, Error> {
+        let query = format!("SELECT 1 FROM {} LIMIT 1", self.selection(&Export::default()));
+        self.conn.query_first::<u8, _>(query).map(|row| row.is_some()).map_err(|error| self.failed(&error))
+    }
+
     fn begin_snapshot(&mut self) -> Result<Clock, Error> {
         self.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")?;
         self.execute("START TRANSACTION WITH CONSISTENT SNAPSHOT")?;
@@ -395,6 +400,12 @@ impl SqlTable for Mysql {
         self.conn.exec_drop(statement, values).map_err(|error| self.failed(&error))
     }
 
+    fn forget_watermark(&mut self, load_id: &str) -> Result<(), Error> {
+        let table = self.qualified(WATERMARKS_TABLE);
+        let statement = format!("DELETE FROM {table} WHERE destination = ? AND load_id = ?");
+        self.conn.exec_drop(statement, (&self.table, load_id)).map_err(|error| self.failed(&error))
+    }
+
     fn forget_watermarks(&mut self) -> Result<(), Error> {
         let table = self.qualified(WATERMARKS_TABLE);
         // A plain read takes no gap lock, which would block the loads of other tables until the commit.
@@ -406,9 +417,7 @@ impl SqlTable for Mysql {
             Err(error) if matches!(error.kind, Kind::NotFound | Kind::AccessDenied) => return Ok(()),
             found => found?,
         };
-        let statement = format!("DELETE FROM {table} WHERE destination = ? AND load_id = ?");
-        let keys = load_ids.iter().map(|load_id| (&self.table, load_id));
-        self.conn.exec_batch(statement, keys).map_err(|error| self.failed(&error))
+        load_ids.iter().try_for_each(|load_id| self.forget_watermark(load_id))
     }
 
     fn commit(&mut self) -> Result<(), Error> {

@@ -241,6 +241,11 @@ impl Table for Postgres {
         self.count_exported(&Export::default())
     }
 
+    fn has_rows(&mut self) -> Result<bool, Error> {
+        let rows = self.selection(&Export::default());
+        Ok(self.query_count(&format!("SELECT count(*) FROM (SELECT 1 FROM {rows} LIMIT 1) one"))? > 0)
+    }
+
     fn accept_row_security(&mut self) -> Result<(), Error> {
         self.execute("SET row_security = on")
     }
@@ -325,6 +330,14 @@ impl SqlTable for Postgres {
             "DELETE FROM {table} WHERE destination = {destination} AND load_id = {load_id}; \
              INSERT INTO {table} (destination, {columns}) \
              VALUES ({destination}, {load_id}, {source}, {value}, {incarnation}, {source_rows}, {destination_rows})"
+        ))
+    }
+
+    fn forget_watermark(&mut self, load_id: &str) -> Result<(), Error> {
+        let (table, destination, load_id) =
+            (self.qualified(WATERMARKS_TABLE), literal(&self.name), literal(load_id));
+        self.execute(&format!(
+            "DELETE FROM {table} WHERE destination = {destination} AND load_id = {load_id}"
         ))
     }
 

@@ -33,7 +33,7 @@ pub(crate) trait Splittable {
         Ok(None)
     }
 
-    /// Has the store compute a checksum of these columns in the selected rows, if it can.
+    /// Computes a server-side checksum of these columns in the selected rows, if it can.
     fn checksum(&mut self, _columns: &[Column]) -> Result<Option<String>, Error> {
         Ok(None)
     }

@@ -13,6 +13,7 @@ use super::spool::{Header, Record, Spool, SpoolWriter};
 use super::transform::FieldTransformer;
 use crate::error::Error;
 use crate::format::{self, ObjectWriter, ReadOptions, RecordReader, html};
+use crate::modes::table_copy::ensure_source_key;
 use crate::modes::table_copy::source::{self, TableSource};
 use crate::spec::TransferSpec;
 use crate::spec::location;
@@ -95,6 +96,7 @@ impl Collector<'_, '_> {
             let cause = format!("there is no such column; the columns are {}", names.join(", "));
             return Err(Error::invalid(format!("cannot use `{missing}` as the document ID: {cause}")));
         }
+        ensure_source_key(self.spec, &columns, &self.contents.key)?;
         self.rejects.set_columns(&names);
         self.contents.shape = Shape::of_table(columns.iter().filter(|column| column.name != ID_FIELD));
         let mut writer = ObjectWriter::new(&columns);
@@ -107,10 +109,11 @@ impl Collector<'_, '_> {
             Ok::<_, (String, String)>(document)
         };
         for row in table.deleted_rows() {
-            let id = to_document(&row).ok().and_then(|mut key| take_id(&self.contents.key, &mut key).ok()?);
+            let id = to_document(&row)
+                .ok()
+                .and_then(|mut key| take_id(None, &self.contents.key, &mut key).ok()?);
             self.contents.deleted_ids.push(id.ok_or_else(|| {
-                let cause =
-                    "the document ID is not the key of the source; remove `id`, or set it to that key";
+                let cause = "a deleted key is not a string or number, so it cannot be a document ID";
                 Error::invalid(format!("cannot delete documents from {}: {cause}", self.spec.to))
             })?);
         }
@@ -178,7 +181,10 @@ impl Collector<'_, '_> {
             return Err(Error::stopped());
         }
         self.contents.rows += 1;
-        let id = match take_id(&self.contents.key, &mut document) {
+        // An appended record's key is its place in its own stream, and another stream has the same places.
+        let TransferSpec { batch, options, .. } = self.spec;
+        let stream = batch.as_ref().filter(|_| options.rows == RowsMode::Append && options.id.is_none());
+        let id = match take_id(stream.map(|batch| batch.id.as_str()), &self.contents.key, &mut document) {
             Ok(id) => id.or_else(|| Some(document.get(self.unique_key?)?.scalar()?.to_owned())),
             Err(reason) => return self.rejects.document(&origin, &document, &reason),
         };
@@ -211,15 +217,16 @@ fn encode_bytes(document: &mut Json, columns: &[Column]) {
     }
 }
 
-/// Returns the ID that a key gives a document, and removes the field `_id` if it is that key.
-fn take_id(key: &[String], document: &mut Json) -> Result<Option<String>, String> {
+/// Returns the ID that a key gives a document within a `scope`, and removes the field `_id` if it is that key.
+fn take_id(scope: Option<&str>, key: &[String], document: &mut Json) -> Result<Option<String>, String> {
     let value = |name: &String| {
         document
             .get(name)
             .and_then(Json::scalar)
             .ok_or_else(|| format!("the ID field `{name}` has no string or number; check `id`"))
     };
-    let id = match &key.iter().map(value).collect::<Result<Vec<&str>, String>>()?[..] {
+    let parts = scope.map(Ok).into_iter().chain(key.iter().map(value));
+    let id = match &parts.collect::<Result<Vec<&str>, String>>()?[..] {
         [] => None,
         [only] => Some((*only).to_owned()),
         // Unlike a separator, quoting keeps `a,b` + `c` apart from `a` + `b,c`.

@@ -62,6 +62,10 @@ impl Batch {
         &self.contents.rejected
     }
 
+    pub(super) fn warnings(&self) -> &[String] {
+        &self.contents.warnings
+    }
+
     pub(super) fn deleted_count(&self) -> u64 {
         self.contents.deleted.len() as u64
     }

@@ -9,6 +9,7 @@
 
 use std::io;
 
+use berth_transfer_spec::parquet;
 use serde::{Deserialize, Serialize};
 
 use super::Batch;
@@ -49,7 +50,8 @@ impl Directory {
             Some(name) => (spec.to.strip_suffix(&name).unwrap_or_default().to_owned(), name),
             None => {
                 let topic = spec.from.rsplit('/').next().unwrap_or_default();
-                (format!("{}/", spec.to.trim_end_matches('/')), format!("{topic}.ndjson"))
+                let extension = if parquet::is_named(&spec.to) { "parquet" } else { "ndjson" };
+                (format!("{}/", spec.to.trim_end_matches('/')), format!("{topic}.{extension}"))
             }
         };
         let dot = compression::inner_name(&name).unwrap_or(&name).rfind('.').ok_or_else(|| {

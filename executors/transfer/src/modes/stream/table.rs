@@ -3,30 +3,25 @@
 //! An SQL table is locked from the time its position is read until the commit, on the connection that commits. A
 //! connector compares the checkpoints when it commits.
 
+use super::Position;
 use crate::error::Error;
+use crate::modes::table_copy::validity;
 use crate::spec::{TransferSpec, location};
-use crate::table::{SqlTable, Table, Watermark};
+use crate::table::{Table, Watermark};
 
-/// Returns the position that is stored under `id`.
-pub(super) fn position(table: &mut dyn Table, id: &str) -> Result<Option<String>, Error> {
-    match table.as_sql() {
-        Some(table) => sql_position(table, id),
-        None => Ok(table.checkpoints()?.remove(id)),
-    }
-}
-
-/// Watermarks outlive their table, so all are discarded if the table was dropped or truncated. The incarnation alone
-/// does not tell, because it also changes when a table is rewritten or restored with all its rows.
-fn sql_position(table: &mut dyn SqlTable, id: &str) -> Result<Option<String>, Error> {
-    let stored = table.watermarks()?;
-    let is_emptied = table.columns()?.is_none() || {
-        let incarnation = table.incarnation()?;
-        stored.iter().any(|watermark| watermark.incarnation != incarnation) && table.count()? == 0
+/// Returns the positions that a table stores, among its watermarks or other checkpoints.
+pub(super) fn positions(table: &mut dyn Table) -> Result<Vec<Position>, Error> {
+    let Some(table) = table.as_sql() else {
+        return Ok(table.checkpoints()?.into_iter().map(Position::from).collect());
     };
-    if is_emptied {
-        return table.forget_watermarks().map(|()| None);
-    }
-    Ok(stored.into_iter().find(|watermark| watermark.load_id == id).map(|watermark| watermark.value))
+    let stored = validity::stored(table)?;
+    let current = if stored.is_empty() { String::new() } else { table.incarnation()? };
+    let position = |Watermark { load_id, value, incarnation, .. }| Position {
+        id: load_id,
+        value,
+        predates_rewrite: incarnation != current,
+    };
+    Ok(stored.into_iter().map(position).collect())
 }
 
 /// Makes the commit of the open load store the end of the spec's batch, if it has one.

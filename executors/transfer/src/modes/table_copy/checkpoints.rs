@@ -3,6 +3,7 @@
 use berth_connector::Checkpoints;
 
 use super::source::TableSource;
+use super::validity;
 use crate::copy::Summary;
 use crate::error::Error;
 use crate::spec::TransferSpec;
@@ -51,8 +52,7 @@ impl Increment {
         let is_counted = expected.is_some() && spec.options.verify != Verify::None;
         let rows_before = if is_counted { table.count()? } else { 0 };
         if is_counted && Some(rows_before) < expected {
-            // The lost rows may be those of any source.
-            checkpoints.retain(|key, _| !is_load_id(key));
+            validity::discard_watermarks(&mut checkpoints);
         }
         let load_id = source.resume_from(&checkpoints)?;
         Ok(Increment { checkpoints, load_id, rows_before })
@@ -73,8 +73,4 @@ impl Increment {
         table.set_checkpoints(self.checkpoints);
         Ok(())
     }
-}
-
-fn is_load_id(key: &str) -> bool {
-    key.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

@@ -4,20 +4,56 @@ use super::mapping::Mapping;
 use super::source::TableSource;
 use crate::error::Error;
 use crate::spec::TransferSpec;
+use crate::spec::options::RowsMode;
 use crate::table::Deletions;
+use crate::table::column::{self, Column};
 use crate::table::rejected::RejectedRows;
 use crate::table::rows::Row;
+
+/// Fails if a stream is merged by another `key` than its own, apart from constants. An update that changes such a
+/// key would leave the old row, and a deletion would not find its row. `columns` are the transformed ones.
+pub(crate) fn ensure_source_key(
+    spec: &TransferSpec,
+    columns: &[Column],
+    key: &[String],
+) -> Result<(), Error> {
+    let own = column::primary_key(columns);
+    let is_constant = |name: &String| spec.options.transforms.add.iter().any(|(added, _)| added == name);
+    let is_same = !own.is_empty()
+        && own.iter().all(|name| key.iter().any(|part| part == name))
+        && key.iter().all(|part| own.contains(&part.as_str()) || is_constant(part));
+    if is_same || !merges_stream(spec) {
+        return Ok(());
+    }
+    let remedy = if spec.options.id.is_some() {
+        "remove `id`, or set it to that key"
+    } else {
+        "`rename` that key to match it"
+    };
+    Err(Error::invalid(format!(
+        "cannot merge into {}: its primary key is not the key of the source; {remedy}",
+        spec.to
+    )))
+}
+
+fn merges_stream(spec: &TransferSpec) -> bool {
+    spec.batch.is_some() && spec.options.rows == RowsMode::Merge
+}
 
 /// Puts each deleted key through the same transformations and conversions as a row.
 ///
 /// # Errors
-/// Returns an error if the destination's primary key does not follow from the source's.
+/// Returns an error if the destination's primary key is not the source's.
 pub(super) fn collect(
     spec: &TransferSpec,
     source: &TableSource<'_>,
     mapping: &mut Mapping,
     mut rejected: RejectedRows,
 ) -> Result<Deletions, Error> {
+    if !merges_stream(spec) {
+        return Ok(Deletions::default());
+    }
+    ensure_source_key(spec, source.columns(), &mapping.key_sources())?;
     let (indexes, columns): (Vec<usize>, Vec<_>) =
         mapping.columns().into_iter().enumerate().filter(|(_, column)| column.key_position.is_some()).unzip();
     let mut keys = Vec::new();
@@ -29,11 +65,11 @@ pub(super) fn collect(
                 continue;
             }
         };
-        if key.is_empty() || key.contains(&None) {
-            let cause = "its primary key is not the key of the source; `rename` that key to match it";
-            return Err(Error::invalid(format!("cannot delete rows from {}: {cause}", spec.to)));
+        if key.contains(&None) {
+            rejected.skip(&key, "the key is NULL (a deletion)")?;
+        } else {
+            keys.push(key);
         }
-        keys.push(key);
     }
     Ok(Deletions { columns, keys })
 }

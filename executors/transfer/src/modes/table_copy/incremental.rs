@@ -8,6 +8,7 @@ use berth_transfer_spec::cast::Excess;
 
 use super::source::TableSource;
 use super::transform::Mask;
+use super::validity;
 use crate::error::Error;
 use crate::spec::options::{Lookback, Options, Verify};
 use crate::spec::{Connection, TransferSpec};
@@ -175,17 +176,8 @@ impl Checkpoint {
         columns: &[Column],
     ) -> Result<Checkpoint, Error> {
         let (load_id, incarnation) = (load_id(spec, columns)?, table.incarnation()?);
-        let mut stored = table.watermarks()?;
         let rows_before = (spec.options.verify != Verify::None).then(|| table.count()).transpose()?;
-        let has_lost_rows = |watermark: &Watermark| {
-            watermark.incarnation != incarnation
-                || rows_before.is_some_and(|rows| rows < watermark.destination_rows)
-        };
-        // The lost rows may be those of any source.
-        if stored.iter().any(has_lost_rows) {
-            table.forget_watermarks()?;
-            stored.clear();
-        }
+        let stored = validity::watermarks(table, rows_before)?;
         let previous =
             stored.into_iter().find(|watermark| watermark.load_id == load_id && !watermark.value.is_empty());
         source.resume(previous.as_ref().map(|watermark| watermark.value.as_str()));

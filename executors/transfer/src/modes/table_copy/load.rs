@@ -53,7 +53,11 @@ fn define(
     existing: Option<&[Column]>,
     definitions: &[Column],
 ) -> Result<(), Error> {
-    let Some(existing) = existing else { return table.create(definitions) };
+    let Some(existing) = existing else {
+        table.create(definitions)?;
+        // They belong to a table of the same name that was dropped.
+        return table.forget_watermarks();
+    };
     for column in definitions.iter().filter(|_| spec.options.new_columns == NewColumns::Add) {
         if mapping::find(table, existing, &column.name).is_none() {
             table.add_column(column)?;
@@ -80,18 +84,29 @@ fn load_without_transaction(
     let negotiated = Mapping::negotiate(spec, table, source.columns(), definitions, existing)?;
     let is_negotiated = negotiated.is_some();
     let mapping = negotiated.unwrap_or_else(|| Mapping::schemaless(source.columns(), &[], |_| true));
-    if !checkpoints::add_receipt(spec, table)? {
-        return Ok(Summary { rows: Some(0), is_repeated: true, ..Summary::default() });
-    }
+    let is_repeated = !checkpoints::add_receipt(spec, table)?;
     let mut load = Load { spec, source, mapping };
-    let columns = if load.source.as_table().is_some() { load.source.columns() } else { existing }.to_vec();
-    let mut summary = load.publish(table, columns)?;
-    if spec.options.verify == Verify::ReadBack {
+    let mut summary = Summary { rows: Some(0), is_repeated, ..Summary::default() };
+    let reads_back = spec.options.verify == Verify::ReadBack;
+    // A merge can be repeated, so the next transfer does that if the comparison fails.
+    let defers_checkpoints = reads_back && spec.options.rows == RowsMode::Merge;
+    if !is_repeated {
+        let columns =
+            if load.source.as_table().is_some() { load.source.columns() } else { existing }.to_vec();
+        summary = load.stage(table, columns)?;
+        if defers_checkpoints { table.publish_rows() } else { table.publish() }?;
+    }
+    if reads_back {
         if !is_negotiated {
             load.mapping = verify::schemaless_mapping(load.source.columns(), &columns_of(table, &spec.to)?);
         }
         let difference = load.compare(table)?;
-        load.confirm(&difference, &mut summary)?;
+        // How many rows the earlier attempt has rejected is not known.
+        let tolerated = if is_repeated { spec.options.bad_rows } else { summary.rejected_rows };
+        load.confirm(&difference, tolerated, &mut summary)?;
+    }
+    if defers_checkpoints {
+        table.publish_checkpoints()?;
     }
     Ok(summary)
 }
@@ -136,8 +151,8 @@ impl<'a> Load<'a> {
         Ok(Load { spec, mapping: Mapping::new(spec, table, source.columns(), &existing)?, source })
     }
 
-    /// Writes and publishes the rows, with their watermark if the load is incremental.
-    fn publish(&mut self, table: &mut dyn Table, columns: Vec<Column>) -> Result<Summary, Error> {
+    /// Writes the rows and sets their watermark or position, without publishing either.
+    fn stage(&mut self, table: &mut dyn Table, columns: Vec<Column>) -> Result<Summary, Error> {
         let incremental = self.source.as_table().filter(|source| source.window.is_some());
         let increment = incremental.map(|source| Increment::resume(self.spec, source, table)).transpose()?;
         if self.spec.options.verify == Verify::ReadBack {
@@ -151,8 +166,7 @@ impl<'a> Load<'a> {
             source.resume(None);
         }
         self.spec.report.ensure_exact()?;
-        stream::table::advance(self.spec, table)?;
-        table.publish().map(|()| summary)
+        stream::table::advance(self.spec, table).map(|()| summary)
     }
 
     /// Writes all rows and, if the spec asks for it, reads them back.
@@ -184,7 +198,7 @@ impl<'a> Load<'a> {
     fn read_back(&mut self, table: &mut dyn SqlTable, mut summary: Summary) -> Result<Summary, Error> {
         if self.spec.options.verify == Verify::ReadBack && !summary.is_repeated {
             let difference = self.compare(table)?;
-            self.confirm(&difference, &mut summary)?;
+            self.confirm(&difference, summary.rejected_rows, &mut summary)?;
         }
         Ok(summary)
     }
@@ -202,7 +216,10 @@ impl<'a> Load<'a> {
             if gap.is_none() && self.spec.options.verify == Verify::ReadBack {
                 // The comparison reads all rows, which changes the counts that are reported.
                 let difference = self.compare(table)?;
-                gap = self.confirm(&difference, &mut summary).err().map(|_| "older rows differ");
+                gap = self
+                    .confirm(&difference, summary.rejected_rows, &mut summary)
+                    .err()
+                    .map(|_| "older rows differ");
             }
             let Some(gap) = gap else { return checkpoint.save(table).map(|()| summary) };
             progress::note(&format!("reading all rows, because {gap}"));
@@ -319,9 +336,9 @@ impl<'a> Load<'a> {
         verify::compare(&mut self.source, &mut self.mapping, table)
     }
 
-    /// Fails unless the rejected rows explain the difference.
-    fn confirm(&self, difference: &Difference, summary: &mut Summary) -> Result<(), Error> {
-        difference.ensure_match(self.spec, summary.rejected_rows)?;
+    /// Fails unless this number of rejected rows explains the difference.
+    fn confirm(&self, difference: &Difference, rejected: u64, summary: &mut Summary) -> Result<(), Error> {
+        difference.ensure_match(self.spec, rejected)?;
         (summary.is_verified, summary.data_version) = (true, Some(difference.data_version.clone()));
         Ok(())
     }
@@ -347,12 +364,12 @@ fn ensure_stored(spec: &TransferSpec, stored: u64, sent: u64) -> Result<(), Erro
     Err(Error::new(Kind::Rejected, format!("cannot write to {}: {cause}", spec.to)))
 }
 
-/// Keeps a truncated export or a wrong filter from emptying a table.
-pub(super) fn refuse_empty(spec: &TransferSpec, rows: u64) -> Result<(), Error> {
+/// Keeps a truncated export or a wrong filter from emptying a table or an index.
+pub(crate) fn refuse_empty(spec: &TransferSpec, rows: u64) -> Result<(), Error> {
     if rows > 0 || spec.options.rows != RowsMode::Replace || spec.options.allow_empty || spec.batch.is_some()
     {
         return Ok(());
     }
-    let cause = "the source is empty or has no valid rows; set `allow_empty` to empty the table";
+    let cause = "the source is empty or has no valid rows; set `allow_empty` to empty it";
     Err(Error::new(Kind::Rejected, format!("cannot replace the rows of {}: {cause}", spec.to)))
 }

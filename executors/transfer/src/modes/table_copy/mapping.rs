@@ -236,6 +236,12 @@ impl Mapping {
         self.written().map(|pair| Column { name: pair.to.name.clone(), ..pair.from.clone() }).collect()
     }
 
+    /// Returns the source's names of the columns in the destination's primary key.
+    pub(super) fn key_sources(&self) -> Vec<String> {
+        let key = self.pairs.iter().filter(|pair| pair.to.key_position.is_some());
+        key.map(|pair| pair.from.name.clone()).collect()
+    }
+
     /// Returns `true` if every written column has the same type on both sides.
     pub(super) fn is_identity(&self) -> bool {
         self.written().all(|pair| pair.converter.is_none())

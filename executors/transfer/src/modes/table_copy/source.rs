@@ -16,7 +16,7 @@ use crate::format::FileRows;
 use crate::modes::compression;
 use crate::modes::stream::Batch;
 use crate::report::Report;
-use crate::spec::options::{Lookup, Verify};
+use crate::spec::options::{Lookup, Options, Verify};
 use crate::spec::{TransferSpec, location};
 use crate::store::{Entry, Source};
 use crate::table::column::{self, Column};
@@ -181,9 +181,7 @@ impl<'a> TableSource<'a> {
         mut table: Box<dyn Table>,
         started: Option<Clock>,
     ) -> Result<TableSource<'a>, Error> {
-        if Store::of(&spec.from) == Store::of(&spec.to) {
-            table.keep_native_types();
-        }
+        keep_native_types(spec, &mut *table);
         let source_columns = columns_of(&mut *table, &spec.from)?;
         Ok(TableSource {
             spec,
@@ -365,6 +363,18 @@ impl<'a> TableSource<'a> {
         }
         Ok(*self.started.insert(started))
     }
+}
+
+/// Tells the `source` if its rows go to a store of the same kind, and which columns they do not just pass through.
+pub(crate) fn keep_native_types(spec: &TransferSpec, source: &mut dyn Table) {
+    if Store::of(&spec.from) != Store::of(&spec.to) {
+        return;
+    }
+    let Options { transforms, casts, types, .. } = &spec.options;
+    let converted = casts.iter().map(|(name, _)| name).chain(types.iter().map(|(name, _)| name));
+    let transformed = transforms.mask.iter().chain(transforms.lookups.iter().map(|lookup| &lookup.by));
+    let converted = converted.map(|name| transform::original(transforms, name).to_owned());
+    source.keep_native_types(transformed.cloned().chain(converted).collect());
 }
 
 /// Opens a table for reading. Returns `None` if the location is not a table.

@@ -167,6 +167,11 @@ pub(super) fn renamed<'n>(transforms: &'n Transforms, name: &'n str) -> &'n str 
     transforms.rename.iter().find(|(old, _)| old == name).map_or(name, |(_, new)| new)
 }
 
+/// Returns a column's name before renaming.
+pub(super) fn original<'n>(transforms: &'n Transforms, name: &'n str) -> &'n str {
+    transforms.rename.iter().find(|(_, new)| new == name).map_or(name, |(old, _)| old)
+}
+
 pub(super) fn ensure_distinct<'n>(names: impl IntoIterator<Item = &'n str>) -> Result<(), Error> {
     let mut seen = HashSet::new();
     match names.into_iter().find(|name| !seen.insert(*name)) {
@@ -179,12 +184,10 @@ pub(super) fn ensure_distinct<'n>(names: impl IntoIterator<Item = &'n str>) -> R
 pub(super) fn source_columns(transforms: &Transforms, columns: &[Column]) -> Vec<Column> {
     let is_added = |name: &str| transforms.add.iter().any(|(added, _)| added == name);
     let is_looked_up = |name: &String| transforms.lookups.iter().any(|lookup| lookup.take.contains(name));
-    let old = |name: &str| {
-        transforms.rename.iter().find(|(_, new)| new == name).map_or(name, |(old, _)| old).to_owned()
-    };
     let kept = columns.iter().filter(|column| !is_added(&column.name));
-    let mut sources: Vec<Column> =
-        kept.map(|column| Column { name: old(&column.name), ..column.clone() }).collect();
+    let mut sources: Vec<Column> = kept
+        .map(|column| Column { name: original(transforms, &column.name).to_owned(), ..column.clone() })
+        .collect();
     for other in transforms.drop.iter().chain(transforms.lookups.iter().map(|lookup| &lookup.by)) {
         if !sources.iter().any(|column| column.name == *other) {
             sources.push(Column::text(other));

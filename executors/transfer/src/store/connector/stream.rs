@@ -7,12 +7,12 @@ use crate::error::Error;
 use crate::table::Deletions;
 
 impl Connector {
-    /// Returns the position at which the stream ends now, without reading it.
-    pub(crate) fn position(&mut self) -> Result<String, Error> {
+    /// Returns the position at which the stream ends now, without reading it, and the stream's ID if it has one.
+    pub(crate) fn position(&mut self) -> Result<(String, Option<String>), Error> {
         self.require(Capability::Stream, "`changes`")?;
         self.require_reading()?;
         self.exchange("read", |process| match process.call(Request::Position)? {
-            Reply::Position { position } => Ok(position),
+            Reply::Position { position, stream_id } => Ok((position, stream_id)),
             _ => Err(process.unexpected()),
         })
     }
@@ -39,9 +39,11 @@ impl Connector {
 
     /// Adds deletions to the open load.
     pub(super) fn delete(&mut self, deletions: &Deletions) -> Result<(), Error> {
-        deletions.keys.chunks(FRAME_ROWS).try_for_each(|keys| {
-            self.require(Capability::Delete, "deletions")?;
-            self.run("write to", Request::Delete { keys: keys.to_vec() })
-        })
+        // Otherwise the stream would get stuck at its first deletion.
+        if !deletions.columns.is_empty() {
+            self.require(Capability::Delete, "deletions, which merging a stream requires")?;
+        }
+        let mut frames = deletions.keys.chunks(FRAME_ROWS);
+        frames.try_for_each(|keys| self.run("write to", Request::Delete { keys: keys.to_vec() }))
     }
 }

@@ -27,7 +27,7 @@ pub(super) fn poll(poller: &Messages, dir: &Path) -> Result<Batch<Position>, Err
     let location = &poller.location;
     let (connection, topic) = Connection::of_location(dir, location)?;
     let name = location.split('/').nth(2).unwrap_or_default();
-    let end = Connector::open("kafka", name, &connection, topic, None)?.position()?;
+    let (end, _) = Connector::open("kafka", name, &connection, topic, None)?.position()?;
     let failed = |cause: String| Error::invalid(format!("cannot poll {location}: {cause}"));
     let end = serde_json::from_str(&end).map_err(|error| failed(format!("invalid position: {error}")))?;
     advance(poller.state(), end).map_err(failed)

@@ -7,7 +7,7 @@ use std::process::Stdio;
 
 use anyhow::{Result, ensure};
 
-use super::{Fixture, conformance};
+use super::{Fixture, changes, conformance};
 use crate::support::{PrivateCa, wait_for};
 use server::Cassandra;
 
@@ -25,7 +25,7 @@ const ALL_VALUES: &str = r#"INSERT INTO typed (id, seq, shared, a, b, flag, day,
 
 #[test]
 fn tables_are_read_and_merged() -> Result<()> {
-    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    let Some(fixture) = changes::replica_set()? else { return Ok(()) };
     let Some(cassandra) = Cassandra::start(&fixture)? else { return Ok(()) };
     conformance::check(&fixture, "cassandra", "wide")?;
     token_ranges_cover_each_row_once(&fixture)?;
@@ -34,6 +34,7 @@ fn tables_are_read_and_merged() -> Result<()> {
     null_clears_values_without_needless_tombstones(&fixture, &cassandra)?;
     rows_and_schema_are_checked_before_any_change(&fixture, &cassandra)?;
     loads_are_incremental_in_both_directions(&fixture, &cassandra)?;
+    stream_deletes_rows_and_advances_only_when_verified(&fixture, &cassandra)?;
     killed_loads_leave_nothing_missing_or_duplicated(&fixture, &cassandra)?;
     connections_are_checked(&fixture, &cassandra)
 }
@@ -164,6 +165,28 @@ fn loads_are_incremental_in_both_directions(fixture: &Fixture, cassandra: &Cassa
     fixture.ensure_equal("events", "copied")?;
     cassandra.cql("TRUNCATE events")?;
     load(21).map(drop)
+}
+
+fn stream_deletes_rows_and_advances_only_when_verified(
+    fixture: &Fixture,
+    cassandra: &Cassandra,
+) -> Result<()> {
+    let options = format!("{MERGE}changes true\nrename _id=id");
+    let copy = || fixture.copy("mongodb://docs/a", "cassandra://wide/followed", &options);
+    fixture.python("db.a.insert_many([{'_id': n, 'n': n} for n in (1, 2)])")?;
+    copy()?.expect(0, "")?;
+    fixture.python("db.a.delete_one({'_id': 1})")?;
+    copy()?.expect(0, "1 deleted")?;
+    ensure!(cassandra.cql("SELECT * FROM followed")? == "2 2");
+    // An empty table keeps its position.
+    fixture.python("db.a.delete_one({'_id': 2})")?;
+    copy()?.expect(0, "1 deleted")?;
+    copy()?.expect(0, "is empty, but")?;
+
+    cassandra.cql("UPDATE followed USING TIMESTAMP 9000000000000000 SET n = 0 WHERE id = 3")?;
+    fixture.python("db.a.insert_one({'_id': 3, 'n': 3})")?;
+    copy()?.expect(79, "1 rows are missing")?;
+    copy()?.expect(79, "1 rows are missing").map(drop)
 }
 
 fn killed_loads_leave_nothing_missing_or_duplicated(fixture: &Fixture, cassandra: &Cassandra) -> Result<()> {

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::{Fixture, kill_when};
 use crate::databases::servers::Databases;
 use crate::search::server::{Product, SearchServer};
-use crate::support::wait_for;
+use crate::support::{Run, wait_for};
 
 const CHANGES: &str = "rows merge\nchanges true";
 
@@ -76,6 +76,56 @@ fn every_kind_of_change_reaches_every_kind_of_destination() -> Result<()> {
     fixture
         .python("assert list(db.b.find().sort('_id')) == list(db.a.find({'n': {'$gte': 0}}).sort('_id'))")
         .map(drop)
+}
+
+#[test]
+fn transformations_do_not_depend_on_the_rest_of_a_batch() -> Result<()> {
+    let Some(fixture) = replica_set()? else { return Ok(()) };
+    fixture.workspace.write("spec/mask_key", "secret")?;
+    fixture.workspace.write("lands.csv", "code,land\n1,NL\n")?;
+    let transforms =
+        "mask mail\nmask_key key\nlookup $DIR/lands.csv\nby code\ntake land\ndrop note\nexact true";
+    let copy = || fixture.copy("mongodb://docs/a", "mongodb://docs/b", &format!("{CHANGES}\n{transforms}"));
+    let insert = |id: u32| {
+        format!("db.a.insert_one({{'_id': {id}, 'mail': 'a@b', 'code': 1, 'note': '', 'n': Int64(1)}})")
+    };
+    let delete = |id: u32| format!("db.a.delete_one({{'_id': {id}}})");
+    for change in [
+        [insert(1), insert(2), insert(3)].join("; "),
+        [insert(4), delete(2)].join("; "),
+        delete(3),
+        "db.other.insert_one({})".to_owned(),
+    ] {
+        fixture.python(&change)?;
+        copy()?.expect(0, "")?;
+    }
+    fixture.python(
+        "one, other = db.b.find({}, {'_id': 0})
+        assert one == other and one['land'] == 'NL' and type(one['n']) is Int64, (one, other)
+        db.b.delete_many({})",
+    )?;
+    copy()?.expect(79, "is empty, but")?;
+    let by_value = fixture.copy(
+        "mongodb://docs/a",
+        "mongodb://docs/c",
+        &format!("{CHANGES}\nrename _id=old\nrename n=_id"),
+    )?;
+    by_value.expect(64, "its primary key is not the key of the source").map(drop)
+}
+
+#[test]
+fn repeated_append_is_compared_again() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.sql("CREATE TABLE a (n int PRIMARY KEY); INSERT INTO a VALUES (1), (2)")?;
+    let append = || {
+        let mut command =
+            fixture.command("pg://crm/a", "mongodb://docs/a", "rows append\nverify read_back")?;
+        Run::of(command.env("BERTH_RUN_ID", "1"))
+    };
+    append()?.expect(0, "")?;
+    append()?.expect(0, "")?.expect_output("rows", 0)?;
+    fixture.python("db.a.delete_one({})")?;
+    append()?.expect(79, "1 rows are missing").map(drop)
 }
 
 #[test]

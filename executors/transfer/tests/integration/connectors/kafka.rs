@@ -11,6 +11,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::{Fixture, kill_when};
+use crate::search::server::{Product, SearchServer};
 use crate::support::{PrivateCa, Run, Workspace, random_bytes, wait_for};
 use broker::Broker;
 
@@ -20,11 +21,14 @@ type Case = fn(&Fixture, &Broker) -> Result<()>;
 
 #[test]
 fn transfers_with_kafka() -> Result<()> {
-    let cases: [(&str, Case); 12] = [
+    let cases: [(&str, Case); 15] = [
         ("committed", only_committed_records_are_appended_once),
         ("merge", merge_keeps_the_latest_record_and_applies_tombstones),
         ("malformed", malformed_records_are_skipped_only_with_bad_rows),
         ("lost", lost_position_is_an_error_until_the_table_is_dropped),
+        ("renamed", renamed_connection_continues_at_the_position),
+        ("shared", position_ends_only_with_the_rows),
+        ("index", topics_share_an_index),
         ("files", files_continue_after_the_newest_position),
         ("batches", large_range_is_committed_in_batches),
         ("killed reads", killed_reads_leave_nothing_missing_or_duplicated),
@@ -101,8 +105,11 @@ fn merge_keeps_the_latest_record_and_applies_tombstones(fixture: &Fixture, broke
     copy()?.expect(0, "1 deleted")?.expect_output("rows", 2)?;
     ensure!(users()? == "a2 d1x");
 
+    // This fails before the first tombstone.
+    broker.call(&json!(["create", "alive", 1]))?;
+    broker.send("alive", &numbered(0..1, 1))?;
     fixture.sql("CREATE TABLE by_n (n bigint PRIMARY KEY)")?;
-    let by_value = fixture.copy("kafka://bus/users", "pg://crm/by_n", "rows merge\nnew_columns ignore")?;
+    let by_value = fixture.copy("kafka://bus/alive", "pg://crm/by_n", "rows merge\nnew_columns ignore")?;
     by_value.expect(64, "its primary key is not the key of the source").map(drop)
 }
 
@@ -153,11 +160,56 @@ fn lost_position_is_an_error_until_the_table_is_dropped(fixture: &Fixture, broke
     ensure_numbers(fixture, "short", 20)
 }
 
+fn renamed_connection_continues_at_the_position(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    broker.connect_as(&fixture.workspace, "renamed")?;
+    broker.call(&json!(["create", "moved", 1]))?;
+    for (n, connection) in (0..).zip(["bus", "renamed", "bus"]) {
+        broker.send("moved", &numbered(n..n + 1, 1))?;
+        let from = format!("kafka://{connection}/moved");
+        fixture.copy(&from, "pg://crm/moved", "rows append\ndrop _offset")?.expect(0, "")?;
+    }
+    ensure_numbers(fixture, "moved", 3)
+}
+
+fn position_ends_only_with_the_rows(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    let copy = || fixture.copy("kafka://bus/shared", "pg://crm/shared", "rows append\nnew_columns ignore");
+    let merge = || fixture.copy("pg://crm/seed", "pg://crm/shared", "rows merge\nnewer_by n")?.expect(0, "");
+    broker.call(&json!(["create", "shared", 1]))?;
+    broker.send("shared", &numbered(1..3, 1))?;
+    fixture.sql("CREATE TABLE seed (n bigint PRIMARY KEY); INSERT INTO seed VALUES (0)")?;
+    merge()?;
+    copy()?.expect(0, "")?;
+    // This ends the watermark, but not the position.
+    fixture.sql("VACUUM FULL shared")?;
+    merge()?;
+    copy()?.expect(0, "was rewritten or created again")?.expect_output("rows", 0)?;
+
+    fixture.sql("DROP TABLE shared")?;
+    fixture.copy("pg://crm/seed", "pg://crm/shared", "rows append")?.expect(0, "")?;
+    copy()?.expect(0, "")?;
+    ensure_numbers(fixture, "shared", 3)?;
+    fixture.sql("DELETE FROM shared")?;
+    copy()?.expect(0, "is empty, but")?.expect_output("rows", 0).map(drop)
+}
+
+fn topics_share_an_index(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    let Some(search) = SearchServer::start(Product::OpenSearch)? else { return Ok(()) };
+    fixture.workspace.connect("search", &search.connection(""))?;
+    for topic in ["eu", "us"] {
+        broker.call(&json!(["create", topic, 1]))?;
+        broker.send(topic, &numbered(0..2, 1))?;
+        fixture.copy(&format!("kafka://bus/{topic}"), "es://search/clicks", "rows append")?.expect(0, "")?;
+    }
+    ensure!(search.count("clicks", "*")? == 4);
+    let by_value = fixture.copy("kafka://bus/eu", "es://search/by_n", "rows merge\nid n")?;
+    by_value.expect(64, "is not the key of the source; remove `id`").map(drop)
+}
+
 fn files_continue_after_the_newest_position(fixture: &Fixture, broker: &Broker) -> Result<()> {
     broker.call(&json!(["create", "logs", 2]))?;
     for round in 0..3 {
         broker.send("logs", &numbered(round * 10..round * 10 + 10, 2))?;
-        for to in ["$DIR/lake/", "$DIR/lake/part.csv.gz", "$DIR/parquet/part.parquet"] {
+        for to in ["$DIR/lake/", "$DIR/lake/part.csv.gz", "$DIR/parquet/part.parquet", "$DIR/logs.parquet/"] {
             fixture.copy("kafka://bus/logs", to, "verify read_back")?.expect(0, "")?;
         }
         if round == 1 {
@@ -173,8 +225,20 @@ fn files_continue_after_the_newest_position(fixture: &Fixture, broker: &Broker) 
         assert lines == [list(range(n, n + 10)) for n in (0, 10, 20)], lines
         rows = [row for f in glob.glob('lake/part-*.csv.gz') for row in csv.DictReader(gzip.open(f, 'rt'))]
         assert sorted(int(row['n']) for row in rows) == list(range(30))
-        assert sorted(pq.read_table('parquet')['n'].to_pylist()) == list(range(30))";
-    fixture.python(check).map(drop)
+        assert sorted(pq.read_table('parquet')['n'].to_pylist()) == list(range(30))
+        assert sorted(pq.read_table('logs.parquet')['n'].to_pylist()) == list(range(30))";
+    fixture.python(check)?;
+
+    // A missing file is not written again with fewer records than its position file promises.
+    let longer = "import json, os
+        path = 'lake/_positions/logs.ndjson/0000000003.json'
+        claim = json.load(open(path))
+        end = json.loads(claim['end'])
+        end['offsets'][0] += 5
+        json.dump({**claim, 'end': json.dumps(end)}, open(path, 'w'))
+        os.remove('lake/logs-0000000003.ndjson')";
+    fixture.python(longer)?;
+    fixture.copy("kafka://bus/logs", "$DIR/lake/", "")?.expect(69, "partition 0 had reached offset").map(drop)
 }
 
 fn large_range_is_committed_in_batches(fixture: &Fixture, broker: &Broker) -> Result<()> {
@@ -184,12 +248,15 @@ fn large_range_is_committed_in_batches(fixture: &Fixture, broker: &Broker) -> Re
     // Even when compressed, this is larger than a fetch.
     let noise: String = random_bytes(400_000).iter().map(|byte| format!("{byte:02x}")).collect();
     broker.send("large", &json!([[0, "0", json!({ "noise": noise }).to_string()]]))?;
+    broker.send("large", &numbered(0..1, 1))?;
+    fixture.copy("kafka://bus/large", "pg://crm/large", "rows merge")?.expect(0, "")?;
+    broker.call(&json!(["grow", "large", 2]))?;
     broker.send("large", &numbered(0..5, 1))?;
     broker.send("large", &tombstones.collect())?;
     broker.send("large", &numbered(3..8, 1))?;
     // Two keys are in both batches.
     let copy = fixture.copy("kafka://bus/large", "pg://crm/large", "rows merge")?;
-    copy.expect(0, "400 deleted")?.expect_output("rows", 10)?;
+    copy.expect(0, "400 deleted")?.expect(0, "a key that has moved")?.expect_output("rows", 10)?;
     ensure_numbers(fixture, "large", 8)
 }
 

@@ -44,7 +44,11 @@ impl Broker {
 
     /// Creates the connection `bus`.
     pub(crate) fn connect(&self, workspace: &Workspace) -> Result<()> {
-        workspace.connect("bus", &format!("kind=kafka\nauth=anonymous\nendpoint=127.0.0.1:{}\n\n", self.port))
+        self.connect_as(workspace, "bus")
+    }
+
+    pub(super) fn connect_as(&self, workspace: &Workspace, name: &str) -> Result<()> {
+        workspace.connect(name, &format!("kind=kafka\nauth=anonymous\nendpoint=127.0.0.1:{}\n\n", self.port))
     }
 
     /// Runs a command of `Broker.java`.
