@@ -84,6 +84,8 @@ fn check_transfer(transfer: &Transfer) -> Checked {
             number(format_args!("transfer.{name}"), &value.to_string(), bounds)?;
         }
     }
+    let names = transfer.options.iter().map(|(name, _)| name);
+    distinct("transfer", names.filter(|name| bounds_of(name, &TRANSFER_NUMBERS).is_some()))?;
     no_error("transfer.lookup", transfer.lookups().find_map(Transfer::location_error))?;
     no_error("transfer", transfer.check_options().err().map(|error| error.message))
 }
