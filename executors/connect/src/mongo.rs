@@ -149,6 +149,9 @@ impl Connector for Mongo {
                 {
                     Some((index, Some(text))) => row[index] = text,
                     _ if !mapped => return Err(column_changed(name.as_str())),
+                    Some((index, None)) if name.as_str() == ID && value.as_object_id().is_some() => {
+                        row[index] = value.as_object_id().map(|id| id.to_hex());
+                    }
                     // A value of another type must not compare as equal.
                     Some((index, None)) => row[index] = Some(format!("{value:?}")),
                     None => {}

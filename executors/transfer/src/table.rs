@@ -256,7 +256,9 @@ impl Import {
             |why: &str| Error::new(Kind::Rejected, format!("cannot merge into {location}: {why}"));
         if self.rows == RowsMode::Merge {
             if key.is_empty() {
-                return Err(unmergeable("it has no primary key"));
+                return Err(unmergeable(
+                    "it has no primary key; create the table with one, or use `rows: replace`",
+                ));
             }
             if let Some(name) =
                 key.iter().find(|name| self.columns.iter().all(|column| column.name != **name))

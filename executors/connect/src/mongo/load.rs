@@ -12,6 +12,7 @@ use mongodb::sync::{Collection, Database};
 
 use super::checkpoints::{self, CheckpointStore};
 use super::client::{Databases, failure};
+use super::schema::OBJECT_ID;
 use super::{ID, value};
 use crate::server::{self, Load, Result};
 
@@ -45,10 +46,18 @@ impl Staging {
     pub(super) fn create(
         databases: &Databases,
         destination: &str,
-        columns: Vec<Column>,
+        mut columns: Vec<Column>,
         mode: Mode,
     ) -> Result<Staging> {
-        let (database, encoder) = (&databases.own, Encoder::new(columns, mode)?);
+        let database = &databases.own;
+        let text_id = columns.iter_mut().find(|column| column.name == ID && column.kind == Type::Text);
+        // Other stores keep an ObjectId as text, which would not match the document that it came from.
+        if let Some(id) = text_id.filter(|_| mode != Mode::Replace)
+            && has_only_object_ids(database, destination)?
+        {
+            id.native_type = Some(OBJECT_ID.to_owned());
+        }
+        let encoder = Encoder::new(columns, mode)?;
         let existing = catalog_entry(database, destination)?;
         if let Some(entry) = &existing {
             ensure_writable(database, entry, mode)?;
@@ -238,6 +247,16 @@ impl Drop for Staging {
             let _ = self.collection.drop().run();
         }
     }
+}
+
+/// Returns `true` if a collection has documents, and all their IDs are ObjectIds. The index is ordered by type.
+fn has_only_object_ids(database: &Database, name: &str) -> Result<bool> {
+    let collection = database.collection::<Document>(name);
+    let is_object_id = |order: i32| {
+        let found = collection.find_one(doc! {}).sort(doc! { ID: order }).projection(doc! { ID: 1 }).run();
+        Ok(found.map_err(failure)?.is_some_and(|document| document.get_object_id(ID).is_ok()))
+    };
+    Ok(is_object_id(1)? && is_object_id(-1)?)
 }
 
 /// Rejects a destination that would not keep the documents, or would lose its definition.

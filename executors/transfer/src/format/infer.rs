@@ -3,6 +3,7 @@
 
 use serde_json::value::RawValue;
 
+use super::json::extended;
 use crate::table::column::Kind;
 use crate::table::value::time::Moment;
 
@@ -32,20 +33,21 @@ pub(super) struct Inference {
 impl Inference {
     pub(super) fn add_csv(&mut self, text: &str) {
         self.has_strings = true;
+        // Without a sign after the `e`, it is more likely a code, such as `12e4`.
+        let has_exponent = ["e-", "e+", "E-", "E+"].iter().any(|mark| text.contains(mark));
+        let expanded = expand(text).filter(|_| has_exponent);
+        let text = expanded.as_deref().unwrap_or(text);
         self.widen(literal(text).or_else(|| time(text)).unwrap_or(TEXT), text);
     }
 
     pub(super) fn add_json(&mut self, value: &RawValue) {
-        let text = value.get();
+        let text = &*extended::plain(value.get());
         if let Some(content) = text.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')) {
             self.has_strings = true;
             self.widen(time(content).unwrap_or(TEXT), content);
         } else if text != "null" {
             self.has_others = true;
-            // JSON writers give very small and very large numbers an exponent.
-            let expanded = text.contains(['e', 'E']).then(|| text.parse::<f64>().ok()).flatten();
-            let expanded =
-                expanded.map(|number| number.to_string()).filter(|plain| is_same_number(plain, text));
+            let expanded = expand(text);
             let text = expanded.as_deref().unwrap_or(text);
             self.widen(literal(text).unwrap_or(Kind::Json), text);
         }
@@ -79,15 +81,17 @@ impl Inference {
     }
 }
 
-/// Returns `true` if a number has the same significant digits as the double that it was parsed into.
-fn is_same_number(plain: &str, text: &str) -> bool {
+/// Writes a number without its exponent, if it has one and a double holds all its digits.
+fn expand(text: &str) -> Option<String> {
+    let (mantissa, _) = text.split_once(['e', 'E']).filter(|(mantissa, _)| literal(mantissa).is_some())?;
+    let plain = text.parse::<f64>().ok()?.to_string();
     let significant = |number: &str| number.replace(['-', '.'], "").trim_matches('0').to_owned();
-    text.split(['e', 'E']).next().is_some_and(|mantissa| significant(mantissa) == significant(plain))
+    (significant(mantissa) == significant(&plain)).then_some(plain)
 }
 
 /// Returns the type of a Boolean, or of a number without an exponent, in JSON's syntax.
 fn literal(text: &str) -> Option<Kind> {
-    if matches!(text, "true" | "false") {
+    if matches!(text, "true" | "false" | "True" | "False" | "TRUE" | "FALSE") {
         return Some(Kind::Bool);
     }
     let digits = text.strip_prefix('-').unwrap_or(text);
@@ -120,7 +124,9 @@ mod tests {
         for (values, expected) in [
             (&["1", "-9223372036854775808"][..], Kind::Int(8)),
             (&["1", "9223372036854775808", "0.50"], Kind::Decimal(Some((38, 2)))),
-            (&["true", "false"], Kind::Bool),
+            (&["true", "False"], Kind::Bool),
+            (&["0.5", "1e-07"], Kind::Decimal(Some((38, 7)))),
+            (&["1", "12e4"], TEXT),
             (&["2026-01-31"], Kind::Date),
             (&["2026-01-31T02:00:00Z", "2026-01-31 02:00:00.5+01"], Kind::TimestampTz(6)),
             (&["2026-01-31 02:00:00", "2026-01-31 02:00:00Z"], TEXT),

@@ -8,6 +8,7 @@ use serde_json::value::RawValue;
 
 use crate::table::column::{Column, Kind};
 
+pub(crate) mod extended;
 mod splitter;
 mod writer;
 
@@ -86,13 +87,14 @@ impl<'de> Visitor<'de> for ObjectVisitor {
 pub(super) fn read_value(column: &Column, value: &RawValue) -> Result<Option<String>, String> {
     match value.get() {
         text if column.kind == Kind::Json => Ok(Some(text.to_owned())),
-        _ => read_scalar(value),
+        text => read_scalar(text),
     }
 }
 
-/// Returns the content of a string, `None` for `null`, and the JSON text of any other value.
-fn read_scalar(value: &RawValue) -> Result<Option<String>, String> {
-    match value.get() {
+/// Returns the content of a string, `None` for `null`, and the JSON text of any other value. A scalar of Extended
+/// JSON counts as the string or number in it.
+pub(crate) fn read_scalar(text: &str) -> Result<Option<String>, String> {
+    match &*extended::plain(text) {
         "null" => Ok(None),
         text if text.starts_with('"') => {
             serde_json::from_str(text).map_err(|_| "a string has an unpaired surrogate escape".to_owned())

@@ -106,6 +106,11 @@ impl Column {
         self.native_type_in("pg").is_none()
     }
 
+    /// Returns `true` for a connector's JSON column, which is how it presents a field with values of several types.
+    pub(crate) fn has_mixed_types(&self) -> bool {
+        self.kind == Kind::Json && self.native_type_in("connector").is_some()
+    }
+
     pub(crate) fn is_computed(&self) -> bool {
         self.generated == Some(Generated::Computed)
     }

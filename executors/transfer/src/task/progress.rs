@@ -40,6 +40,13 @@ pub fn note(text: &str) {
     send(&json!({ "note": text }).to_string());
 }
 
+/// Reports a status message that also belongs in the log.
+#[expect(clippy::print_stderr, reason = "stderr is the task's log")]
+pub(crate) fn notice(text: &str) {
+    eprintln!("{text}");
+    note(text);
+}
+
 /// Reports the final status as one short line followed by a hint. It is stored with the task's result.
 pub fn final_status(text: &str, hint: &str) {
     note(&(one_line(text) + hint));

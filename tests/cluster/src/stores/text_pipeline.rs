@@ -21,14 +21,15 @@ const DAY: &str = "2026-01-31";
 
 /// Writes a tenant's crawl and articles. The arguments are its name, its number of pages and MongoDB's address.
 const CREATE_SOURCES: &str = r#"
-import datetime, pymongo, sys, zipfile
+import bson, datetime, pymongo, sys, zipfile
 tenant, count, address = sys.argv[1], int(sys.argv[2]), sys.argv[3]
 with zipfile.ZipFile(f'{tenant}.zip', 'w') as crawl:
     for n in range(count):
         crawl.writestr(f'{n}.html', f'<html lang="en"><title>Page {n}</title><script>track()</script>'
             f'<article><p>The harbor of {tenant} has berth number {n}.</p></article></html>')
 pymongo.MongoClient(address)[tenant].articles.insert_many(
-    {'path': f'{n}.html', 'author_id': n % 2, 'tags': [tenant, 'port'], 'published': datetime.datetime(2026, 1, 1)}
+    {'path': f'{n}.html', 'author_id': n % 2, 'tags': [tenant, 'port'], 'published': datetime.datetime(2026, 1, 1),
+        'review': {'_id': bson.ObjectId(), 'at': datetime.datetime(1969, 1, 1)}}
     for n in range(count))
 "#;
 
@@ -178,8 +179,12 @@ fn three_tenants_get_their_own_indexes_despite_a_node_crash() {
         ensure!(join.is_some_and(|join| join["attempts"][1]["node"] == "b"), "{shown:#}");
 
         // The shortest way from a collection to an index, as in the MongoDB guide.
-        berth(&["cp", "mongodb://docs/articles", "solr://solr/articles"])?;
-        ensure!(stores.solr.get("/solr/articles/select?q=tags:port")?["response"]["numFound"] == 40);
+        berth(&["cp", "mongodb://docs/articles", "articles.parquet"])?;
+        for from in ["mongodb://docs/articles", "articles.parquet"] {
+            berth(&["cp", from, "solr://solr/articles", "--id", "_id", "--read-back"])?;
+            let found = stores.solr.get("/solr/articles/select?q=tags:port")?["response"].take();
+            ensure!(found["numFound"] == 40 && found["docs"][0]["review._id"].is_string(), "{found}");
+        }
         Ok(())
     });
 }

@@ -6,6 +6,8 @@ use std::fmt;
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
+use crate::format::json::extended;
+
 /// Maximum nesting of arrays and objects, which bounds recursion.
 const MAX_DEPTH: usize = 64;
 
@@ -64,6 +66,20 @@ impl Json {
         match text {
             "true" | "false" => Some(Json::Bool(text == "true")),
             _ => Decimal::parse(text).map(|_| Json::Number(text.to_owned())),
+        }
+    }
+
+    /// Replaces the scalars of Extended JSON, at any depth, with plain strings and numbers.
+    pub(super) fn unwrap_extended(&mut self) {
+        match self {
+            Json::Object(members) if matches!(&members[..], [(name, _)] if name.starts_with('$')) => {
+                if let Ok(plain) = Json::parse(&extended::plain(&self.to_string())) {
+                    *self = plain;
+                }
+            }
+            Json::Object(members) => members.iter_mut().for_each(|(_, value)| value.unwrap_extended()),
+            Json::Array(items) => items.iter_mut().for_each(Json::unwrap_extended),
+            Json::Null | Json::Bool(_) | Json::Number(_) | Json::String(_) => {}
         }
     }
 

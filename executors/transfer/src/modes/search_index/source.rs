@@ -106,6 +106,7 @@ impl Collector<'_, '_> {
             let text = String::from_utf8_lossy(&text);
             let mut document = Json::parse(&text).map_err(|reason| (text.into_owned(), reason))?;
             encode_bytes(&mut document, &columns);
+            document.unwrap_extended();
             Ok::<_, (String, String)>(document)
         };
         for row in table.deleted_rows() {
@@ -166,7 +167,11 @@ impl Collector<'_, '_> {
                 format::Record::Malformed { text, error } => Err((text, error)),
             };
             match members {
-                Ok(members) => {
+                Ok(mut members) => {
+                    // The documents of another index are copied as they are.
+                    if !self.spec.is_staged {
+                        members.iter_mut().for_each(|(_, value)| value.unwrap_extended());
+                    }
                     let document = Json::Object(transformer.apply(members)?);
                     self.add(format!("{path}, line {}", file.line()), document, !file.is_json())?;
                 }
@@ -236,7 +241,9 @@ fn take_id(scope: Option<&str>, key: &[String], document: &mut Json) -> Result<O
         && let Some(at) = members.iter().position(|(name, _)| name == ID_FIELD)
     {
         if key != [ID_FIELD] {
-            return Err(format!("the field `{ID_FIELD}` is reserved; set `id: {ID_FIELD}`, or use `rename`"));
+            return Err(format!(
+                "the field `{ID_FIELD}` is reserved; set `id: {ID_FIELD}`, or use `rename` or `drop`"
+            ));
         }
         members.remove(at);
     }

@@ -370,6 +370,7 @@ pub(crate) fn refuse_empty(spec: &TransferSpec, rows: u64) -> Result<(), Error> 
     {
         return Ok(());
     }
-    let cause = "the source is empty or has no valid rows; set `allow_empty` to empty it";
+    let cause =
+        "the source is empty or has no valid rows; see any bad-rows.csv, or set `allow_empty` to empty it";
     Err(Error::new(Kind::Rejected, format!("cannot replace the rows of {}: {cause}", spec.to)))
 }

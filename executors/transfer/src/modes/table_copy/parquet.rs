@@ -1,5 +1,6 @@
 //! Parquet files as tables. A connector parses and writes them, in a temporary directory.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Component, Path};
 
@@ -24,7 +25,10 @@ pub(super) fn open(spec: &TransferSpec) -> Result<Box<dyn Table>, Error> {
     let (source, dir) = (location::source(spec)?, export::temp_dir()?);
     let entries = file::list_files(spec, &*source)?;
     let mut meter = Meter::new(Some(entries.iter().map(|entry| entry.size).sum()), spec.options.rate);
+    let mut partitions = BTreeSet::new();
     for entry in entries {
+        partitions
+            .extend(entry.path.rsplit('/').skip(1).filter_map(|dir| Some(dir.split_once('=')?.0.to_owned())));
         // An object's name can contain `..`.
         if !Path::new(&entry.path).components().all(|part| matches!(part, Component::Normal(_))) {
             return Err(Error::invalid(format!(
@@ -40,7 +44,13 @@ pub(super) fn open(spec: &TransferSpec) -> Result<Box<dyn Table>, Error> {
             &mut created.map_err(export::temp_error)?,
         )?;
     }
-    Ok(Box::new(Connector::parquet_files(dir, &location::masked(&spec.from))))
+    let mut table = Connector::parquet_files(dir, &location::masked(&spec.from));
+    let columns = table.columns()?.unwrap_or_default();
+    for name in partitions.iter().filter(|name| columns.iter().all(|column| column.name != **name)) {
+        let reason = "it exists only in the names of directories; load them one by one, with `add`";
+        spec.report.skipped(format_args!("column `{name}`"), reason);
+    }
+    Ok(Box::new(table))
 }
 
 /// Opens the Parquet files at the location of a `lookup`, to which the transfer's filters do not apply.

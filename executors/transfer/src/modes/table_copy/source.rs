@@ -235,8 +235,12 @@ impl<'a> TableSource<'a> {
         Ok(TableRead { bytes, watermark })
     }
 
-    /// Makes the next read start at this load's entry in `watermarks`, and returns the key of that entry.
+    /// Makes the next read start at this load's entry in `watermarks`, and returns the key of that entry, which is
+    /// empty unless the load is incremental.
     pub(super) fn resume_from(&mut self, watermarks: &BTreeMap<String, String>) -> Result<String, Error> {
+        if self.window.is_none() {
+            return Ok(String::new());
+        }
         let load_id = incremental::load_id(self.spec, self.columns())?;
         if let Some((value, older)) = watermarks.get(&load_id).and_then(|entry| entry.split_once(';')) {
             self.resume(Some(value));

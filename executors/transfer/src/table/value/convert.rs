@@ -14,6 +14,7 @@ use super::time::{self, Moment};
 use super::{json, parse_bool, parse_uuid};
 use crate::error::Error;
 use crate::format::edm;
+use crate::format::json::read_scalar;
 use crate::table::column::{Column, Kind, Restriction};
 use crate::table::rows;
 
@@ -104,6 +105,13 @@ impl Converter {
             (Some(from), None) if self.to.kind == Kind::Json => super::array_to_json(value, from)
                 .map(Some)
                 .ok_or(Loss::invalid("has bounds that JSON cannot express")),
+            (None, None) if self.from.has_mixed_types() && self.to.kind != Kind::Json => {
+                match read_scalar(value) {
+                    Ok(Some(content)) => self.scalar(&content, Kind::Text(None), self.to.kind),
+                    Ok(None) => Ok(None),
+                    Err(_) => Err(Loss::invalid("is not valid Unicode")),
+                }
+            }
             _ => self.scalar(value, self.from.kind, self.to.kind),
         };
         converted.map_err(|loss| self.explain(value, loss))

@@ -226,3 +226,13 @@ fn authenticates_and_verifies_the_server() -> Result<()> {
     copy(&PrivateCa::new()?.setting(), "p@ss:/")?.expect(69, "certificate")?;
     copy("tls=require\n", "p@ss:/")?.expect(0, "").map(drop)
 }
+
+#[test]
+fn other_stores_get_plain_values_and_can_be_merged_back() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.python("db.a.insert_many([{'zip': '01234'}, {'zip': 12345}])")?;
+    fixture.copy("mongodb://docs/a", "pg://crm/a", "types zip=text\nverify read_back")?.expect(0, "")?;
+    ensure!(fixture.sql("SELECT string_agg(zip, ' ' ORDER BY zip) FROM a")? == "01234 12345");
+    fixture.copy("pg://crm/a", "mongodb://docs/a", "rows merge\nverify read_back")?.expect(0, "")?;
+    fixture.python("assert [type(d['_id']) for d in db.a.find()] == [ObjectId] * 2").map(drop)
+}

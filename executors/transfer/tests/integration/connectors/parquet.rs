@@ -67,6 +67,8 @@ fn import_reads_a_directory_with_nested_and_unsigned_values() -> Result<()> {
     fixture.python("pq.write_table(pa.table({'late': ['x'], 'id': [9]}), 'in/other.parquet')")?;
     copy("cast at=round\nnew_columns add")?.expect(0, "")?.expect_output("rows", 5)?;
     ensure!(fixture.sql("SELECT concat_ws('|', id, late, label) FROM t WHERE late IS NOT NULL")? == "9|x");
+    fixture.python("pq.write_to_dataset(pa.table({'n': [1], 'day': ['a']}), 'days.parquet', ['day'])")?;
+    fixture.copy("$DIR/days.parquet/", "pg://crm/days", "exact true")?.expect(79, "column `day`")?;
     fixture.workspace.sh("head -c 100 in/0.parquet > in/other.parquet")?;
     copy("cast at=round")?.expect(79, "other.parquet").map(drop)
 }

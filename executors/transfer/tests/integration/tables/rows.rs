@@ -83,6 +83,11 @@ fn missing_table_gets_types_that_hold_the_values_of_files(servers: &Servers) -> 
     let types = "SELECT udt_name FROM information_schema.columns WHERE table_name LIKE 'from\\_%' \
                  ORDER BY table_name, ordinal_position";
     servers.expect("b", types, "int8;text;numeric;timestamptz;bool;numeric;text;jsonb")?;
+    let exported =
+        r#"{"_id": {"$oid": "00ff"}, "at": {"$date": "2026-01-31T02:00:00Z"}, "n": {"$numberLong": "7"}}"#;
+    servers.write("mongoexport.json", exported)?;
+    servers.copy("mongoexport.json -> pg://b/exported", "verify read_back", 0, "1 rows")?;
+    servers.expect("b", "SELECT _id, at, n + 1 FROM exported", "00ff|2026-01-31 02:00:00+00|8")?;
     servers.expect("b", "TABLE from_json", "1|1|1;0.00001|NULL|\"1\"")
 }
 
