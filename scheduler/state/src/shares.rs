@@ -19,7 +19,7 @@ use berth_types::resources::{self, MEMORY};
 
 pub(crate) use cache::FairCache;
 pub(crate) use ledger::Ledger;
-pub(crate) use memory::{Memory, store_memory};
+pub(crate) use memory::{Memory, checkpoint_memory, store_memory};
 pub(crate) use tally::{Holder, Tally};
 
 use crate::State;

@@ -11,7 +11,7 @@ use berth_types::time::Timestamp;
 use imbl::OrdMap;
 
 use super::recovery::RecoveryTally;
-use super::{FairCache, Holder, Memory, Tally, store_memory};
+use super::{FairCache, Holder, Memory, Tally, checkpoint_memory, store_memory};
 use crate::state::RunEnd;
 use crate::{Details, Index, QuotaTree, State, Tables};
 
@@ -206,6 +206,9 @@ impl Index {
         let of_dataset = |handle| tables.datasets.get(handle).expect("a referenced dataset exists").tenant;
         let records = (tables.outcomes.iter().map(|((job, _), outcome)| (of_job(*job), outcome.memory())))
             .chain(tables.trigger_events.iter().map(|((job, _), event)| (of_job(*job), event.memory())))
+            .chain(
+                tables.poller_checkpoints.iter().map(|(job, text)| (of_job(*job), checkpoint_memory(text))),
+            )
             .chain(tables.secrets.iter().map(|((tenant, _), secret)| (*tenant, secret.memory())))
             .chain(tables.stores.iter().map(|((tenant, _), store)| (*tenant, store_memory(store))))
             .chain(tables.datasets.iter().map(|(_, dataset)| (dataset.tenant, dataset.memory())))

@@ -65,6 +65,11 @@ pub(crate) fn store_memory(address: &str) -> u64 {
     256 + address.len() as u64
 }
 
+/// Returns the size of the record that holds a queue poller's checkpoint.
+pub(crate) fn checkpoint_memory(checkpoint: &str) -> u64 {
+    128 + checkpoint.len() as u64
+}
+
 impl Memory for Upload {
     fn memory(&self) -> u64 {
         // The overhead is far above the real one, to limit the number of uploads that an eviction has to examine.

@@ -179,6 +179,7 @@ impl StoreServer {
         let mut command = Command::new("sh");
         command.arg(programs::repository().join(script)).arg(distribution).arg(dir.join("search"));
         command.arg(address.port().to_string()).stdout(Stdio::null());
+        command.args(variable.ends_with("ELASTICSEARCH").then_some("-Expack.security.enabled=false"));
         let daemon = Daemon::start("the search server", &mut command, &dir.join("search.log"))?;
         let server = StoreServer { address, _daemon: daemon };
         let health = "/_cluster/health?wait_for_status=yellow";

@@ -19,7 +19,7 @@ use berth_types::time::{Millis, Timestamp};
 
 use crate::apply::Change;
 use crate::apply::run::{RunRequest, run_id};
-use crate::shares::{Memory, SharedResource};
+use crate::shares::{Memory, SharedResource, checkpoint_memory};
 
 /// Limit on a tenant's pending events, as a multiple of the per-job limit, so that one stopped job cannot
 /// block the others.
@@ -118,10 +118,26 @@ impl Change<'_> {
         if new.len() as u64 > capacity || new.iter().any(|(id, data)| validate_event(id, data).is_err()) {
             return;
         }
+        let previous = self.state.tables.poller_checkpoints.get(&job).map_or(0, |previous| previous.len());
+        let events: usize = new.iter().map(|(id, data)| queue.len() + id.len() + data.len()).sum();
+        let growth = (events + checkpoint.len()).saturating_sub(previous) as u64;
+        if self.state.check_share(self.state.job(job).tenant, SharedResource::Memory, growth).is_err() {
+            return;
+        }
         for (id, data) in new {
             self.add_trigger_event(job, queue, id, data);
         }
+        self.remove_poller_checkpoint(job);
+        self.state.index.charge(self.state.job(job).tenant, checkpoint_memory(checkpoint));
         self.state.tables.poller_checkpoints.insert(job, Arc::new(checkpoint.clone()));
+    }
+
+    fn remove_poller_checkpoint(&mut self, job: JobHandle) {
+        if let Some(bytes) = self.state.tables.poller_checkpoints.get(&job).map(|old| checkpoint_memory(old))
+        {
+            self.state.index.refund(self.state.job(job).tenant, bytes);
+            self.state.tables.poller_checkpoints.remove(&job);
+        }
     }
 
     fn enqueue_files(&mut self, job: JobHandle, poller: JobHandle, outputs: &Outputs, mut capacity: u64) {
@@ -235,6 +251,7 @@ impl Change<'_> {
         if let Some(poller) = self.state.poller_of(job) {
             self.disable_job(poller);
             self.remove_job(poller);
+            self.remove_poller_checkpoint(job);
         }
     }
 
@@ -243,7 +260,7 @@ impl Change<'_> {
         self.set_due(job, None);
         self.delete_events(job, queue.first..queue.next);
         self.state.tables.known_files.remove(&job);
-        self.state.tables.poller_checkpoints.remove(&job);
+        self.remove_poller_checkpoint(job);
         self.state.tables.event_queues.remove(&(self.state.job(job).tenant, job));
     }
 

@@ -13,6 +13,7 @@ use berth_types::time::window::Size;
 
 use crate::apply::tests::restore::original::OriginalCluster;
 use crate::assignment;
+use crate::shares::SharedResource;
 use crate::testing::{Cluster, submit};
 
 const SECOND: Millis = Millis(1000);
@@ -169,8 +170,15 @@ fn queue_poller_accepts_messages_once_and_only_with_their_checkpoint() {
     assert!(poll(&mut cluster, "message=4 d\ncheckpoint=three\n").ends_with("checkpoint two\n"));
     assert_eq!(cluster.batches(), ["a b", "c", "d"]);
 
-    cluster.execute(submit(unlimited(|events| events.files = Some(Template::literal("/in/"))), None));
     let tenant = cluster.state.tenant_named("default").unwrap();
+    let used = |cluster: &Cluster| cluster.state.share(tenant, SharedResource::Memory).held;
+    let before = used(&cluster);
+    poll(&mut cluster, &format!("checkpoint={}\n", "x".repeat(50_000)));
+    assert!(used(&cluster) > before + 40_000);
+    cluster.restore();
+
+    cluster.execute(submit(unlimited(|events| events.files = Some(Template::literal("/in/"))), None));
+    assert!(used(&cluster) < before + 40_000);
     let exists = |name| cluster.state.job_named(tenant, name).is_some();
     assert!(exists("load-files") && !exists("load-queue"));
 }
