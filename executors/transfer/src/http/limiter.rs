@@ -8,7 +8,7 @@ use crate::error::{Error, Kind};
 use crate::task::{progress, shutdown};
 
 /// An outage is reported after this many failures in a row. A single one is routine.
-const FAILURES_BEFORE_NOTICE: u32 = 4;
+const FAILURES_BEFORE_WARNING: u32 = 4;
 /// Maximum delay that is honored from a service's `Retry-After` header.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(600);
 const INITIAL_BACKOFF: Duration = Duration::from_millis(500);
@@ -110,8 +110,8 @@ impl AdaptiveLimiter {
             (state.limit, state.successes) = ((state.limit / 2).max(1), 0);
             let pause = (INITIAL_BACKOFF * 2u32.pow(state.failures.min(6))).min(MAX_BACKOFF);
             state.failures += 1;
-            if state.failures == FAILURES_BEFORE_NOTICE {
-                progress::notice(&format!(
+            if state.failures == FAILURES_BEFORE_WARNING {
+                progress::warn(&format!(
                     "{cause}; retrying for up to {} seconds",
                     self.retry_timeout.as_secs()
                 ));

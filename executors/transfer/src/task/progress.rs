@@ -42,7 +42,7 @@ pub fn note(text: &str) {
 
 /// Reports a status message that also belongs in the log.
 #[expect(clippy::print_stderr, reason = "stderr is the task's log")]
-pub(crate) fn notice(text: &str) {
+pub(crate) fn warn(text: &str) {
     eprintln!("{text}");
     note(text);
 }
