@@ -3,6 +3,7 @@
 //! ```text
 //! connection crm
 //! transaction true
+//! rerun 1                             only after `berth run retry --from`; part of the receipt's key
 //! statement                           followed by its text, with a value in place of each parameter
 //! text DELETE FROM orders WHERE day <
 //! value 2026-12-22
@@ -50,13 +51,16 @@ pub(crate) trait Session {
 
     fn commit(&mut self) -> Result<(), Error>;
 
+    /// Asks the server whether a transaction is open. No statement may follow this call.
+    fn has_open_transaction(&mut self) -> Result<bool, Error>;
+
     /// Returns a function that asks the server to cancel the running statement, from another thread.
     fn canceller(&self) -> Box<dyn Fn() + Send>;
 }
 
 pub(crate) enum Receipt {
     Inserted,
-    /// An earlier attempt has committed, with these outputs.
+    /// An earlier attempt has committed, with these outputs. They are empty if one of its statements committed early.
     Found(String),
 }
 
@@ -130,6 +134,8 @@ pub struct Applied {
 pub struct Script {
     connection: String,
     transaction: bool,
+    /// Distinguishes a deliberate rerun of the task from a retry.
+    rerun: Option<String>,
     statements: Vec<Statement>,
 }
 
@@ -146,6 +152,7 @@ impl Script {
             match (line.name, script.statements.last_mut()) {
                 ("connection", _) => script.connection = line.value,
                 ("transaction", _) => script.transaction = line.value == "true",
+                ("rerun", _) => script.rerun = Some(line.value),
                 ("statement", _) => script.statements.push(Statement::default()),
                 ("text", Some(last)) => last.pieces.push(Piece::Text(line.value)),
                 ("value", Some(last)) => last.pieces.push(Piece::Value(line.value)),
@@ -160,7 +167,8 @@ impl Script {
     /// # Errors
     /// Returns an error if the database is unreachable or rejects a statement, or shutdown was requested.
     pub fn run(&self, dir: &Path, log: fn(&str)) -> Result<Applied, Error> {
-        let mut session = self.connect(dir)?;
+        let connection = Connection::read_any(dir, &self.connection)?;
+        let mut session = self.connect(dir, connection.get("kind"))?;
         let cancel = session.canceller();
         let (running, finished) = mpsc::channel::<()>();
         // The cancellation is repeated, because it has no effect between two statements.
@@ -172,17 +180,17 @@ impl Script {
             }
         });
         let result = if self.transaction {
-            self.run_in_transaction(&mut *session, log)
+            self.run_in_transaction(&mut *session, &connection, log)
         } else {
-            self.execute(&mut *session, log)
+            self.run_without_transaction(&mut *session, &connection, log)
         };
         drop(running);
         result.map_err(|error| if shutdown::is_requested() { stopped() } else { error })
     }
 
-    fn connect(&self, dir: &Path) -> Result<Box<dyn Session>, Error> {
+    fn connect(&self, dir: &Path, kind: Option<&str>) -> Result<Box<dyn Session>, Error> {
         let name = &self.connection;
-        match Connection::read_any(dir, name)?.get("kind") {
+        match kind {
             Some(kind @ "pg") => {
                 Ok(Box::new(postgres::Session::open(name, &Connection::read(dir, name, kind)?)?))
             }
@@ -198,16 +206,24 @@ impl Script {
         }
     }
 
-    fn run_in_transaction(&self, session: &mut dyn Session, log: fn(&str)) -> Result<Applied, Error> {
+    fn run_in_transaction(
+        &self,
+        session: &mut dyn Session,
+        connection: &Connection,
+        log: fn(&str),
+    ) -> Result<Applied, Error> {
         let key =
             task::run_key().ok_or_else(|| Error::invalid("statements can run only as a task of a job"))?;
+        let key = self.rerun.iter().fold(key, |key, rerun| format!("{key}/{rerun}"));
+        let execute = |session: &mut dyn Session| self.execute(session, log)?.into_applied(connection, log);
         let applied = match session.begin(&key) {
+            Ok(Receipt::Found(outputs)) if outputs.is_empty() => return Err(interrupted()),
             Ok(Receipt::Found(outputs)) => {
                 let summary = format!("an earlier attempt has committed the statements ({RECEIPTS_TABLE})");
                 return Ok(Applied { summary, outputs });
             }
             Ok(Receipt::Inserted) => {
-                let applied = self.execute(session, log)?;
+                let applied = execute(session)?;
                 session.save_outputs(&key, &applied.outputs)?;
                 applied
             }
@@ -218,7 +234,7 @@ impl Script {
                      change data, let the account write that table, or set `transaction: false`"
                 ));
                 session.begin_read_only()?;
-                self.execute(session, log)?
+                execute(session)?
             }
             Err(error) => return Err(error),
         };
@@ -226,7 +242,25 @@ impl Script {
         Ok(applied)
     }
 
-    fn execute(&self, session: &mut dyn Session, log: fn(&str)) -> Result<Applied, Error> {
+    fn run_without_transaction(
+        &self,
+        session: &mut dyn Session,
+        connection: &Connection,
+        log: fn(&str),
+    ) -> Result<Applied, Error> {
+        let finished = self.execute(session, log)?;
+        if session.has_open_transaction()? {
+            return Err(Error::invalid(
+                "a statement has left a transaction open, so the changes after it were rolled back; remove the \
+                 statement that starts a transaction or turns off autocommit",
+            ));
+        }
+        finished.into_applied(connection, log).map_err(|error| {
+            Error::new(error.kind, format!("the statements have been committed, but {error}"))
+        })
+    }
+
+    fn execute(&self, session: &mut dyn Session, log: fn(&str)) -> Result<Finished, Error> {
         let (count, mut last) = (self.statements.len(), Executed::default());
         let mut summary = String::new();
         for (number, statement) in (1..).zip(&self.statements) {
@@ -246,8 +280,31 @@ impl Script {
             );
             log(&summary);
         }
-        Ok(Applied { summary: format!("complete; {summary}"), outputs: outputs(&last, log)? })
+        Ok(Finished { summary, last })
     }
+}
+
+/// The last statement's line in the log, and its result.
+struct Finished {
+    summary: String,
+    last: Executed,
+}
+
+impl Finished {
+    fn into_applied(self, connection: &Connection, log: fn(&str)) -> Result<Applied, Error> {
+        Ok(Applied {
+            summary: format!("complete; {}", self.summary),
+            outputs: outputs(&self.last, connection, log)?,
+        })
+    }
+}
+
+/// Returns the error for a transaction that one of its own statements has committed or rolled back.
+pub(crate) fn interrupted() -> Error {
+    Error::invalid(
+        "a statement has ended the task's transaction, so only some statements may have taken effect; check the data, \
+         remove that statement, and start a new run",
+    )
 }
 
 fn stopped() -> Error {
@@ -255,7 +312,7 @@ fn stopped() -> Error {
 }
 
 /// Formats the number of rows and the columns of a single row as outputs.
-fn outputs(result: &Executed, log: fn(&str)) -> Result<String, Error> {
+fn outputs(result: &Executed, connection: &Connection, log: fn(&str)) -> Result<String, Error> {
     let mut outputs = String::new();
     for (name, value) in &result.only_row {
         if name.is_empty() || !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-') {
@@ -263,6 +320,12 @@ fn outputs(result: &Executed, log: fn(&str)) -> Result<String, Error> {
         } else if value.contains(['\n', '\r', '\0']) {
             let message = format!("cannot output column `{name}`: its value is not a single line of text");
             return Err(Error::new(Kind::Rejected, message));
+        } else if connection.appears_in(&format!("{name}={value}")) {
+            let cause = "it contains a setting or the secret of the connection";
+            return Err(Error::new(
+                Kind::Rejected,
+                format!("cannot output column `{name}`: {cause}; leave it out"),
+            ));
         } else {
             outputs.push_str(&format!("{name}={value}\n"));
         }

@@ -7,6 +7,9 @@ use berth_transfer_spec::connection::{self, Settings};
 
 use crate::error::Error;
 
+/// The servers do not look for shorter secrets in outputs.
+const MASKED_BYTES_MIN: usize = 4;
+
 /// The settings and credentials of a store.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Connection {
@@ -73,9 +76,9 @@ impl Connection {
     /// Returns whether `text` contains a line of the connection. The servers reject such a text as an output.
     pub(crate) fn appears_in(&self, text: &str) -> bool {
         let settings = self.settings.iter().map(|(name, value)| format!("{name}={value}"));
-        settings
-            .chain(self.secret.lines().filter(|line| !line.is_empty()).map(str::to_owned))
-            .any(|line| text.contains(&line))
+        let secrets = self.secret.lines().chain(self.client_key.lines()).map(|line| line.trim().to_owned());
+        let mut lines = settings.chain(secrets).chain([connection::fields::encode(&self.secret)]);
+        lines.any(|line| line.len() >= MASKED_BYTES_MIN && text.contains(&line))
     }
 
     pub(crate) fn client_key(&self) -> &str {

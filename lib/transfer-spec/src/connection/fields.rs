@@ -38,8 +38,11 @@ pub fn value(text: &str, field: &str) -> Result<String, Error> {
         "user" => setting("account").to_owned(),
         "password" => match Auth::of(store, &settings)? {
             auth if auth == Auth::Node || auth.is_ambient() => {
-                let message =
-                    format!("`auth={}` has no password; only built-in tasks can use it", auth.name());
+                // Quoting the setting would get it masked, like every line of a connection.
+                let message = format!(
+                    "a connection with `{}` authentication has no password; only built-in tasks can use it",
+                    auth.name()
+                );
                 return Err(Error::new(field, message));
             }
             _ => password.to_owned(),
@@ -49,6 +52,7 @@ pub fn value(text: &str, field: &str) -> Result<String, Error> {
         "endpoint" => setting(field).to_owned(),
         "ca" | "client_cert" => {
             let pem = BASE64.decode(setting(field)).ok().and_then(|pem| String::from_utf8(pem).ok());
+            let pem = pem.filter(|pem| !pem.contains('\0'));
             pem.ok_or_else(|| Error::new(field, format!("`{field}` is not a PEM file; set it again")))?
         }
         "client_key" => client_key.to_owned(),
@@ -133,7 +137,8 @@ fn url(store: Store, settings: &Settings, password: &str) -> Result<String, Erro
     Ok(format!("{scheme}://{credentials}{authority}/{}{separator}{}", encode(database), options.join("&")))
 }
 
-fn encode(text: &str) -> String {
+/// Percent-encodes a part of a connection's `url`.
+pub fn encode(text: &str) -> String {
     utf8_percent_encode(text, IN_URL).to_string()
 }
 

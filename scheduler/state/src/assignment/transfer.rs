@@ -34,13 +34,17 @@ impl LaunchContext<'_> {
         if self.step.size > 1 && transfer.is_sharded(&self.spec.env) {
             spec.push_str(&format_setting("share", &format!("{}/{}", self.task.index, self.step.size)));
         }
-        if let reruns @ 1.. = self.step.previous_tasks().len() {
-            spec.push_str(&format_setting("rerun", &reruns.to_string()));
-        }
+        spec.extend(self.rerun_setting());
         let mut files = transfer_dir("order", spec, transfer.connections());
         let secret = |name| FileSource::SecretText(vec![Part::Secret(name)]);
         files.extend(transfer.mask_key().map(|name| file("mask_key", secret(name))));
         Ok(files)
+    }
+
+    /// Returns the number of times that the whole step was rerun, if it was. Retrying failed tasks does not count.
+    fn rerun_setting(&self) -> Option<String> {
+        let reruns = self.step.previous_tasks().len();
+        (reruns > 0).then(|| format_setting("rerun", &reruns.to_string()))
     }
 
     /// Returns the files for a task that waits for conditions.
@@ -84,6 +88,7 @@ impl LaunchContext<'_> {
     pub(super) fn sql_files(&self, sql: &Sql) -> Result<Vec<LaunchFile>, Error> {
         let mut spec = format_setting("connection", &sql.connection);
         spec.push_str(&format_setting("transaction", &sql.transaction.to_string()));
+        spec.extend(self.rerun_setting());
         for statement in &sql.statements {
             spec.push_str(&format_setting("statement", ""));
             for piece in statement.pieces() {

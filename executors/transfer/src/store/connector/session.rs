@@ -56,6 +56,11 @@ impl sql::Session for Session {
         self.end.take().map_or(Ok(()), |request| self.connector.run("write to", request))
     }
 
+    /// The protocol has no request for this.
+    fn has_open_transaction(&mut self) -> Result<bool, Error> {
+        Ok(false)
+    }
+
     /// Does nothing. The wait for a reply ends on shutdown, and the connector is then stopped.
     fn canceller(&self) -> Box<dyn Fn() + Send> {
         Box::new(|| {})

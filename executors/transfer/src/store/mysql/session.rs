@@ -14,6 +14,7 @@ use crate::sql::{self, Executed, RECEIPTS_TABLE, Receipt, Statement};
 
 const NO_SUCH_TABLE: u16 = 1146;
 const NOT_IN_XA_TRANSACTION: u16 = 1399;
+const TRANSACTION_IN_PROGRESS: u16 = 1568;
 /// The server or the transaction is read-only.
 const READ_ONLY: [u16; 3] = [1290, 1792, 1836];
 
@@ -125,6 +126,14 @@ impl sql::Session for Session {
     fn commit(&mut self) -> Result<(), Error> {
         self.query(&self.xa("END"))?;
         self.query(&(self.xa("COMMIT") + " ONE PHASE"))
+    }
+
+    /// Provokes an error, because only MariaDB has a variable for this.
+    fn has_open_transaction(&mut self) -> Result<bool, Error> {
+        match self.conn.query_drop("SET TRANSACTION READ ONLY") {
+            Err(error) if code_of(&error) == Some(TRANSACTION_IN_PROGRESS) => Ok(true),
+            result => result.map(|()| false).map_err(|error| self.failed(&error)),
+        }
     }
 
     fn canceller(&self) -> Box<dyn Fn() + Send> {

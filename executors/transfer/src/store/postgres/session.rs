@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use postgres::error::SqlState;
 use postgres::fallible_iterator::FallibleIterator as _;
 use postgres::types::{Format, FromSql, IsNull, ToSql, Type, to_sql_checked};
-use postgres::{Client, Row};
+use postgres::{Client, Row, SimpleQueryMessage};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::{SCHEME, catalog, connect, convert_error, quoted};
@@ -19,6 +19,8 @@ use crate::sql::{self, Executed, RECEIPTS_TABLE, Receipt, Statement};
 /// Without these, the transaction of a node that lost power would hold its locks for hours.
 const KEEPALIVES: &str =
     "SET tcp_keepalives_idle = 30; SET tcp_keepalives_interval = 10; SET tcp_keepalives_count = 3";
+/// Ends the transaction of a frozen task, whose kernel still answers the keepalives.
+const IDLE_TIMEOUT: &str = "SET idle_in_transaction_session_timeout = '60s'";
 /// Ends a statement whose task was killed. It requires PostgreSQL 14.
 const CLIENT_CHECK: &str = "SET client_connection_check_interval = 1000";
 
@@ -29,6 +31,8 @@ pub(crate) struct Session {
     tls: MakeRustlsConnect,
     /// The qualified name of the table of receipts. A statement may change the search path.
     receipts: String,
+    /// The task has started a transaction, which its statements must not end.
+    has_begun: bool,
     display_name: String,
 }
 
@@ -86,11 +90,18 @@ impl Session {
         let failed = |error| convert_error(&display_name, &error);
         let mut client = connect(connection, &display_name)?;
         client.batch_execute(KEEPALIVES).map_err(failed)?;
+        client.batch_execute(IDLE_TIMEOUT).map_err(failed)?;
         let _ = client.batch_execute(CLIENT_CHECK);
         let schema = client.query_one("SELECT coalesce(current_schema(), 'public')::text", &[]);
         let schema: String = schema.and_then(|row| row.try_get(0)).map_err(failed)?;
         let tls = MakeRustlsConnect::new(Tls::new(Store::Postgres, connection)?.rustls_config()?);
-        Ok(Session { client, tls, receipts: format!("{}.{RECEIPTS_TABLE}", quoted(&schema)), display_name })
+        Ok(Session {
+            client,
+            tls,
+            receipts: format!("{}.{RECEIPTS_TABLE}", quoted(&schema)),
+            has_begun: false,
+            display_name,
+        })
     }
 
     fn failed(&self, error: &postgres::Error) -> Error {
@@ -157,6 +168,7 @@ impl Session {
 
 impl sql::Session for Session {
     fn begin(&mut self, key: &str) -> Result<Receipt, Error> {
+        self.has_begun = true;
         self.insert_receipt(key).map_err(|error| {
             let _ = self.client.batch_execute("ROLLBACK");
             self.failed(&error)
@@ -164,6 +176,7 @@ impl sql::Session for Session {
     }
 
     fn begin_read_only(&mut self) -> Result<(), Error> {
+        self.has_begun = true;
         self.client.batch_execute("BEGIN READ ONLY").map_err(|error| self.failed(&error))
     }
 
@@ -172,18 +185,32 @@ impl sql::Session for Session {
         let prepared = prepared.map_err(|error| self.failed(&error))?;
         statement.check_parameters(prepared.params().len())?;
         let values: Vec<Text<'_>> = statement.values().map(Text).collect();
-        self.run(&prepared, &values).map_err(|error| self.failed(&error))
+        let executed = self.run(&prepared, &values).map_err(|error| self.failed(&error))?;
+        if self.has_begun && !self.has_open_transaction()? {
+            return Err(sql::interrupted());
+        }
+        Ok(executed)
     }
 
     fn save_outputs(&mut self, key: &str, outputs: &str) -> Result<(), Error> {
         // A statement may have switched to a role that cannot write receipts.
         self.client.batch_execute("RESET ROLE").map_err(|error| self.failed(&error))?;
         let update = format!("UPDATE {} SET outputs = $1 WHERE receipt = $2", self.receipts);
-        self.client.execute(&update, &[&outputs, &key]).map(drop).map_err(|error| self.failed(&error))
+        let updated = self.client.execute(&update, &[&outputs, &key]).map_err(|error| self.failed(&error))?;
+        // `ROLLBACK AND CHAIN` leaves a transaction open, but without the receipt.
+        if updated == 1 { Ok(()) } else { Err(sql::interrupted()) }
     }
 
     fn commit(&mut self) -> Result<(), Error> {
         self.client.batch_execute("COMMIT").map_err(|error| self.failed(&error))
+    }
+
+    /// The two times are equal if a simple query starts a transaction of its own.
+    fn has_open_transaction(&mut self) -> Result<bool, Error> {
+        let reply =
+            self.client.simple_query("SELECT 1 WHERE transaction_timestamp() <> statement_timestamp()");
+        let reply = reply.map_err(|error| self.failed(&error))?;
+        Ok(reply.iter().any(|message| matches!(message, SimpleQueryMessage::Row(_))))
     }
 
     fn canceller(&self) -> Box<dyn Fn() + Send> {

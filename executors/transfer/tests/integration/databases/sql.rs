@@ -76,6 +76,9 @@ fn runs_statements_once_and_atomically() -> Result<()> {
         rolls_back_on_error(&database)?;
         cancels_the_statement_when_stopped(&database)?;
         applies_once_despite_kills(&database)?;
+        applies_again_when_rerun(&database)?;
+        notices_hidden_transaction_control(&database)?;
+        commits_no_output_that_the_servers_would_reject(&database)?;
         reads_without_permission_to_write(&database)?;
     }
     Ok(())
@@ -140,6 +143,52 @@ fn applies_once_despite_kills(database: &Database<'_>) -> Result<()> {
     }
     ensure!(database.count("killed")? == "40");
     Ok(())
+}
+
+fn applies_again_when_rerun(database: &Database<'_>) -> Result<()> {
+    let statements = [
+        "INSERT INTO orders (note) VALUES ('rerun')",
+        "SELECT count(*) AS n FROM orders WHERE note = 'rerun'",
+    ];
+    for (setting, count) in [("", 1), ("", 1), ("rerun 1\n", 2), ("rerun 1\n", 2), ("rerun 2\n", 3)] {
+        let mut command = database.task("rerun", true, &statements)?;
+        let file = database.servers.home.path().join("order/sql");
+        fs::write(&file, format!("{setting}{}", fs::read_to_string(&file)?))?;
+        Run::of(&mut command)?.expect(0, "")?.expect_output("n", count)?;
+    }
+    ensure!(database.count("rerun")? == "3");
+    Ok(())
+}
+
+/// The check of a spec sees only a statement's first word, and can be misled by comments.
+fn notices_hidden_transaction_control(database: &Database<'_>) -> Result<()> {
+    let insert = "INSERT INTO orders (note) VALUES ('hidden')";
+    let run_without_transaction =
+        |statements: &[&str]| Run::of(&mut database.task("open", false, statements)?);
+    run_without_transaction(&["BEGIN", insert])?.expect(64, "left a transaction open")?;
+    if database.is_postgres() {
+        let ended = "has ended the task's transaction";
+        database.run("hidden", &[insert, "ROLLBACK", insert])?.expect(64, ended)?;
+        database.run("hidden", &[insert, "ROLLBACK AND CHAIN", insert])?.expect(64, ended)?;
+        // The receipt is committed, but must not make the next attempt succeed.
+        database.run("hidden", &["COMMIT", insert])?.expect(64, ended)?;
+        database.run("hidden", &[insert])?.expect(64, ended)?;
+    } else {
+        run_without_transaction(&["SET autocommit = 0", insert])?.expect(64, "left a transaction open")?;
+    }
+    ensure!(database.count("hidden")? == "0");
+    run_without_transaction(&[insert, "SELECT count(*) FROM orders"])?.expect(0, "")?;
+    ensure!(database.count("hidden")? == "1");
+    Ok(())
+}
+
+fn commits_no_output_that_the_servers_would_reject(database: &Database<'_>) -> Result<()> {
+    // The servers treat every line of a connection as a secret.
+    let select = "SELECT 'kind=pg kind=mysql' AS line";
+    let statements = ["INSERT INTO orders (note) VALUES ('secret')", select];
+    database.run("secret", &statements)?.expect(79, "the secret of the connection")?;
+    ensure!(database.count("secret")? == "0");
+    Run::of(&mut database.task("secret", false, &statements)?)?.expect(79, "have been committed").map(drop)
 }
 
 fn reads_without_permission_to_write(database: &Database<'_>) -> Result<()> {
