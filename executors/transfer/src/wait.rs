@@ -135,7 +135,7 @@ impl Wait {
                     wait.messages.as_mut().ok_or_else(|| line.unknown())?.is_base64 = value == "base64"
                 }
                 ("checkpoint", _) => {
-                    wait.messages.as_mut().ok_or_else(|| line.unknown())?.checkpoint = Some(value.clone())
+                    wait.messages.as_mut().ok_or_else(|| line.unknown())?.set_checkpoint(value);
                 }
                 ("min_count", Some(last)) => last.min_count = line.number()?,
                 ("min_size", Some(last)) => last.min_size = line.number()?,

@@ -1,7 +1,8 @@
 //! The queue poller, which turns the messages of a queue into a job's events (ADR 98).
 //!
 //! A run reports messages and a checkpoint. The servers accept both or neither, and pass the last checkpoint that
-//! they accepted to the next run.
+//! they accepted to the next run. If a message of an Azure queue contains a secret, they accept the others, and append
+//! its ID to the checkpoint.
 
 mod azure;
 mod kafka;
@@ -14,11 +15,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Kind};
 
+/// The number of rejected IDs that a checkpoint passes on. The servers reject a forgotten message again.
+const REJECTED_MAX: usize = 64;
+
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Messages {
     location: String,
     pub(super) is_base64: bool,
-    pub(super) checkpoint: Option<String>,
+    checkpoint: Option<String>,
+    /// The IDs of the messages that the servers have rejected, oldest first.
+    rejected: Vec<String>,
     report: String,
 }
 
@@ -39,6 +45,13 @@ struct Checkpoint<T> {
 impl Messages {
     pub(super) fn new(location: &str) -> Messages {
         Messages { location: location.to_owned(), ..Messages::default() }
+    }
+
+    /// Parses a checkpoint: a JSON object, followed by the rejected IDs.
+    pub(super) fn set_checkpoint(&mut self, text: &str) {
+        let (checkpoint, rejected) = text.split_at(text.rfind('}').map_or(0, |end| end + 1));
+        self.checkpoint = Some(checkpoint.to_owned());
+        self.rejected = rejected.split_whitespace().map(str::to_owned).collect();
     }
 
     pub(super) fn report(&self) -> &str {
@@ -68,8 +81,9 @@ impl Messages {
     fn set_report(&mut self, Batch { events, state }: Batch<impl Serialize>) -> Result<(), Error> {
         if !events.is_empty() {
             let checkpoint = Checkpoint { location: self.location.clone(), state };
-            self.report =
-                format!("checkpoint={}\n", serde_json::to_string(&checkpoint).map_err(Error::invalid)?);
+            let mut words = vec![serde_json::to_string(&checkpoint).map_err(Error::invalid)?];
+            words.extend_from_slice(&self.rejected[self.rejected.len().saturating_sub(REJECTED_MAX)..]);
+            self.report = format!("checkpoint={}\n", words.join(" "));
             self.report.extend(events.iter().map(|(id, data)| format!("message={id} {data}\n")));
         }
         Ok(())

@@ -113,3 +113,21 @@ fn decodes_base64_and_moves_unusable_messages_to_the_poison_queue() -> Result<()
     ensure!(queue.poll()?.contains("azqueue://acme/missing does not exist"));
     Ok(())
 }
+
+#[test]
+fn moves_a_message_that_the_servers_rejected_to_the_poison_queue() -> Result<()> {
+    let Some(azurite) = Azurite::start_queues()? else { return Ok(()) };
+    let mut queue = Queue::create(azurite.account(), "orders", "")?;
+    ["first", "old secret"].iter().try_for_each(|text| queue.send(text))?;
+    queue.poll()?;
+    let rejected = queue.events.iter().filter(|(_, data)| *data == "old secret").map(|(id, _)| id.clone());
+    let id: String = rejected.collect();
+    ensure!(queue.events.remove(&id).is_some());
+    queue.checkpoint = format!("{} {id}", queue.checkpoint);
+    // The checkpoint is replaced while the rejected message is still hidden.
+    queue.send("second")?;
+    ensure!(queue.drain()? == ["first", "second"]);
+    let poisoned = queue.account.get("orders-poison/messages?peekonly=true")?.text();
+    ensure!(poisoned.contains(">old secret<"), "{poisoned}");
+    Ok(())
+}

@@ -2,7 +2,7 @@
 //! lineage records get them.
 //!
 //! Text for people is masked. An output is data for other tasks, which asterisks would silently corrupt, so an
-//! output that contains a secret fails its attempt instead.
+//! output that contains a secret fails its attempt instead. A queue poller loses only the messages that contain one.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use berth_proto::convert::report;
 use berth_state::State;
 use berth_types::command::AttemptUpdate;
 use berth_types::id::{AttemptHandle, SpecHandle, TenantHandle};
+use berth_types::job_spec::{ConditionKind, ProgramSpec};
 use berth_types::model::Labels;
 use berth_types::reason::EndReason;
 use tokio::task::{JoinHandle, spawn_blocking};
@@ -132,7 +133,14 @@ impl<'a> Masks<'a> {
         // The leader rejects a malformed report.
         let Ok(mut update) = report::update_from_proto(report.update.clone()) else { return };
         let attempt = AttemptHandle(report.attempt);
-        mask_update(&mut update, &self.of_attempt(attempt));
+        let mask = self.of_attempt(attempt);
+        if let AttemptUpdate::Ended { output, .. } = &mut update
+            && self.polls_azure_queue(attempt)
+            && let Ok(report) = std::str::from_utf8(output)
+        {
+            *output = reject_messages(report, &mask).into_bytes();
+        }
+        mask_update(&mut update, &mask);
         if !self.knows_secrets_of(attempt) {
             discard_output(
                 &mut update,
@@ -166,6 +174,19 @@ impl<'a> Masks<'a> {
         self.latest.get_or_insert_with(|| (key, build())).1.clone()
     }
 
+    fn polls_azure_queue(&self, handle: AttemptHandle) -> bool {
+        let state = self.state;
+        let step = state.tables().attempts.get(handle).and_then(|attempt| state.step_of(attempt.task));
+        let Some(ProgramSpec::Wait(wait)) = step.map(|step| &state.task_spec(state.step(step)).program)
+        else {
+            return false;
+        };
+        wait.conditions.iter().any(|condition| {
+            condition.kind == ConditionKind::Messages
+                && condition.subject.to_string().starts_with("azqueue://")
+        })
+    }
+
     /// Returns false if a live attempt may have received a value that the state no longer has.
     fn knows_secrets_of(&self, handle: AttemptHandle) -> bool {
         let state = self.state;
@@ -176,6 +197,20 @@ impl<'a> Masks<'a> {
         state.task_spec(step).secrets().next().is_none()
             || Mask::is_complete(state, step.run, attempt.placed, Some(self.vault))
     }
+}
+
+/// Removes the messages that contain a secret from a poller's report, and appends their IDs to its checkpoint, so that
+/// the next poll moves them to the poison queue. The poller cannot know a connection's earlier versions (ADR 98).
+fn reject_messages(report: &str, mask: &Mask) -> String {
+    let (mut accepted, mut rejected) = (Vec::new(), String::new());
+    for line in report.lines() {
+        match line.strip_prefix("message=").and_then(|message| message.split_once(' ')) {
+            Some((id, data)) if mask.text(data) != data => rejected.extend([" ", id]),
+            _ => accepted.push(line),
+        }
+    }
+    let suffix = |line: &str| if line.starts_with("checkpoint=") { rejected.as_str() } else { "" };
+    accepted.into_iter().flat_map(|line| [line, suffix(line), "\n"]).collect()
 }
 
 fn mask_update(update: &mut AttemptUpdate, mask: &Mask) {
@@ -241,6 +276,13 @@ mod tests {
             masked(ended(failed("no geheim"), "a=geheim", "a geheim")),
             ended(failed("no ******"), "", "a ******")
         );
+    }
+
+    #[test]
+    fn message_with_a_secret_is_rejected_alone() {
+        let mask = Mask::new(["geheim".to_owned()].into_iter());
+        let report = "checkpoint={} a\nmessage=b x?geheim\nmessage=c harmless\n";
+        assert_eq!(reject_messages(report, &mask), "checkpoint={} a b\nmessage=c harmless\n");
     }
 
     #[test]

@@ -31,7 +31,9 @@ pub(super) fn poll(poller: &mut Messages, dir: &Path) -> Result<Batch<Vec<Receip
     let (connection, name) = Connection::of_location(dir, location)?;
     let options = Options { concurrency: 1, retry_timeout: RETRY_TIMEOUT, ..Options::default() };
     let queue = AzQueue::open(location, &connection, name, &options)?;
-    poller.state::<Vec<Receipt>>().iter().flatten().try_for_each(|receipt| queue.delete(receipt))?;
+    let reported: Vec<Receipt> = poller.state().unwrap_or_default();
+    let mut accepted = reported.iter().filter(|receipt| !poller.rejected.contains(&receipt.id));
+    accepted.try_for_each(|receipt| queue.delete(receipt))?;
     poller.checkpoint = None;
 
     let mut batch = Batch { events: Vec::new(), state: Vec::new() };
@@ -40,7 +42,12 @@ pub(super) fn poll(poller: &mut Messages, dir: &Path) -> Result<Batch<Vec<Receip
         let messages = queue.receive()?;
         let is_drained = messages.is_empty();
         for message in messages {
-            match data_of(&message.text, poller.is_base64, &connection) {
+            let data = if poller.rejected.contains(&message.receipt.id) {
+                Err("contains a setting or the secret of an earlier version of the connection".to_owned())
+            } else {
+                data_of(&message.text, poller.is_base64, &connection)
+            };
+            match data {
                 Ok(data) => {
                     bytes += data.len() + OVERHEAD_BYTES;
                     if bytes <= REPORT_BYTES_MAX {
