@@ -21,6 +21,11 @@ pub(crate) fn array_key() -> Option<String> {
     Some(format!("{}/{}", variable("BERTH_RUN_ID")?, variable("BERTH_TASK").unwrap_or_default()))
 }
 
+/// Returns the number of this attempt, starting at 1, or `None` outside a run.
+pub(crate) fn attempt() -> Option<u32> {
+    std::env::var("BERTH_ATTEMPT").ok()?.parse().ok()
+}
+
 /// Returns the sandbox mount point that contains a local path. Returns `None` if the process is not in a
 /// sandbox or the location is a store URL. The `/` and `/tmp` mounts are private to the task and expose none
 /// of the node's files.

@@ -47,6 +47,9 @@ pub(crate) trait Staging {
 
     fn unlock(&mut self, name: &str) -> Result<(), Error>;
 
+    /// Has the server close the connection that holds a lock, if there is one.
+    fn disconnect_holder(&mut self, name: &str) -> Result<(), Error>;
+
     /// Returns the records of a table whose names start with `prefix`. There are none for an account that cannot
     /// read [`SPLITS_TABLE`].
     fn records(&mut self, table: &str, prefix: &str) -> Result<BTreeMap<String, String>, Error>;

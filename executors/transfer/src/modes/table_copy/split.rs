@@ -41,6 +41,7 @@ pub(super) fn run(spec: &TransferSpec, table: &mut dyn SqlTable) -> Result<Summa
     let options = Options { rate: spec.options.shard_rate(), ..spec.options.clone() };
     let own = TransferSpec { report: Report::new(options.exact), options, ..spec.clone() };
     let (identity, mut store) = (Identity::new(&own)?, PlanStore::new(table));
+    replace_earlier_attempts(&identity, store.table)?;
     let joined = store.lock_when(|store| join(&own, &identity, store))?;
     store.unlock()?;
     let (receipt, splits_read) = match joined {
@@ -83,6 +84,21 @@ impl Identity {
 
 fn digest(value: &impl std::fmt::Debug) -> String {
     blake3::hash(format!("{value:?}").as_bytes()).to_hex()[..32].to_owned()
+}
+
+/// Disconnects the earlier attempts of this task, which would keep their locks forever if their node is frozen. Each
+/// attempt holds a lock with its number, so an earlier one never disconnects a later one.
+fn replace_earlier_attempts(identity: &Identity, table: &mut dyn SqlTable) -> Result<(), Error> {
+    let Some(attempt) = task::attempt() else { return Ok(()) };
+    let lock = |attempt| format!(" {} task {} attempt {attempt}", identity.owner, identity.shard.index);
+    table.try_lock(&lock(attempt))?;
+    for earlier in 1..attempt {
+        // The connection may just have closed. Otherwise this attempt waits for its locks.
+        if let Err(error) = table.disconnect_holder(&lock(earlier)) {
+            progress::note(&format!("cannot disconnect attempt {earlier}: {error}"));
+        }
+    }
+    Ok(())
 }
 
 enum Joined<'a> {

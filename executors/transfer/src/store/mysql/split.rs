@@ -79,20 +79,25 @@ impl RangeSource for Mysql {
 
 impl Mysql {
     /// Evaluates a call to a function of named locks, whose parameter is the name.
-    fn call_lock(&mut self, call: &str, name: &str) -> Result<bool, Error> {
+    fn call_lock(&mut self, call: &str, name: &str) -> Result<Option<u64>, Error> {
         let name = format!("berth {}", &blake3::hash((self.name() + name).as_bytes()).to_hex()[..32]);
-        let result = self.conn.exec_first::<Option<u8>, _, _>(format!("SELECT {call}"), (name,));
-        result.map(|result| result.flatten() == Some(1)).map_err(|error| self.failed(&error))
+        let result = self.conn.exec_first::<Option<u64>, _, _>(format!("SELECT {call}"), (name,));
+        result.map(Option::flatten).map_err(|error| self.failed(&error))
     }
 }
 
 impl Staging for Mysql {
     fn try_lock(&mut self, name: &str) -> Result<bool, Error> {
-        self.call_lock("get_lock(?, 0)", name)
+        Ok(self.call_lock("get_lock(?, 0)", name)? == Some(1))
     }
 
     fn unlock(&mut self, name: &str) -> Result<(), Error> {
         self.call_lock("release_lock(?)", name).map(drop)
+    }
+
+    fn disconnect_holder(&mut self, name: &str) -> Result<(), Error> {
+        let Some(holder) = self.call_lock("is_used_lock(?)", name)? else { return Ok(()) };
+        self.conn.query_drop(format!("KILL CONNECTION {holder}")).map_err(|error| self.failed(&error))
     }
 
     fn records(&mut self, table: &str, prefix: &str) -> Result<BTreeMap<String, String>, Error> {

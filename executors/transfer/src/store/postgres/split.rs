@@ -8,6 +8,9 @@ use crate::table::Import;
 use crate::table::column::{Column, Kind};
 use crate::table::split::{self, Range, RangeSource, SPLITS_TABLE, Splittable, Staging};
 
+/// The key of an advisory lock, from the names of the table and the lock.
+const LOCK_KEY: &str = "hashtextextended('berth ' || $1 || $2, 0)";
+
 impl Splittable for Postgres {
     fn plan(&mut self, count: u32) -> Result<Option<Vec<String>>, Error> {
         split::plan_ranges(self, count)
@@ -59,7 +62,7 @@ impl RangeSource for Postgres {
 impl Postgres {
     /// Calls a function of advisory locks.
     fn call_lock(&mut self, function: &str, name: &str) -> Result<bool, Error> {
-        let query = format!("SELECT {function}(hashtextextended('berth ' || $1 || $2, 0))");
+        let query = format!("SELECT {function}({LOCK_KEY})");
         let row = self.client.query_one(&query, &[&self.name, &name]);
         row.map(|row| row.get(0)).map_err(|error| self.failed(&error))
     }
@@ -77,6 +80,15 @@ impl Staging for Postgres {
 
     fn unlock(&mut self, name: &str) -> Result<(), Error> {
         self.call_lock("pg_advisory_unlock", name).map(drop)
+    }
+
+    fn disconnect_holder(&mut self, name: &str) -> Result<(), Error> {
+        let query = format!(
+            "SELECT pg_terminate_backend(pid) FROM pg_locks WHERE locktype = 'advisory' AND granted AND objsubid = 1 \
+             AND database = (SELECT oid FROM pg_database WHERE datname = current_database()) \
+             AND ((classid::int8 << 32) | objid::int8) = {LOCK_KEY}"
+        );
+        self.client.execute(&query, &[&self.name, &name]).map(drop).map_err(|error| self.failed(&error))
     }
 
     fn records(&mut self, table: &str, prefix: &str) -> Result<BTreeMap<String, String>, Error> {

@@ -4,6 +4,8 @@ use std::fs;
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use super::{Servers, run_cases};
 use crate::support::{Run, wait_for};
@@ -26,6 +28,7 @@ fn interrupted_split_load_continues_or_is_cleaned_up() -> Result<()> {
         row_whose_key_moves_between_attempts_is_kept,
         later_load_waits_for_a_running_one_and_discards_an_abandoned_one,
         failed_load_leaves_nothing,
+        later_attempt_replaces_a_frozen_one,
     ])
 }
 
@@ -324,6 +327,27 @@ fn failed_load_leaves_nothing(servers: &Servers) -> Result<()> {
         load.run("run", "splits 4")?.expect(79, "allow_empty")?;
         ensure!(load.destination("SELECT id FROM $T")? == "0");
         load.ensure_clean()?;
+    }
+    Ok(())
+}
+
+fn later_attempt_replaces_a_frozen_one(servers: &Servers) -> Result<()> {
+    for to in [B, SHOP] {
+        let load = Load::new(servers, A, to, "frozen", 3000)?;
+        load.destination("CREATE TABLE $T (id int, n int, pad text)")?;
+        let spawn = |attempt: &str, options: &str| -> Result<Task> {
+            let mut command = load.command("run", &format!("rows append; splits 16{options}"))?;
+            Ok(Task(command.env("BERTH_ATTEMPT", attempt).stderr(Stdio::piped()).spawn()?))
+        };
+        let mut frozen = spawn("1", "; max_rate 100000")?;
+        load.wait_for_splits(1)?;
+        let pid = Pid::from_raw(frozen.0.id().cast_signed());
+        kill(pid, Signal::SIGSTOP)?;
+        spawn("3", "")?.succeed()?;
+        load.ensure_copied()?;
+        kill(pid, Signal::SIGCONT)?;
+        wait_for("the first attempt to exit", || frozen.0.try_wait().ok()?)?;
+        load.ensure_copied()?;
     }
     Ok(())
 }
