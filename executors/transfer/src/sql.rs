@@ -170,7 +170,7 @@ impl Script {
         let connection = Connection::read_any(dir, &self.connection)?;
         let mut session = self.connect(dir, connection.get("kind"))?;
         let cancel = session.canceller();
-        let (running, finished) = mpsc::channel::<()>();
+        let (running, finished) = mpsc::sync_channel::<()>(0);
         // The cancellation is repeated, because it has no effect between two statements.
         thread::spawn(move || {
             while finished.recv_timeout(CANCEL_INTERVAL) == Err(RecvTimeoutError::Timeout) {
