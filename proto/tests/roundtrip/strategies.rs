@@ -92,7 +92,7 @@ fn program() -> impl Strategy<Value = ProgramSpec> {
             ProgramSpec::Remote(Remote { settings: settings.into() })
         }),
         any::<bool>().prop_map(|transaction| {
-            let statements = vec![Template::parse("SELECT ${run.id}").unwrap()];
+            let statements = vec![Template::parse("SELECT ${run.id}").expect("a known variable")];
             ProgramSpec::Sql(Sql { connection: "crm".to_owned(), statements, transaction })
         }),
         ("[a-z]{1,9}", template()).prop_map(|(name, value)| {
