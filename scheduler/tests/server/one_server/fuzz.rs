@@ -7,6 +7,8 @@ use std::{panic, thread};
 use berth_fuzz::message::{self, Hints};
 use berth_fuzz::{Fuzzer, SPECS, cases};
 use berth_proto::convert::job_spec;
+use berth_proto::v1::secrets_client::SecretsClient;
+use berth_types::job_spec::CONNECTION_PREFIX;
 use prost::Name;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, Value};
 use tonic_prost::ProstCodec;
@@ -37,6 +39,13 @@ impl Target {
         wait_for_leader(&cluster).await;
         let pool = DescriptorPool::decode(berth_proto::DESCRIPTORS).unwrap();
         let agent = FakeAgent::connect(&cluster.channel, "n1").await;
+        let connection = v1::SetSecretRequest {
+            tenant: "default".into(),
+            name: format!("{CONNECTION_PREFIX}crm"),
+            value: "kind=pg\nendpoint=db:5432/crm\naccount=ann\n\nhunter2".into(),
+            ..Default::default()
+        };
+        SecretsClient::new(cluster.channel.clone()).set(connection).await.unwrap();
         let mut target = Target { cluster, pool, hints: Hints::new(), agent };
         for (key, text) in (1..).zip(SPECS) {
             let spec = berth_spec::parse(text.as_bytes(), "corpus").unwrap().job;
