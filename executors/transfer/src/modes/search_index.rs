@@ -1,4 +1,4 @@
-//! Loads the rows of a table or of files into Elasticsearch or OpenSearch (ADR 70), or into [`solr`].
+//! Loads the rows of a table or of files into Elasticsearch or OpenSearch (ADR 70), or into Solr (ADR 90).
 //!
 //! ```text
 //! source ──> spool ──> mapping ──> check ──> write ──> verify ──> publish
