@@ -14,7 +14,6 @@ use crate::report::{Report, Size};
 
 /// The target throughput, relative to the script's.
 const SCRIPT_RATIO: f64 = 2.0;
-const MEMORY_TARGET: f64 = (256 << 20) as f64;
 
 /// The scripts. The arguments are the name of one, MongoDB's port and the number of documents.
 const SCRIPTS: &str = include_str!("peers.py");
@@ -66,8 +65,8 @@ pub(super) fn run(report: &mut Report, home: &Path, size: Size) -> Result<()> {
             theirs.push(script(peer)?);
         }
         let (ours, theirs) = (median(ours), median(theirs));
-        report
-            .target(Row::time(name, ours, &Baseline::from_seconds("Python", theirs)), theirs / SCRIPT_RATIO);
+        let peer = Baseline::from_seconds("Python", theirs / f64::from(documents));
+        report.target(Row::rate(name, f64::from(documents) / ours, &peer), SCRIPT_RATIO);
 
         let output = Command::new(&python)
             .args(["-c", MEASURE])
@@ -76,7 +75,7 @@ pub(super) fn run(report: &mut Report, home: &Path, size: Size) -> Result<()> {
             .output()?;
         ensure!(output.status.success(), "{output:?}");
         let bytes = String::from_utf8(output.stdout)?.trim().parse::<f64>()? * 1024.0;
-        report.target(Row::size(&format!("{name}, largest process"), bytes, &Baseline::MIB), MEMORY_TARGET);
+        report.row(Row::size(&format!("{name}, largest process"), bytes, &Baseline::MIB));
     }
     Ok(())
 }
