@@ -77,7 +77,7 @@ fn runs_statements_once_and_atomically() -> Result<()> {
         cancels_the_statement_when_stopped(&database)?;
         applies_once_despite_kills(&database)?;
         applies_again_when_rerun(&database)?;
-        notices_hidden_transaction_control(&database)?;
+        detects_hidden_transaction_control(&database)?;
         commits_no_output_that_the_servers_would_reject(&database)?;
         reads_without_permission_to_write(&database)?;
     }
@@ -161,7 +161,7 @@ fn applies_again_when_rerun(database: &Database<'_>) -> Result<()> {
 }
 
 /// The check of a spec sees only a statement's first word, and can be misled by comments.
-fn notices_hidden_transaction_control(database: &Database<'_>) -> Result<()> {
+fn detects_hidden_transaction_control(database: &Database<'_>) -> Result<()> {
     let insert = "INSERT INTO orders (note) VALUES ('hidden')";
     let run_without_transaction =
         |statements: &[&str]| Run::of(&mut database.task("open", false, statements)?);
