@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use clap::{Parser, Subcommand};
 
 use crate::args::global::Global;
-use crate::commands::access::{audit, context, login, secret, tenant, token};
+use crate::commands::access::{audit, channel, context, login, secret, tenant, token};
 use crate::commands::cluster::{node, operator, pool, ui};
 use crate::commands::daemon::{agent, config, dev, server};
 use crate::commands::data::{connection, cp, lineage, repair, transfer, volume};
@@ -95,6 +95,9 @@ pub(crate) enum Command {
     /// Manage connections to data stores
     #[command(subcommand)]
     Connection(connection::Connection),
+    /// Manage a tenant's notification channels
+    #[command(subcommand)]
+    Channel(channel::Channel),
     /// Manage secrets for tasks
     #[command(subcommand)]
     Secret(secret::Secret),

@@ -1,4 +1,4 @@
-//! Delivers the notifications in the outbox by webhook or email. It runs on the leader.
+//! Delivers the notifications in the outbox by webhook, PagerDuty or email. It runs on the leader.
 //!
 //! ```text
 //!   outbox ──due──> Notifier ──> message ──> webhook or email ──> receiver
@@ -15,6 +15,7 @@ mod failure_excerpt;
 mod http_client;
 mod in_flight;
 mod message;
+mod pagerduty;
 pub(crate) mod signature;
 #[cfg(test)]
 mod test_tls;
@@ -28,7 +29,7 @@ use std::time::Duration;
 use berth_daemon::tasks::with_causes;
 use berth_types::command::{Command, Delivery, DeliveryResult};
 use berth_types::id::{ClusterId, NotificationHandle};
-use berth_types::model::{Notification, NotificationEvent};
+use berth_types::model::Notification;
 use berth_types::time::Millis;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -40,10 +41,11 @@ use crate::logs::hub::LogHub;
 use crate::raft_log::Log;
 use channels::{Channel, Channels, Webhook};
 use failure_excerpt::FailureExcerpt;
+use http_client::HttpRequest;
 use in_flight::InFlight;
 use message::Message;
 
-pub(crate) use channels::check_keys;
+pub(crate) use channels::{check_keys, check_tenant_channel};
 pub(crate) use http_client::HttpClient;
 pub(crate) use in_flight::Sequence;
 pub use unusable_channels::ChannelsInSpecs;
@@ -158,15 +160,14 @@ impl Notifier {
         handle: NotificationHandle,
         notification: &Notification,
     ) -> Result<(), DeliveryError> {
-        let channel = self.channel(&notification.channel).await?;
+        let channel = self.channel(&notification.tenant, &notification.channel).await?;
         let (mut excerpt, mask, epoch) = {
             // Release the view before sending, because an old view pins a lot of memory.
             let state = &self.log.latest().state;
-            let find = match notification.event {
-                NotificationEvent::Recovered { .. } | NotificationEvent::Succeeded { .. } => {
-                    FailureExcerpt::last_task
-                }
-                _ => FailureExcerpt::first_failure,
+            let find = if notification.event.is_success() {
+                FailureExcerpt::last_task
+            } else {
+                FailureExcerpt::first_failure
             };
             let excerpt = notification.event.run().and_then(|run| find(state, run));
             let run = notification.event.run().and_then(|run| state.run_with_id(run));
@@ -190,13 +191,23 @@ impl Notifier {
             Message { id, cluster: self.cluster, notification, excerpt, ui_url: self.ui_url.as_deref() };
         match channel {
             Channel::Webhook(webhook) => self.send_webhook(&webhook, &content).await,
+            Channel::PagerDuty(pagerduty) => {
+                for request in pagerduty.requests(&content) {
+                    self.post(request).await?;
+                }
+                Ok(())
+            }
             Channel::Email(mail) => {
                 mail.send(&content).await.map_err(|error| DeliveryError::new(with_causes(&error)))
             }
         }
     }
 
-    async fn channel(&self, name: &str) -> Result<Channel, DeliveryError> {
+    async fn channel(&self, tenant: &str, name: &str) -> Result<Channel, DeliveryError> {
+        let own = channels::tenant_channel(&self.log.latest().state, self.vault.as_deref(), tenant, name);
+        if let Some(channel) = own {
+            return channel.map_err(DeliveryError::new);
+        }
         let (file, name) = (self.channels.clone(), name.to_owned());
         let read = move || Channels::read(file.as_deref())?.get(&name);
         let found = tokio::task::spawn_blocking(read).await;
@@ -212,7 +223,10 @@ impl Notifier {
             Some(template) => (webhook::JSON, template.render(content)),
             None => (webhook::CLOUD_EVENT, webhook::body(content)),
         };
-        let request = webhook.request(&content.id, self.log.time().time, kind, body);
+        self.post(webhook.request(&content.id, self.log.time().time, kind, body)).await
+    }
+
+    async fn post(&self, request: HttpRequest<'_>) -> Result<(), DeliveryError> {
         self.http.send(request).await.map_err(|error| {
             let wait = match &error {
                 http_client::Error::Status { retry_after, .. } => *retry_after,

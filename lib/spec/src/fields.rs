@@ -210,13 +210,14 @@ object! {
 object! {
     /// A notification channel and its triggers.
     NotifyFields, "notify" {
-        /// Channel name, as defined in the servers' channel files.
+        /// Channel name, as defined with `berth channel set` or in the servers' channels file.
         required channel: Name, aka "to", aka "name", aka "email";
         /// Notification triggers. `failed`: a run failed after a success. `recovered`: a run succeeded after
         /// a failure. `late`: a run has not finished by its `deadline`. `never_started`: no task has started
         /// by then. `succeeded`: every successful run, with the tail of its output. `stale`: windows became
-        /// stale. `rebuilt`: windows were rebuilt. `repair_ended`: a repair of the job finished. Defaults to
-        /// all except `succeeded` and `rebuilt`.
+        /// stale. `rebuilt`: windows were rebuilt. `repair_ended`: a repair of the job finished.
+        /// `every_failure`: any run failed. `resolved`: a run that was reported as failed or late has
+        /// succeeded after all. Defaults to all except `every_failure`, `succeeded` and `rebuilt`.
         optional on: Vec<Spanned<OccasionWord>>, aka "when", aka "events", aka "if";
     }
 }

@@ -115,7 +115,7 @@ choice!(JobKind: Job, Service);
 choice!(JoinPolicy: SameRun, Latest, Window);
 choice!(InstanceState: Requested, Starting, Up, Terminating, Off);
 choice!(Missed: Latest, Skip, All);
-choice!(NotificationTrigger: Failed, Recovered, Late, NeverStarted, Succeeded, Stale, Rebuilt, RepairEnded);
+choice!(NotificationTrigger: Failed, EveryFailure, Recovered, Resolved, Late, NeverStarted, Succeeded, Stale, Rebuilt, RepairEnded);
 choice!(Overlap: Skip, AllowAll, BufferOne, BufferAll, CancelOther);
 choice!(ParamKind: Text, Integer, Bool, Date);
 choice!(Role: Viewer, Submitter, Admin, Operator, Node, Server);

@@ -105,7 +105,7 @@ impl Jobs for Api {
             violations.extend(admission::data::violations(&view.state, &spec, resolved_data));
         }
         if spec.notify.iter().any(|rules| !rules.is_empty()) {
-            let warnings = notifier::spec_warnings(&spec, admitted.server.channels.as_deref());
+            let warnings = notifier::spec_warnings(&view.state, &spec, admitted.server.channels.as_deref());
             violations.extend(
                 warnings.into_iter().map(|(index, reason)| admission::unknown_channel(index, reason)),
             );

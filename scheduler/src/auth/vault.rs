@@ -64,7 +64,7 @@ impl Vault {
         Bytes([&nonce[..], &sealed].concat())
     }
 
-    fn decrypt(&self, tenant: &str, name: &str, sealed: &Bytes) -> Option<String> {
+    pub(crate) fn decrypt(&self, tenant: &str, name: &str, sealed: &Bytes) -> Option<String> {
         self.keys.keyring().secrets_keys().find_map(|key| open(key, tenant, name, sealed))
     }
 

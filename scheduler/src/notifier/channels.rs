@@ -1,4 +1,5 @@
-//! The channels file: the destinations of notifications, and their secrets.
+//! Channels: the destinations of notifications, and their secrets. A tenant's own channel is a secret with the keys of
+//! one section (`docs/adr/0107`). Those that all tenants share are in the servers' channels file:
 //!
 //! ```text
 //! [ops-mail]
@@ -19,13 +20,19 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use berth_state::State;
+use berth_types::job_spec::CHANNEL_PREFIX;
+use berth_types::name::NameKind;
+use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::uri::Scheme;
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use toml::{Table, Value};
 
 use super::email::Email;
+use super::pagerduty::PagerDuty;
 use super::signature::decode_secret;
 use super::webhook::template::Template;
+use crate::auth::vault::Vault;
 
 /// Maximum number of bytes read from the file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -39,6 +46,7 @@ const GROUP_AND_OTHERS: u32 = 0o077;
 pub(super) enum Channel {
     Webhook(Webhook),
     Email(Email),
+    PagerDuty(PagerDuty),
 }
 
 /// An HTTP endpoint that receives notifications.
@@ -119,6 +127,49 @@ impl Channels<'_> {
     }
 }
 
+/// Returns true if a tenant defines a channel with this name itself.
+pub(super) fn is_tenant_channel(state: &State, tenant: &str, name: &str) -> bool {
+    let key = state.tenant_named(tenant).map(|tenant| (tenant, format!("{CHANNEL_PREFIX}{name}")));
+    key.is_some_and(|key| state.tables().secrets.get(&key).is_some())
+}
+
+/// Returns a tenant's own channel, or `None` if it has none with this name.
+pub(super) fn tenant_channel(
+    state: &State,
+    vault: Option<&Vault>,
+    tenant: &str,
+    name: &str,
+) -> Option<Result<Channel, String>> {
+    let name = format!("{CHANNEL_PREFIX}{name}");
+    let secret = state.tables().secrets.get(&(state.tenant_named(tenant)?, name.clone()))?;
+    Some(match vault.and_then(|vault| vault.decrypt(tenant, &name, &secret.ciphertext)) {
+        Some(definition) => parse_definition(&definition),
+        None => Err("cannot decrypt the channel; set it again with `berth channel set`".to_owned()),
+    })
+}
+
+/// Validates the definition of a tenant's channel. Only operators may make the servers connect to non-public addresses
+/// or send email.
+pub(crate) fn check_tenant_channel(name: &str, definition: &str, is_operator: bool) -> Result<(), String> {
+    if !NameKind::Object.is_valid(name) {
+        return Err(format!("a channel name must have {}", NameKind::Object.rule()));
+    }
+    let feature = match parse_definition(definition)? {
+        _ if is_operator => return Ok(()),
+        Channel::Email(_) => "an email channel",
+        Channel::Webhook(Webhook { private: true, .. })
+        | Channel::PagerDuty(PagerDuty { private: true, .. }) => "`private = true`",
+        Channel::Webhook(_) | Channel::PagerDuty(_) => return Ok(()),
+    };
+    Err(format!("{feature} requires the role operator; ask an operator to set this channel for your tenant"))
+}
+
+fn parse_definition(definition: &str) -> Result<Channel, String> {
+    let section = toml::from_str(definition)
+        .map_err(|error| format!("the channel is not valid TOML: {}", error.message()))?;
+    parse_channel(&Value::Table(section))
+}
+
 fn read(path: &Path) -> Result<String, Error> {
     let read_error = |error| Error::Read(path.to_owned(), error);
     let file = File::open(path).map_err(read_error)?;
@@ -135,7 +186,9 @@ fn parse_channel(section: &Value) -> Result<Channel, String> {
     match section.get("kind").and_then(Value::as_str) {
         Some("webhook") => webhook(section).map(Channel::Webhook),
         Some("email") => Email::read(section).map(Channel::Email),
-        _ => Err("`kind` is missing or unknown; set `kind = \"webhook\"` or `\"email\"`".to_owned()),
+        Some("pagerduty") => PagerDuty::read(section).map(Channel::PagerDuty),
+        _ => Err("`kind` is missing or unknown; set `kind = \"webhook\"`, `\"pagerduty\"` or `\"email\"`"
+            .to_owned()),
     }
 }
 
@@ -157,7 +210,7 @@ pub(super) fn webhook(section: &Table) -> Result<Webhook, String> {
     })
 }
 
-fn parse_url(url: &str, private: bool) -> Result<Uri, String> {
+pub(super) fn parse_url(url: &str, private: bool) -> Result<Uri, String> {
     let url: Uri = url.parse().map_err(|_| "`url` must be a URL such as https://example.org/hook")?;
     match url.scheme() {
         _ if url.authority().is_none_or(|authority| authority.as_str().contains('@')) => {
@@ -196,6 +249,9 @@ fn parse_headers(value: Option<&Value>) -> Result<HeaderMap, String> {
         let valid = HeaderName::try_from(name).ok().zip(value.as_str());
         let valid = valid.and_then(|(name, value)| Some((name, HeaderValue::from_str(value).ok()?)));
         let (header_name, mut value) = valid.ok_or_else(|| format!("invalid header `{name}`"))?;
+        if header_name == CONTENT_LENGTH || header_name == TRANSFER_ENCODING {
+            return Err(format!("the header `{name}` is set automatically; remove it"));
+        }
         value.set_sensitive(true);
         headers.insert(header_name, value);
     }

@@ -3,7 +3,7 @@
 //! The notifications of one job and channel are sent in order: each waits until all earlier ones are delivered or abandoned.
 
 use std::cell::LazyCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_state::State;
@@ -16,6 +16,8 @@ const IN_FLIGHT_MAX: usize = 256;
 /// Maximum number of concurrent deliveries per channel. A top-level tenant that has none in flight may exceed it, so
 /// that it does not wait behind the backlog of another.
 const PER_CHANNEL_MAX: usize = 8;
+/// Maximum number of concurrent deliveries per top-level tenant, which can define any number of slow channels.
+const PER_TENANT_MAX: usize = 16;
 
 /// The deliveries that have started and whose results are not yet committed.
 #[derive(Debug, Default)]
@@ -34,7 +36,10 @@ impl InFlight {
         let top = |notification: &Notification| {
             state.tenant_named(&notification.tenant).map(|tenant| state.index().quotas.top(tenant))
         };
-        let mut served: BTreeSet<_> = self.notifications.values().map(|sent| top(sent)).collect();
+        let mut by_tenant = BTreeMap::<_, usize>::new();
+        for sent in self.notifications.values() {
+            *by_tenant.entry(top(sent)).or_default() += 1;
+        }
         let mut started = Vec::new();
         let oldest = LazyCell::new(|| oldest_pending(state));
         for handle in state.index().notifications_due(now) {
@@ -46,9 +51,10 @@ impl InFlight {
             let is_next = || {
                 Sequence::of(notification).is_none_or(|sequence| (*oldest).get(&sequence) == Some(&handle))
             };
-            let has_slot = sent < PER_CHANNEL_MAX || !served.contains(&top(notification));
+            let of_tenant = by_tenant.entry(top(notification)).or_default();
+            let has_slot = *of_tenant == 0 || (sent < PER_CHANNEL_MAX && *of_tenant < PER_TENANT_MAX);
             if has_slot && !self.notifications.contains_key(&handle) && is_next() {
-                served.insert(top(notification));
+                *of_tenant += 1;
                 self.by_channel.insert(notification.channel.clone(), sent + 1);
                 self.notifications.insert(handle, Arc::clone(notification));
                 started.push((handle, Arc::clone(notification)));
@@ -159,6 +165,12 @@ mod tests {
         assert_eq!(start(NotificationState::Waiting { at: Timestamp(9) }), [2, 3], "the first is in backoff");
         assert_eq!(start(NotificationState::Delivered { at: Timestamp(1) }), [1, 2, 3]);
         assert_eq!(start(NotificationState::Abandoned { at: Timestamp(1) }), [1, 2, 3]);
+    }
+
+    #[test]
+    fn more_channels_do_not_give_a_tenant_more_slots() {
+        let state = outbox(["a", "b", "c", "d"].repeat(100));
+        assert_eq!(InFlight::default().start_due(&state, Timestamp(1)).len(), PER_TENANT_MAX);
     }
 
     #[test]

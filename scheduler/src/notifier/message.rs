@@ -27,6 +27,7 @@ impl Message<'_> {
             NotificationEvent::Test { .. } => self.notification.channel.clone(),
             NotificationEvent::Failed { .. }
             | NotificationEvent::Recovered { .. }
+            | NotificationEvent::Resolved { .. }
             | NotificationEvent::Late { .. }
             | NotificationEvent::NeverStarted { .. }
             | NotificationEvent::Data(_)
@@ -46,6 +47,9 @@ impl Message<'_> {
                 format!("{subject} has failed: {cause}")
             }
             NotificationEvent::Recovered { .. } => format!("{subject} has recovered"),
+            NotificationEvent::Resolved { .. } => {
+                format!("{subject}: a run that had failed or was late has succeeded")
+            }
             NotificationEvent::Succeeded { .. } => format!("{subject} has succeeded"),
             NotificationEvent::Late { logical_date, .. } => {
                 format!("{subject} is late: its run for {} has not finished", format_time(*logical_date))
@@ -113,7 +117,7 @@ impl Message<'_> {
                 field("failed runs", failing.runs.to_string());
             }
             NotificationEvent::Late { due, .. } => field("was due", format_time(*due)),
-            NotificationEvent::Succeeded { .. } => {}
+            NotificationEvent::Resolved { .. } | NotificationEvent::Succeeded { .. } => {}
             NotificationEvent::NeverStarted { due, skipped, .. } => {
                 field("was due", format_time(*due));
                 if let Some(reason) = skipped {

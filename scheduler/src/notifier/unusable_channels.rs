@@ -10,7 +10,7 @@ use berth_daemon::tasks::with_causes;
 use berth_state::State;
 use berth_types::job_spec::JobSpec;
 
-use super::channels::Channels;
+use super::channels::{Channels, is_tenant_channel};
 
 /// Maximum number of channels listed in alarms.
 const LISTED_MAX: usize = 5;
@@ -63,14 +63,17 @@ pub(crate) fn alarms(state: &State, in_specs: &ChannelsInSpecs, file: Option<&Pa
 }
 
 /// Returns the index and error of each unusable channel in a spec. Blocks on file I/O.
-pub(crate) fn spec_warnings(spec: &JobSpec, file: Option<&Path>) -> Vec<(usize, String)> {
+pub(crate) fn spec_warnings(state: &State, spec: &JobSpec, file: Option<&Path>) -> Vec<(usize, String)> {
     let named = spec.notify.iter().flatten().map(|notify| &*notify.channel).enumerate();
     let channels = Channels::read(file);
     let check = |name| match &channels {
         Ok(channels) => channels.get(name).err().map(|error| with_causes(&error)),
         Err(error) => Some(with_causes(error)),
     };
-    named.filter_map(|(index, name)| Some((index, check(name)?))).collect()
+    named
+        .filter(|(_, name)| !is_tenant_channel(state, &spec.tenant, name))
+        .filter_map(|(index, name)| Some((index, check(name)?)))
+        .collect()
 }
 
 fn alarm_message(channel: &str, user: &str, error: &str) -> String {
@@ -84,14 +87,17 @@ fn users<'a>(state: &'a State, channels: &BTreeSet<&'a str>) -> BTreeMap<&'a str
     if channels.is_empty() {
         return users;
     }
+    let needs_file = |tenant: &str, channel: &str| {
+        channels.contains(channel) && !is_tenant_channel(state, tenant, channel)
+    };
     for (_, tenant) in state.tables().tenants.iter() {
-        for notify in tenant.notify.iter().filter(|notify| channels.contains(&*notify.channel)) {
+        for notify in tenant.notify.iter().filter(|notify| needs_file(&tenant.name, &notify.channel)) {
             users.entry(&*notify.channel).or_insert_with(|| format!("tenant {}", tenant.name));
         }
     }
     for ((tenant, name), job) in &state.index().jobs {
         let notify = state.spec(state.job(*job).spec).notify.iter().flatten();
-        for notify in notify.filter(|notify| channels.contains(&*notify.channel)) {
+        for notify in notify.filter(|notify| needs_file(&state.tenant(*tenant).name, &notify.channel)) {
             let job = || format!("job {}/{name}", state.tenant(*tenant).name);
             users.entry(&*notify.channel).or_insert_with(job);
         }

@@ -60,6 +60,7 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
                 (reason.as_ref().map(skipped), None, Some(*due))
             }
             NotificationEvent::Succeeded { .. }
+            | NotificationEvent::Resolved { .. }
             | NotificationEvent::Data(_)
             | NotificationEvent::Test { .. } => (None, None, None),
         };
@@ -74,10 +75,7 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
             "stderr": excerpt.stderr,
         })
     });
-    let succeeded = matches!(
-        notification.event,
-        NotificationEvent::Recovered { .. } | NotificationEvent::Succeeded { .. }
-    );
+    let succeeded = notification.event.is_success();
     let windows = match &notification.event {
         NotificationEvent::Data(windows) => Some(
             json!({ "from": windows.from.rfc3339(), "until": windows.until.rfc3339(), "outputs": windows.outputs }),

@@ -188,8 +188,7 @@ fn queued(
 /// Builds the warning for an unusable channel at this index of `notify`.
 pub(crate) fn unknown_channel(index: usize, reason: String) -> FieldViolation {
     let message = format!("notifications will not be delivered: {reason}");
-    let help = "ask an operator to add the channel to the servers' channels file, then check it with `berth \
-     notify test`";
+    let help = "add the channel with `berth channel set`, then check it with `berth notify test`";
     violation(format!("notify[{index}].channel"), Code::NotVisible, message, help, Severity::Warning)
 }
 

@@ -74,11 +74,20 @@ impl Client {
     }
 
     /// Sends a test notification to a channel and waits up to `timeout` for the result. On timeout, the
-    /// returned state is [`NotificationState::Waiting`].
-    pub async fn test_channel(&self, name: &str, timeout: Duration) -> Result<NotificationView, Error> {
+    /// returned state is [`NotificationState::Waiting`]. An empty `tenant` stands for the caller's.
+    pub async fn test_channel(
+        &self,
+        tenant: &str,
+        name: &str,
+        timeout: Duration,
+    ) -> Result<NotificationView, Error> {
         let deadline = Instant::now() + timeout;
         let key = IdempotencyKey::random();
-        let request = TestChannelRequest { channel: name.to_owned(), idempotency_key: key.wire() };
+        let request = TestChannelRequest {
+            tenant: tenant.to_owned(),
+            channel: name.to_owned(),
+            idempotency_key: key.wire(),
+        };
         let reply = self.write(key, call!(NotificationsClient::test, request)).await?;
         loop {
             let notification = self.notification(reply.id).await?;

@@ -68,7 +68,7 @@ impl Secret {
             Secret::List { tenant } => {
                 let secrets = client.secrets(tenant.as_deref().unwrap_or_default()).await?;
                 let json = || json!({ "secrets": json::render_all(&secrets) });
-                session.output.data(|| table(&secrets), json)
+                session.output.data(|| table("SECRET", &secrets), json)
             }
             Secret::Delete { name, force, tenant } => {
                 client.delete_secret(&tenant, &name, force).await?;
@@ -89,8 +89,8 @@ pub(crate) fn read_secret(prompt: &str) -> Result<String, Failure> {
     Ok(value.strip_suffix('\n').unwrap_or(&value).to_owned())
 }
 
-fn table(secrets: &[SecretView]) -> String {
-    let mut table = Table::new(["SECRET", "TENANT", "VERSION", "CHANGED", "BY"]).right([2]);
+pub(super) fn table(heading: &'static str, secrets: &[SecretView]) -> String {
+    let mut table = Table::new([heading, "TENANT", "VERSION", "CHANGED", "BY"]).right([2]);
     for secret in secrets {
         table.row([
             secret.name.clone(),

@@ -13,7 +13,7 @@ use crate::failure::exit::Exit;
 use crate::json;
 use crate::output::units;
 use crate::session::Session;
-use crate::session::contexts::scope;
+use crate::session::contexts::{default_tenant, scope};
 use crate::view::notification as view;
 
 /// Timeout for `berth notify test`. Longer than the 30 s that a receiver has to respond.
@@ -34,8 +34,11 @@ pub(crate) enum Notify {
     },
     /// Have the leader send a test notification to a channel; exits with code 1 if it is not delivered
     Test {
-        /// Channel name, as defined in the servers' channels file
+        /// Channel name, as defined with `berth channel set` or in the servers' channels file
         channel: String,
+        /// Tenant whose own channels to look in first
+        #[arg(long, env = "BERTH_TENANT", default_value = default_tenant())]
+        tenant: String,
     },
 }
 
@@ -77,8 +80,8 @@ impl Notify {
                 };
                 session.output.data(|| view::retried(&ids, &sent), || json!({ "retried": sent }))
             }
-            Notify::Test { channel } => {
-                let notification = client.test_channel(&channel, TEST_TIMEOUT).await?;
+            Notify::Test { channel, tenant } => {
+                let notification = client.test_channel(&tenant, &channel, TEST_TIMEOUT).await?;
                 session.output.data(|| view::tested(&notification), || json::render(&notification))?;
                 Ok(match notification.state() {
                     NotificationState::Delivered => Exit::Ok,

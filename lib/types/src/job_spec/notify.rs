@@ -6,11 +6,13 @@ use crate::encoding::canonical::canonical;
 
 /// The maximum number of channels per job or tenant.
 pub const CHANNELS_MAX: usize = 10;
+/// The prefix of the secrets that define a tenant's own channels.
+pub const CHANNEL_PREFIX: &str = "channels/";
 
 /// A notification rule: a channel and its triggers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notify {
-    /// The channel name. Each server maps names to destinations in its channel file.
+    /// The name of one of the tenant's channels, or else of one in the servers' channels file.
     pub channel: String,
     /// The triggers to notify on. If empty, all triggers apply except the opt-in ones.
     pub on: Vec<NotificationTrigger>,
@@ -23,8 +25,12 @@ canonical!(Notify { 1: channel, 2: on });
 pub enum NotificationTrigger {
     /// A run failed after a success. Consecutive failures are not reported again.
     Failed,
+    /// Any run failed, including retries and the runs of backfills. Opt-in.
+    EveryFailure,
     /// A run succeeded after one or more failures.
     Recovered,
+    /// A run that the channel was alerted about has succeeded after all.
+    Resolved,
     /// A run started but had not finished by its deadline.
     Late,
     /// A scheduled time reached its deadline before its run had started.
@@ -39,12 +45,14 @@ pub enum NotificationTrigger {
     RepairEnded,
 }
 
-canonical!(enum NotificationTrigger { 1: Failed, 2: Recovered, 3: Late, 4: NeverStarted, 5: Succeeded, 6: Stale, 7: Rebuilt, 8: RepairEnded });
+canonical!(enum NotificationTrigger { 1: Failed, 2: Recovered, 3: Late, 4: NeverStarted, 5: Succeeded, 6: Stale, 7: Rebuilt, 8: RepairEnded, 170: EveryFailure, 171: Resolved });
 
 impl NotificationTrigger {
-    pub const ALL: [NotificationTrigger; 8] = [
+    pub const ALL: [NotificationTrigger; 10] = [
         NotificationTrigger::Failed,
+        NotificationTrigger::EveryFailure,
         NotificationTrigger::Recovered,
+        NotificationTrigger::Resolved,
         NotificationTrigger::Late,
         NotificationTrigger::NeverStarted,
         NotificationTrigger::Succeeded,
@@ -57,7 +65,9 @@ impl NotificationTrigger {
     pub fn as_str(self) -> &'static str {
         match self {
             NotificationTrigger::Failed => "failed",
+            NotificationTrigger::EveryFailure => "every_failure",
             NotificationTrigger::Recovered => "recovered",
+            NotificationTrigger::Resolved => "resolved",
             NotificationTrigger::Late => "late",
             NotificationTrigger::NeverStarted => "never_started",
             NotificationTrigger::Succeeded => "succeeded",
@@ -76,7 +86,10 @@ impl Notify {
 
     pub fn includes(&self, trigger: NotificationTrigger) -> bool {
         match trigger {
-            NotificationTrigger::Succeeded | NotificationTrigger::Rebuilt => self.on.contains(&trigger),
+            NotificationTrigger::Succeeded
+            | NotificationTrigger::Rebuilt
+            | NotificationTrigger::EveryFailure => self.on.contains(&trigger),
+            NotificationTrigger::Failed if self.includes(NotificationTrigger::EveryFailure) => true,
             // A recovery is also a success.
             NotificationTrigger::Recovered if self.on.contains(&NotificationTrigger::Succeeded) => true,
             _ => self.on.is_empty() || self.on.contains(&trigger),

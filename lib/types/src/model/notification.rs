@@ -41,10 +41,12 @@ canonical!(Notification {
 /// The event that a notification reports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NotificationEvent {
-    /// A run failed after a success.
+    /// A run failed.
     Failed { run: RunId, reason: EndReason, failing: Arc<FailureStreak> },
     /// A run succeeded after the failures described by `failing`.
     Recovered { run: RunId, failing: Arc<FailureStreak> },
+    /// A run succeeded after it had been reported as failed or late.
+    Resolved { run: RunId },
     /// A run started but had not finished by its deadline, `due`.
     Late { run: RunId, logical_date: Timestamp, due: Timestamp },
     /// No run for `logical_date` had started by its deadline, `due`. The run is either still waiting or was
@@ -66,6 +68,7 @@ canonical!(enum NotificationEvent {
     5: Succeeded { 1: run },
     10: Test { 1: by },
     40: Data(windows),
+    170: Resolved { 1: run },
 });
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -90,6 +93,7 @@ impl NotificationEvent {
         match self {
             NotificationEvent::Failed { .. } => Some(NotificationTrigger::Failed),
             NotificationEvent::Recovered { .. } => Some(NotificationTrigger::Recovered),
+            NotificationEvent::Resolved { .. } => Some(NotificationTrigger::Resolved),
             NotificationEvent::Late { .. } => Some(NotificationTrigger::Late),
             NotificationEvent::NeverStarted { .. } => Some(NotificationTrigger::NeverStarted),
             NotificationEvent::Succeeded { .. } => Some(NotificationTrigger::Succeeded),
@@ -98,11 +102,22 @@ impl NotificationEvent {
         }
     }
 
+    /// Returns true if the event reports a successful run.
+    pub fn is_success(&self) -> bool {
+        matches!(
+            self,
+            NotificationEvent::Recovered { .. }
+                | NotificationEvent::Resolved { .. }
+                | NotificationEvent::Succeeded { .. }
+        )
+    }
+
     /// Returns the run that caused the event.
     pub fn run(&self) -> Option<RunId> {
         match self {
             NotificationEvent::Failed { run, .. }
             | NotificationEvent::Recovered { run, .. }
+            | NotificationEvent::Resolved { run }
             | NotificationEvent::Late { run, .. }
             | NotificationEvent::Succeeded { run } => Some(*run),
             NotificationEvent::NeverStarted { run, .. } => *run,

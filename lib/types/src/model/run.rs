@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle};
-use crate::job_spec::{TaskRole, Values};
+use crate::job_spec::{NotificationTrigger, TaskRole, Values};
 use crate::model::TargetWindow;
 use crate::reason::EndReason;
 use crate::time::Timestamp;
@@ -54,6 +54,8 @@ pub struct Run {
     /// Set if an upstream run was retried while this one was active. This run is then retried when it
     /// finishes.
     pub retry_pending: bool,
+    /// The triggers on which channels were alerted about this run. Its success resolves these alerts.
+    pub alerts: Option<Arc<Vec<NotificationTrigger>>>,
     /// The time window of data that the run materializes. `None` if the spec declares no inputs or outputs.
     pub target: Option<Arc<TargetWindow>>,
     /// The UID of the run's tasks and files. `None` if no UID was left in the configured range.
@@ -100,6 +102,7 @@ canonical!(Run {
     30: output_memory,
     40: target,
     60: user,
+    64: alerts,
 });
 
 /// The scheduled times of a run's upstream jobs between the previous scheduled time of its own job and its

@@ -87,7 +87,7 @@ impl Notifications for Api {
         &self,
         request: Request<v1::TestChannelRequest>,
     ) -> Result<Response<v1::TestChannelReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
         check_channel(&request.channel, "channel").map_err(malformed)?;
         let tenant = admitted.scope().top().unwrap_or_default().to_owned();

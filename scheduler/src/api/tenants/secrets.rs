@@ -4,14 +4,15 @@ use berth_proto::v1::secrets_server::Secrets;
 use berth_proto::v1::{self, ErrorCode};
 use berth_state::State;
 use berth_types::command::Command;
-use berth_types::job_spec::CONNECTION_PREFIX;
+use berth_types::job_spec::{CHANNEL_PREFIX, CONNECTION_PREFIX};
 use berth_types::model::Secret;
 use tonic::{Request, Response, Status};
 
 use crate::api::jobs::list::jobs_of;
 use crate::api::lineage::facts;
 use crate::api::{Api, error_status, invalid, parse_idempotency_key};
-use crate::auth::Resource;
+use crate::auth::{Action, Resource};
+use crate::notifier::check_tenant_channel;
 
 /// Maximum number of jobs listed as using a secret.
 const USERS_MAX: usize = 10;
@@ -23,7 +24,9 @@ fn users(state: &State, tenant: &str, name: &str) -> Vec<String> {
     let Some(owner) = state.tenant_named(tenant) else { return Vec::new() };
     let uses = jobs_of(state, owner, "").filter(|job| {
         let spec = state.spec(state.job(*job).spec);
-        spec.tasks.iter().any(|task| task.secrets().any(|used| used == name))
+        let rules = spec.notify.as_ref().unwrap_or(&state.tenant(owner).notify);
+        rules.iter().any(|rule| name.strip_prefix(CHANNEL_PREFIX) == Some(&rule.channel))
+            || spec.tasks.iter().any(|task| task.secrets().any(|used| used == name))
     });
     uses.map(|job| state.job(job).name.clone()).take(USERS_MAX).collect()
 }
@@ -39,6 +42,10 @@ impl Secrets for Api {
         let v1::SetSecretRequest { tenant, name, value, idempotency_key: request_key } = request;
         if value.is_empty() || value.len() > VALUE_BYTES_MAX || value.contains('\0') {
             return Err(invalid("value", "must be 1 to 65536 bytes, with no NUL bytes"));
+        }
+        if let Some(channel) = name.strip_prefix(CHANNEL_PREFIX) {
+            check_tenant_channel(channel, &value, admitted.may(Action::Operate))
+                .map_err(|reason| invalid("value", &reason))?;
         }
         let vault = admitted.server.vault.as_ref().ok_or_else(|| {
             let message = "cannot store secrets: this cluster was started without TLS certificates; see \

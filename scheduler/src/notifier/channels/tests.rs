@@ -13,7 +13,7 @@ fn ops(text: &str, mode: u32) -> Result<Webhook, String> {
     let found = Channels::read(Some(&path)).and_then(|channels| channels.get("ops"));
     match found.map_err(|error| error.to_string())? {
         Channel::Webhook(webhook) => Ok(webhook),
-        Channel::Email(mail) => panic!("{mail:?}"),
+        other @ (Channel::Email(_) | Channel::PagerDuty(_)) => panic!("{other:?}"),
     }
 }
 
@@ -61,4 +61,23 @@ fn errors_do_not_reveal_secrets() {
         assert!(error.contains(part) && !error.contains("hidden"), "{text}: {error}");
     }
     assert!(ops(&webhook("url = \"http://10.0.0.1\"\nprivate = true"), 0o600).is_ok());
+}
+
+#[test]
+fn only_operators_let_a_tenant_reach_private_addresses_or_send_email() {
+    for definition in [
+        "kind = 'webhook'\nurl = 'http://10.0.0.1'\nprivate = true",
+        "kind = 'pagerduty'\nrouting_key = 'k'\nurl = 'https://10.0.0.1'\nprivate = true",
+        "kind = 'email'\nsmtp = 'smtp://example.org'\nfrom = 'a@example.org'\nto = ['b@example.org']",
+    ] {
+        assert!(check_tenant_channel("ops", definition, false).unwrap_err().contains("role operator"));
+        assert_eq!(check_tenant_channel("ops", definition, true), Ok(()));
+    }
+    let public = "kind = 'webhook'\nurl = 'https://example.org'\n";
+    assert_eq!(check_tenant_channel("ops", public, false), Ok(()));
+    let large_body = format!("body = '[{}0]'", "${text},".repeat(1000));
+    for hostile in ["headers = { Content-Length = '1' }", &large_body, &format!("a = {}", "[".repeat(60_000))]
+    {
+        assert!(check_tenant_channel("ops", &format!("{public}{hostile}"), true).is_err());
+    }
 }

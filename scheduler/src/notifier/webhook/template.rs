@@ -10,6 +10,8 @@ use crate::notifier::message::Message;
 
 /// Maximum length of a chat message, in characters. Discord's limit is 2,000.
 const CHAT_MAX: usize = 1_900;
+/// Maximum number of variables in a custom body, which bounds its size after expansion.
+const EXPANSIONS_MAX: usize = 32;
 const VARIABLES: [&str; 6] = ["title", "text", "job", "run", "on", "link"];
 
 /// Formats message text for a service.
@@ -58,6 +60,9 @@ impl Template {
 
     /// Parses a custom body.
     pub(in crate::notifier) fn parse(body: &str) -> Result<Template, String> {
+        if body.matches("${").count() > EXPANSIONS_MAX {
+            return Err(format!("`body` has more than {EXPANSIONS_MAX} variables"));
+        }
         let known = |name: &str| VARIABLES.contains(&name).then(String::new);
         let example = substitute(body, known).ok_or_else(|| {
             let names = VARIABLES.map(|name| format!("${{{name}}}")).join(", ");

@@ -4,7 +4,7 @@
 //! A notification is created in the same log entry as the change it reports, so a crash cannot lose it.
 //!
 //! Failure and recovery notifications are edge-triggered: only the first failure after a success and the
-//! first success after a failure are reported. Other successes are sent only to channels that subscribe to
+//! first success after a failure are reported. Other results are sent only to channels that subscribe to
 //! them. A job's health follows its newest logical date, so rerunning an older date does not change it.
 //!
 //! Deadlines:
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use berth_types::command::reply::Reply;
 use berth_types::command::{Delivery, DeliveryResult};
 use berth_types::id::{JobHandle, NotificationHandle, RunHandle};
-use berth_types::job_spec::Retry;
+use berth_types::job_spec::{NotificationTrigger, Notify, Retry};
 use berth_types::model::{
     FailureStreak, Notification, NotificationEvent, NotificationState, OutcomeKind, RootCause, Run, RunState,
     Timer,
@@ -50,51 +50,94 @@ impl Change<'_> {
         let is_old = date < record.health_date;
         let is_newest = !is_old && !self.state.is_variant(run);
         let new_streak = || Arc::new(FailureStreak { since: at, first: id, runs: 1 });
-        let (failing, event) = match (reason, record.failing.clone()) {
-            (EndReason::Succeeded, Some(failing)) if is_newest => {
-                (None, Some(NotificationEvent::Recovered { run: id, failing }))
-            }
-            (EndReason::Succeeded, failing) => {
-                (failing, (!root.is_batch()).then_some(NotificationEvent::Succeeded { run: id }))
-            }
-            // The user who started a batch, or reran an older date, is watching the result.
-            _ if root.is_batch() || (root == RootCause::Manual && is_old) => return,
+        let before = record.failing.clone();
+        // The user who started a batch, or reran an older date, is watching the result.
+        let is_watched = root.is_batch() || (root == RootCause::Manual && is_old);
+        let failing = match &before {
+            _ if reason.is_success() => before.clone().filter(|_| !is_newest),
+            _ if is_watched => before.clone(),
             // A retried run was already counted when it first failed.
-            (_, Some(failing)) => {
+            Some(failing) => {
                 let runs = failing.runs.saturating_add((!is_retry).into());
-                (Some(Arc::new(FailureStreak { runs, ..FailureStreak::clone(&failing) })), None)
+                Some(Arc::new(FailureStreak { runs, ..FailureStreak::clone(failing) }))
             }
             // A run that does not stand for the newest date is reported, but the job stays healthy.
-            (reason, None) => (
-                is_newest.then(new_streak),
-                Some(NotificationEvent::Failed { run: id, reason, failing: new_streak() }),
-            ),
+            None => is_newest.then(new_streak),
         };
         self.state.tables.jobs.update(job, |job| {
-            job.failing = failing;
-            if is_newest {
+            job.failing.clone_from(&failing);
+            if is_newest && (reason.is_success() || !is_watched) {
                 job.health_date = date;
             }
         });
-        let Some(event) = event else { return };
-        self.notify(job, &event);
+        if reason.is_success() {
+            return self.notify_success(handle, before.filter(|_| is_newest));
+        }
+        let is_first = before.is_none() && !is_watched;
+        let trigger = if is_first { NotificationTrigger::Failed } else { NotificationTrigger::EveryFailure };
+        let failing = failing.unwrap_or_else(new_streak);
+        self.alert(handle, trigger, &NotificationEvent::Failed { run: id, reason, failing });
     }
 
-    /// Adds a notification to the outbox for each subscribed channel. Subscriptions come from the job's
-    /// current spec, even for a run of an earlier version.
+    /// Reports a successful run, which may have ended a failure streak, and resolves the alerts about it.
+    fn notify_success(&mut self, handle: RunHandle, ended_streak: Option<Arc<FailureStreak>>) {
+        let run = self.state.run(handle);
+        let (job, id, alerts) = (run.job, run.id, run.alerts.clone());
+        let began_streak = ended_streak.as_ref().is_some_and(|streak| streak.first == id);
+        match ended_streak {
+            Some(failing) => self.notify(job, &NotificationEvent::Recovered { run: id, failing }),
+            None if run.root_cause().is_batch() => {}
+            None => self.notify(job, &NotificationEvent::Succeeded { run: id }),
+        }
+        let Some(alerts) = alerts else { return };
+        self.state.tables.runs.update(handle, |run| run.alerts = None);
+        self.notify_channels(job, &NotificationEvent::Resolved { run: id }, |rule| {
+            // A recovery already resolves the failure that began the streak.
+            rule.includes(NotificationTrigger::Resolved)
+                && alerts.iter().any(|trigger| rule.includes(*trigger))
+                && !(began_streak && rule.includes(NotificationTrigger::Recovered))
+        });
+    }
+
+    /// Reports a problem with a run to the channels that subscribe to `trigger`.
+    fn alert(&mut self, handle: RunHandle, trigger: NotificationTrigger, event: &NotificationEvent) {
+        if self.notify_channels(self.state.run(handle).job, event, |rule| rule.includes(trigger)) {
+            self.state.tables.runs.update(handle, |run| {
+                let alerts = Arc::make_mut(run.alerts.get_or_insert_default());
+                if !alerts.contains(&trigger) {
+                    alerts.push(trigger);
+                }
+            });
+        }
+    }
+
+    /// Notifies the channels that subscribe to an event's trigger.
     pub(super) fn notify(&mut self, job: JobHandle, event: &NotificationEvent) {
+        self.notify_channels(job, event, |rule| {
+            event.trigger().is_some_and(|trigger| rule.includes(trigger))
+        });
+    }
+
+    /// Adds a notification to the outbox for each matching rule, and returns true if there was one. The rules come
+    /// from the job's current spec, even for a run of an earlier version.
+    fn notify_channels(
+        &mut self,
+        job: JobHandle,
+        event: &NotificationEvent,
+        matches: impl Fn(&Notify) -> bool,
+    ) -> bool {
         if self.suppress_notifications {
-            return;
+            return false;
         }
         let record = self.state.job(job);
         if matches!(event, NotificationEvent::Succeeded { .. }) && self.state.spec(record.spec).is_poller() {
-            return;
+            return false;
         }
         let tenant = self.state.tenant(record.tenant);
         let notify = self.state.spec(record.spec).notify.as_ref().unwrap_or(&tenant.notify);
         let notifications: Vec<Notification> = notify
             .iter()
-            .filter(|notify| event.trigger().is_some_and(|trigger| notify.includes(trigger)))
+            .filter(|notify| matches(notify))
             .map(|notify| Notification {
                 channel: notify.channel.clone(),
                 tenant: tenant.name.clone(),
@@ -107,9 +150,11 @@ impl Change<'_> {
             })
             .collect();
         self.spend_saturating(notifications.len());
+        let is_sent = !notifications.is_empty();
         for notification in notifications {
             self.enqueue_notification(notification);
         }
+        is_sent
     }
 }
 
@@ -146,13 +191,17 @@ impl Change<'_> {
             // The run was cancelled deliberately or has already finished.
             RunState::Cancelling { .. } | RunState::Ended { .. } => return,
         };
-        let (job, id, logical_date) = (run.job, run.id, run.logical_date);
-        let event = if started {
-            NotificationEvent::Late { run: id, logical_date, due }
+        let (id, logical_date) = (run.id, run.logical_date);
+        if started {
+            self.alert(
+                handle,
+                NotificationTrigger::Late,
+                &NotificationEvent::Late { run: id, logical_date, due },
+            );
         } else {
-            NotificationEvent::NeverStarted { run: Some(id), logical_date, due, skipped: None }
-        };
-        self.notify(job, &event);
+            let event = NotificationEvent::NeverStarted { run: Some(id), logical_date, due, skipped: None };
+            self.alert(handle, NotificationTrigger::NeverStarted, &event);
+        }
         if deadline.cancel {
             self.cancel_run(handle, DEADLINE);
         }

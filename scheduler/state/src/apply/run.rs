@@ -161,6 +161,7 @@ impl Change<'_> {
             upstream,
             no_downstream,
             retry_pending: false,
+            alerts: None,
             target: target.map(Arc::new),
             user,
             forced,

@@ -310,6 +310,7 @@ fn a_run() -> Run {
         upstream: None,
         no_downstream: false,
         retry_pending: false,
+        alerts: None,
         target: None,
         user: None,
         timezone: Some(Arc::new("Europe/Berlin".into())),

@@ -29,8 +29,9 @@ export const Notifications = ({ query }) => html`
   <${Heading} title="Notifications">
     <${SegmentedControl} name="only" value=${query.only} choices=${{ "": "All", failed: "Not delivered" }} />
     <${Action} label="Send a test" title="Test a channel"
-      perform=${({ channel }) => request("POST", api(["channels", channel, "test"]))}>
+      perform=${({ channel, tenant }) => request("POST", api(["channels", channel, "test"]), { tenant })}>
       <${Field} label="Channel" name="channel" required />
+      <${Field} label="Tenant that defines it, if any" name="tenant" />
     <//>
   <//>
   <${Card}>

@@ -41,7 +41,10 @@ impl Receiver {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let address = listener.local_addr()?;
         let shared = Arc::new(Shared { status: status.into(), received: Mutex::default() });
-        let router = Router::new().route("/hook", post(receive)).with_state(Arc::clone(&shared));
+        let router = Router::new()
+            .route("/hook", post(receive))
+            .route("/hook/v2/enqueue", post(receive))
+            .with_state(Arc::clone(&shared));
         Tasks::new().spawn("receiver", OnFailure::Log, async move { axum::serve(listener, router).await });
         Ok(Receiver { address, shared })
     }

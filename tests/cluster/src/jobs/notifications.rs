@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
+use crate::harness::secure_cluster::SecureServer;
 use crate::harness::specs;
 use crate::harness::waiting::until;
 use crate::harness::webhook_receiver::{Received, Receiver};
@@ -128,6 +129,45 @@ fn late_run_triggers_notification_and_is_cancelled() {
         let reason = client.wait(&run).await?.reason.to_string();
         ensure!(reason == "cancelled(by its deadline)", "{reason}");
         Ok(())
+    });
+}
+
+#[test]
+fn tenant_channel_triggers_and_resolves_a_pagerduty_alert() {
+    with_cluster(0, async |cluster| {
+        let receiver = Receiver::start(202).await?;
+        let secure = SecureServer::start(cluster).await?;
+        let _node = secure.node("a").await?;
+        let channel =
+            format!("kind = 'pagerduty'\nrouting_key = 'key'\nurl = '{}'\nprivate = true", receiver.url());
+        fs::write(secure.dir.join("pager.toml"), channel)?;
+        check_output(&secure.local(&["channel", "set", "pager", "--file", "pager.toml"])?, 0, &[])?;
+        check_output(&secure.local(&["channel", "list"])?, 0, &["pager"])?;
+        for (command, code) in [("false", 20), ("true", 0)] {
+            let task =
+                format!("{{ name: a, exec: {{ command: ['{command}'] }}, resources: {{ memory: 16Mi }} }}");
+            let spec = format!("apiVersion: berth/v1\nkind: Job\nname: j\nnotify: pager\ntasks: [{task}]");
+            fs::write(secure.dir.join("j.yaml"), spec)?;
+            check_output(&secure.local(&["job", "run", "j.yaml", "--wait"])?, code, &[])?;
+        }
+        until("both events", DELIVERY_TIMEOUT, async || Ok(receiver.received().get(1).map(drop))).await?;
+        let event = |index: usize| serde_json::from_slice::<Value>(&receiver.received()[index].body);
+        let (trigger, resolve) = (event(0)?, event(1)?);
+        ensure!(trigger["event_action"] == "trigger" && trigger["routing_key"] == "key", "{trigger}");
+        ensure!(trigger["payload"]["source"] == "default/j" && trigger["dedup_key"].is_string(), "{trigger}");
+        ensure!(
+            resolve["event_action"] == "resolve" && resolve["dedup_key"] == trigger["dedup_key"],
+            "{resolve}"
+        );
+
+        ensure!(!secure.local(&["channel", "delete", "pager"])?.status.success(), "a job uses the channel");
+        check_output(&secure.local(&["tenant", "apply", "other"])?, 0, &[])?;
+        check_output(
+            &secure.local(&["notify", "test", "pager", "--tenant", "other"])?,
+            1,
+            &["not delivered"],
+        )?;
+        check_output(&secure.local(&["notify", "test", "pager"])?, 0, &[])
     });
 }
 

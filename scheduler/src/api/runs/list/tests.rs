@@ -33,6 +33,7 @@ fn test_run(handle: u64, job: JobHandle, created: u64, state: RunState) -> Run {
         upstream: None,
         no_downstream: false,
         retry_pending: false,
+        alerts: None,
         target: None,
         user: None,
         timezone: None,

@@ -36,6 +36,7 @@ impl Cluster {
             NotificationEvent::Failed { failing, .. } => (NotificationTrigger::Failed, failing.runs),
             NotificationEvent::Recovered { failing, .. } => (NotificationTrigger::Recovered, failing.runs),
             NotificationEvent::Succeeded { .. } => (NotificationTrigger::Succeeded, 0),
+            NotificationEvent::Resolved { .. } => (NotificationTrigger::Resolved, 0),
             NotificationEvent::Late { .. }
             | NotificationEvent::NeverStarted { .. }
             | NotificationEvent::Data(_)
@@ -58,6 +59,36 @@ impl Cluster {
 
 fn failed() -> DeliveryResult {
     DeliveryResult::Failed { error: "500".into(), wait: Millis(0) }
+}
+
+#[test]
+fn reports_every_failure_and_resolves_only_what_a_channel_received() {
+    let mut cluster = Cluster::new();
+    let node = cluster.node("n1");
+    let on = vec![NotificationTrigger::EveryFailure, NotificationTrigger::Resolved];
+    let notify = Some(vec![Notify { channel: "all".into(), on }, Notify::always("ops")]);
+    let finish = |cluster: &mut Cluster, run, reason| {
+        let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
+        cluster.end(attempt, reason);
+    };
+    let runs = [EndReason::FailedExit(1), EndReason::FailedExit(2), EndReason::Succeeded].map(|reason| {
+        cluster.sleep(HOUR);
+        let run = cluster.run(JobSpec { notify: notify.clone(), ..notifying(None) });
+        finish(&mut cluster, run, reason);
+        run
+    });
+    let ids = runs.map(|run| cluster.state.run(run).id);
+    for from in [vec![], vec!["a".to_owned()]] {
+        let retry = RetryRun { run: ids[1], from, current: false, downstream: false, repair: None };
+        cluster.execute(Command::RetryRun(retry));
+        finish(&mut cluster, runs[1], EndReason::Succeeded);
+    }
+    let received = |channel: &str| -> Vec<_> {
+        let sent = cluster.state.tables().notifications.iter().filter(|(_, sent)| sent.channel == channel);
+        sent.map(|(_, sent)| (sent.event.as_str(), sent.event.run().unwrap())).collect()
+    };
+    assert_eq!(received("all"), [("failed", ids[0]), ("failed", ids[1]), ("resolved", ids[1])]);
+    assert_eq!(received("ops"), [("failed", ids[0]), ("recovered", ids[2])]);
 }
 
 #[test]
