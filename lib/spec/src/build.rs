@@ -68,9 +68,10 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
         after: fields.after.value().map(|after| UpstreamJobs {
             on: after.on,
             allow_gaps: after.allow_gaps,
-            jobs: after.jobs.iter().map(|job| job.value.0.clone()).collect(),
             join: after.join_policy(fields.schedule.valid().is_some()),
+            ..UpstreamJobs::from_entries(after.jobs.iter().map(|job| &job.value.0))
         }),
+        depends_on_past: fields.depends_on_past.value()?.0,
         params,
         data,
         events,

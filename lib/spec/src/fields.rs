@@ -11,7 +11,9 @@ use crate::reader::object::{Layout, Object, object};
 use crate::shape::collection::OneOrMore;
 use crate::shape::data::{InputShape, OutputShape, WindowShape};
 use crate::shape::job::{ApiVersion, Kind, NotifyList, Params, TaskList};
-use crate::shape::schedule::{AfterShape, CatchUpShape, DateTime, DeadlineShape, Expression, Interval};
+use crate::shape::schedule::{
+    AfterShape, CatchUpShape, DateTime, DeadlineShape, Expression, Interval, Upstream,
+};
 use crate::shape::template::ValueText;
 use crate::shape::text::{
     DialectWord, DstWord, Flag, FreeText, JoinWord, MissedWord, Name, OccasionWord, OverlapWord, ParamType,
@@ -63,8 +65,10 @@ object! {
         /// `late` or `never_started` notification. `{ after: 2h, cancel: true }` also cancels the run.
         optional deadline: DeadlineShape, aka "sla", aka "due";
         /// Upstream jobs in the same tenant. This job starts automatically when they succeed. Either a list
-        /// of names, or a map that also specifies how their runs are matched.
+        /// of `JOB` or `JOB.TASK`, or a map that also specifies how their runs are matched.
         optional after: AfterShape, aka "depends_on", aka "parents", aka "follows", aka "needs";
+        /// Holds each run until the run for the previous logical date has succeeded, also in backfills.
+        optional depends_on_past: Flag = "false", aka "after_previous", aka "wait_for_downstream";
         /// Starts the job when files or other events arrive. The run receives its events in
         /// `${params.events}`, one per line.
         optional events: EventsFields, aka "event", aka "on_event", aka "on", aka "watch";
@@ -98,8 +102,8 @@ object! {
 object! {
     /// Dependencies on upstream jobs.
     AfterFields, "after" {
-        /// Names of the upstream jobs.
-        required jobs: Vec<Spanned<Name>>, aka "job", aka "names";
+        /// Names of the upstream jobs. `JOB.TASK` depends on one task instead of the whole run.
+        required jobs: Vec<Spanned<Upstream>>, aka "job", aka "names";
         /// How successful upstream runs are matched. `same_run` matches runs with the same logical date.
         /// `latest` matches the latest run of each job, and never reuses a run. `window` waits for all
         /// upstream runs between two consecutive scheduled times of this job. Defaults to `window` if this

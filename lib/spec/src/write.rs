@@ -50,8 +50,11 @@ pub fn to_yaml(job: &JobSpec) -> String {
     if let Some(max) = job.max_active_runs {
         line(0, &format!("max_active_runs: {max}"));
     }
-    if let Some(UpstreamJobs { jobs, join, on, allow_gaps }) = &job.after {
-        let jobs = list(jobs.iter().map(|job| double_quote(job)));
+    if job.depends_on_past {
+        line(0, "depends_on_past: true");
+    }
+    if let Some(after @ UpstreamJobs { join, on, allow_gaps, .. }) = &job.after {
+        let jobs = list(after.entries().iter().map(|job| double_quote(job)));
         let on =
             if *on == UpstreamResult::default() { String::new() } else { format!(", on: {}", on.as_str()) };
         let gaps = if *allow_gaps { ", allow_gaps: true" } else { "" };

@@ -89,13 +89,14 @@ fn random_job(rng: &mut Rng) -> JobSpec {
         priority: u8::try_from(rng.below(101)).unwrap(),
         schedule: rng.maybe(random_schedule),
         tasks: random_tasks(rng, u16::try_from(tasks).unwrap()),
+        depends_on_past: false,
         after: rng.maybe(|rng| {
             let join = [JoinPolicy::SameRun, JoinPolicy::Latest, JoinPolicy::Window][rng.index(3)];
             UpstreamJobs {
-                jobs: vec!["import".to_owned(), "clean".to_owned()],
                 join,
                 on: UpstreamResult::ALL[rng.index(3)],
                 allow_gaps: join == JoinPolicy::Window && rng.index(2) == 1,
+                ..UpstreamJobs::from_entries(["import", "clean"])
             }
         }),
         max_active_runs: rng.maybe(|rng| 1 + u32::try_from(rng.below(3)).unwrap()),

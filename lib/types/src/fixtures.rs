@@ -38,6 +38,7 @@ pub fn test_job(name: &str, tasks: Vec<TaskSpec>) -> JobSpec {
         tasks,
         params: Vec::new(),
         after: None,
+        depends_on_past: false,
         timeout: None,
         queue_timeout: None,
         cleanup_timeout: None,

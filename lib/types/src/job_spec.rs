@@ -93,6 +93,8 @@ pub struct JobSpec {
     pub params: Vec<Param>,
     /// Upstream jobs that trigger this one.
     pub after: Option<UpstreamJobs>,
+    /// A run waits until the run for the previous logical date has succeeded.
+    pub depends_on_past: bool,
     /// The maximum duration of a run.
     pub timeout: Option<Millis>,
     /// The maximum time from the creation of a run until its first task is placed.
@@ -126,6 +128,7 @@ canonical!(JobSpec {
     9: timeout,
     10: queue_timeout,
     11: max_active_runs,
+    19: depends_on_past,
     30: notify,
     31: deadline,
     40: data,

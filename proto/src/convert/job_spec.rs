@@ -69,6 +69,7 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
             .map(|deadline| Deadline { after: Millis(deadline.after_ms), cancel: deadline.cancel }),
         upload: Some(spec.upload).filter(|name| !name.is_empty()),
         max_active_runs: spec.max_active_runs,
+        depends_on_past: spec.depends_on_past,
     })
 }
 
@@ -104,6 +105,7 @@ pub fn to_proto(spec: &JobSpec) -> v1::JobSpec {
         timeout_ms: spec.timeout.map(|ms| ms.0),
         queue_timeout_ms: spec.queue_timeout.map(|ms| ms.0),
         max_active_runs: spec.max_active_runs,
+        depends_on_past: spec.depends_on_past,
         cleanup_timeout_ms: spec.cleanup_timeout.map(|ms| ms.0),
         data: spec.data.as_ref().map(data::to_proto),
         events: spec.events.as_ref().map(data::events_to_proto),

@@ -341,6 +341,7 @@ pub(crate) fn spec() -> impl Strategy<Value = JobSpec> {
                 tasks,
                 params,
                 after: None,
+                depends_on_past: false,
                 timeout: None,
                 queue_timeout: None,
                 cleanup_timeout: None,

@@ -9,7 +9,7 @@ use berth_planner::explain::{self, Obstacle, UnschedulableTask};
 use berth_proto::convert::status::detail;
 use berth_proto::v1::{ErrorCode, ErrorDetail, FieldViolation, Severity};
 use berth_state::State;
-use berth_state::apply::after::find_after_error;
+use berth_state::apply::after::{find_after_error, find_removed_task};
 use berth_state::quota::Quota;
 use berth_types::code::Code;
 use berth_types::id::TenantHandle;
@@ -37,6 +37,9 @@ pub(crate) fn violations(state: &State, spec: &JobSpec) -> (Vec<FieldViolation>,
     if let Some((index, message)) = find_after_error(state, tenant, spec) {
         let path = format!("after.jobs[{index}]");
         violations.push(violation(path, Code::Cycle, message, "", Severity::Error));
+    }
+    if let Some(message) = find_removed_task(state, tenant, spec) {
+        violations.push(violation("tasks".into(), Code::Cycle, message, "", Severity::Error));
     }
     violations.extend(forbidden(state, spec));
     violations.extend(missing_secret(state, &spec.tenant, spec));

@@ -5,6 +5,7 @@
 //! (`docs/adr/0059`).
 
 mod explain;
+mod past;
 
 use berth_types::id::{JobHandle, RunHandle, RunId};
 use berth_types::job_spec::{JoinPolicy, Overlap, UpstreamJobs, UpstreamResult};
@@ -15,6 +16,8 @@ use berth_types::time::Timestamp;
 use crate::State;
 use crate::lineage::Blocker;
 use crate::outcomes::DateStatus;
+
+pub(crate) use past::is_regular;
 
 /// Maximum number of waiting runs per job. At this limit, requests from users are rejected, scheduled and
 /// downstream runs are recorded as skipped, and events and batches wait.
@@ -38,6 +41,8 @@ pub enum Hold {
     IntervalOverflow,
     /// The upstream job at this position in `after` has not succeeded for a date that the run depends on.
     Upstream(usize),
+    /// The job has `depends_on_past`, and this earlier logical date has not succeeded.
+    Past(Timestamp),
     /// Another run for the same logical date is in progress.
     SameDate(RunId),
     Inputs(Blocker),
@@ -57,9 +62,11 @@ impl Hold {
         match self {
             Hold::Jitter(until) => RunWait::Until(until),
             Hold::Interval => RunWait::Interval,
-            Hold::IntervalOverflow | Hold::Upstream(_) | Hold::SameDate(_) | Hold::BatchLimit(_) => {
-                RunWait::Runs
-            }
+            Hold::IntervalOverflow
+            | Hold::Upstream(_)
+            | Hold::Past(_)
+            | Hold::SameDate(_)
+            | Hold::BatchLimit(_) => RunWait::Runs,
             Hold::Inputs(_) => RunWait::Inputs,
             Hold::JobPaused | Hold::BatchPaused(_) => RunWait::Paused,
             Hold::MaxActiveRuns(_) | Hold::Overlap(_) => RunWait::Queued,
@@ -83,12 +90,13 @@ impl State {
     /// Returns everything that keeps a run from starting. Concurrency limits come last, so that a run joins its
     /// job's queue only when nothing else holds it.
     pub(crate) fn holds<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = Hold> + 'a {
-        let checks: [fn(&State, &Run) -> Option<Hold>; 7] = [
+        let checks: [fn(&State, &Run) -> Option<Hold>; 8] = [
             |_, run| match run.state {
                 RunState::Waiting(RunWait::Until(until)) => Some(Hold::Jitter(until)),
                 _ => None,
             },
             State::upstream_hold,
+            |state, run| state.unmet_past_date(run, &mut 0).map(Hold::Past),
             |state, run| state.blocker_of_run(run).map(Hold::Inputs),
             State::same_date_hold,
             State::pause_hold,
@@ -172,7 +180,7 @@ impl State {
         let upstream = self.job_named(self.job(run.job).tenant, &after.jobs[position]);
         self.required_dates(run, after, position).iter().filter_map(move |&date| {
             let Some(upstream) = upstream else { return Some((date, DateStatus::Missing)) };
-            if self.provides(upstream, date) {
+            if self.provides(upstream, date, after) {
                 return None;
             }
             let status = self.date_status(upstream, date);
@@ -186,7 +194,11 @@ impl State {
 
     /// Returns true if a job's result for a logical date is available to the jobs that run after it. For a job
     /// that declares data, this is the same test that `inputs` applies.
-    fn provides(&self, job: JobHandle, date: Timestamp) -> bool {
+    fn provides(&self, job: JobHandle, date: Timestamp, after: &UpstreamJobs) -> bool {
+        let tasks = after.tasks_of(&self.job(job).name);
+        if !tasks.is_empty() {
+            return self.are_tasks_done(job, date, tasks);
+        }
         match self.window_of(job, date).map(|window| self.window_blocker(window)) {
             Some(None) => true,
             // A window has no record if its run predates the job's data declaration.
@@ -210,7 +222,8 @@ impl State {
         };
         let tenant = self.job(run.job).tenant;
         let has_result = |(name, times): (&String, &Vec<Timestamp>)| {
-            self.job_named(tenant, name).is_some_and(|job| times.iter().any(|time| self.provides(job, *time)))
+            self.job_named(tenant, name)
+                .is_some_and(|job| times.iter().any(|time| self.provides(job, *time, after)))
         };
         // A user who asks for a run gets one.
         run.retries.is_none()
@@ -308,7 +321,13 @@ impl State {
         let inputs =
             run.target.as_ref().map_or(0, |target| self.inputs_of(target.window, target.revision).count());
         let is_limited = run.cause.batch().is_some() || self.limits_concurrency(run.job);
-        upstream + times + inputs + if is_limited { self.index.running_runs_of(run.job).count() } else { 0 }
+        let tasks = self.required_upstream(run).and_then(|after| after.tasks.values().map(Vec::len).max());
+        let mut past = 0;
+        self.unmet_past_date(run, &mut past);
+        (upstream + times) * tasks.unwrap_or(1)
+            + past
+            + inputs
+            + if is_limited { self.index.running_runs_of(run.job).count() } else { 0 }
     }
 
     /// Returns an upper bound on the number of reads that [`State::is_busy`] needs.

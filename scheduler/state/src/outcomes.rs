@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunId};
-use berth_types::model::{OutcomeKind, Run, RunCause, RunState, Window};
+use berth_types::job_spec::{ProgramSpec, TaskRole};
+use berth_types::model::{OutcomeKind, Run, RunCause, RunState, StepState, Window};
 use berth_types::time::Timestamp;
 
 use crate::State;
@@ -63,6 +64,62 @@ impl State {
     pub fn is_done(&self, job: JobHandle, date: Timestamp) -> bool {
         self.date_status(job, date) == DateStatus::Succeeded
             || self.window_of(job, date).is_some_and(|window| self.window_blocker(window).is_none())
+    }
+
+    /// Returns true if these tasks of a job have succeeded for a date, whatever became of the rest of their run.
+    pub(crate) fn are_tasks_done(&self, job: JobHandle, date: Timestamp, tasks: &[String]) -> bool {
+        let Some(outcome) = self.tables.outcomes.get(&(job, date)) else { return false };
+        let OutcomeKind::Run(id) = outcome.kind else { return false };
+        let run = self.run_with_id(id).map(|run| self.run(run));
+        tasks.iter().all(|task| {
+            outcome
+                .succeeded_tasks
+                .as_ref()
+                .map_or(outcome.succeeded, |names| names.binary_search(task).is_ok())
+                || run.is_some_and(|run| self.has_task_succeeded(run, task))
+        })
+    }
+
+    pub(crate) fn has_task_succeeded(&self, run: &Run, task: &str) -> bool {
+        self.deciding_step(run, task)
+            .is_some_and(|position| self.step(run.step(position)).state == StepState::Succeeded)
+    }
+
+    /// Returns the position of the step whose success completes a task: the check of its postconditions if it has
+    /// any, which the parser inserts right after it.
+    pub(crate) fn deciding_step(&self, run: &Run, task: &str) -> Option<u16> {
+        let record = self.spec_record(run.spec);
+        let position = record.position_of(task)?;
+        let has_check = record.spec.tasks.get(usize::from(position) + 1).is_some_and(|next| {
+            matches!(next.program, ProgramSpec::Wait(_))
+                && next.after == [position]
+                && next.name.rsplit_once("-check").is_some_and(|(base, _)| task.starts_with(base))
+        });
+        Some(position + u16::from(has_check))
+    }
+
+    /// Returns the tasks of `job` that a downstream job depends on. Empty if it depends on whole runs.
+    pub(crate) fn required_tasks(&self, job: JobHandle, downstream: JobHandle) -> &[String] {
+        let after = self.spec(self.job(downstream).spec).after.as_ref();
+        after.map_or(&[], |after| after.tasks_of(&self.job(job).name))
+    }
+
+    /// Computes [`berth_types::model::Outcome::succeeded_tasks`] for a finished run, in sorted order.
+    pub(crate) fn succeeded_tasks(&self, run: &Run, succeeded: bool) -> Option<Arc<Vec<String>>> {
+        let mut steps = run.step_handles().map(|step| self.step(step));
+        if succeeded
+            && steps
+                .all(|step| step.state == StepState::Succeeded || self.task_spec(step).role != TaskRole::Main)
+        {
+            return None;
+        }
+        let required = self.downstream_of(run.job).flat_map(|job| self.required_tasks(run.job, job));
+        let mut names: BTreeSet<&String> =
+            required.filter(|task| self.has_task_succeeded(run, task)).collect();
+        if !self.has_memory(self.job(run.job).tenant) {
+            names.clear();
+        }
+        (succeeded || !names.is_empty()).then(|| Arc::new(names.into_iter().cloned().collect()))
     }
 
     /// Returns the time window that a job materializes for a logical date, or `None` if it declares no data.

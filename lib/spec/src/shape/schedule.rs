@@ -144,7 +144,7 @@ impl Shape for DeadlineShape {
 /// The job's `after` field: `[import, clean]`, or `{ jobs: [import, clean], join: latest }`.
 #[derive(Debug)]
 pub(crate) struct AfterShape {
-    pub(crate) jobs: Vec<Spanned<Name>>,
+    pub(crate) jobs: Vec<Spanned<Upstream>>,
     /// How upstream runs are matched. `None` selects the default, which depends on whether the job has a
     /// schedule.
     join: Option<JoinPolicy>,
@@ -183,6 +183,21 @@ impl Shape for AfterShape {
     }
 
     fn schema() -> Value {
-        json!({ "oneOf": [<Vec<Spanned<Name>>>::schema(), AfterFields::schema()] })
+        json!({ "oneOf": [<Vec<Spanned<Upstream>>>::schema(), AfterFields::schema()] })
+    }
+}
+
+/// An upstream job, or one of its tasks as `JOB.TASK`. The rules of a job check the two parts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Upstream(pub(crate) String);
+
+impl Shape for Upstream {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let text = reader.string(node, "a name")?;
+        Some(Upstream(if text.contains('.') { text.to_owned() } else { Name::read(node, reader)?.0 }))
+    }
+
+    fn schema() -> Value {
+        json!({ "type": "string", "pattern": "^[a-z0-9][a-z0-9_.-]*$" })
     }
 }

@@ -107,6 +107,11 @@ pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
         Change::between("kind", kind(before.kind), kind(after.kind)),
         Change::between("priority", before.priority.to_string(), after.priority.to_string()),
         Change::between("schedule", schedule(before.schedule.as_ref()), schedule(after.schedule.as_ref())),
+        Change::between(
+            "depends_on_past",
+            before.depends_on_past.to_string(),
+            after.depends_on_past.to_string(),
+        ),
         Change::between("max_active_runs", max_active_runs(before), max_active_runs(after)),
         Change::between("notify", notify(before.notify.as_deref()), notify(after.notify.as_deref())),
         Change::between("deadline", deadline(before), deadline(after)),
@@ -204,7 +209,7 @@ fn upstream_jobs(job: &JobSpec) -> String {
                 format!(", on {}", after.on.as_str())
             };
             let gaps = if after.allow_gaps { ", gaps allowed" } else { "" };
-            format!("{}, join {}{on}{gaps}", after.jobs.join(", "), after.join.as_str())
+            format!("{}, join {}{on}{gaps}", after.entries().join(", "), after.join.as_str())
         },
     )
 }

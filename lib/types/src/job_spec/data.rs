@@ -368,6 +368,7 @@ impl JobSpec {
             tasks: vec![TaskSpec::waiting_for(self.tasks.first()?, "list".to_owned(), wait)],
             params: Vec::new(),
             after: None,
+            depends_on_past: false,
             timeout: None,
             queue_timeout: None,
             cleanup_timeout: None,

@@ -1,5 +1,6 @@
 //! Dependencies: trigger rules between the tasks of a job, and upstream jobs.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::encoding::canonical::canonical;
@@ -160,17 +161,52 @@ impl Trigger {
 pub const AFTER_MAX: usize = 64;
 
 /// Upstream jobs whose runs trigger a job.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct UpstreamJobs {
     /// Names of jobs in the same tenant. Never empty.
     pub jobs: Vec<String>,
+    /// For some of those jobs, the tasks that must succeed instead of the whole run.
+    pub tasks: BTreeMap<String, Vec<String>>,
     pub join: JoinPolicy,
     pub on: UpstreamResult,
     /// With [`JoinPolicy::Window`], do not wait for upstream scheduled times that never got a run.
     pub allow_gaps: bool,
 }
 
-canonical!(UpstreamJobs { 1: jobs, 2: join, 3: on, 4: allow_gaps });
+canonical!(UpstreamJobs { 1: jobs, 2: join, 3: on, 4: allow_gaps, 5: tasks });
+
+impl UpstreamJobs {
+    /// Creates dependencies with the default options from entries of the form `JOB` or `JOB.TASK`.
+    pub fn from_entries(entries: impl IntoIterator<Item = impl AsRef<str>>) -> UpstreamJobs {
+        let mut after = UpstreamJobs::default();
+        for entry in entries {
+            let Some((job, task)) = entry.as_ref().split_once('.') else {
+                after.jobs.push(entry.as_ref().to_owned());
+                continue;
+            };
+            let tasks = after.tasks.entry(job.to_owned()).or_default();
+            if tasks.is_empty() {
+                after.jobs.push(job.to_owned());
+            }
+            tasks.push(task.to_owned());
+        }
+        after
+    }
+
+    /// The inverse of [`UpstreamJobs::from_entries`].
+    pub fn entries(&self) -> Vec<String> {
+        let entries_of = |job: &String| match self.tasks_of(job) {
+            [] => vec![job.clone()],
+            tasks => tasks.iter().map(|task| format!("{job}.{task}")).collect(),
+        };
+        self.jobs.iter().flat_map(entries_of).collect()
+    }
+
+    /// Returns the tasks of an upstream job that must succeed. Empty if its whole run must.
+    pub fn tasks_of(&self, job: &str) -> &[String] {
+        self.tasks.get(job).map_or(&[], Vec::as_slice)
+    }
+}
 
 /// The upstream result that triggers the job. The join policy applies only to `Succeeded`. With the other
 /// variants, every matching upstream run triggers the job.
@@ -244,7 +280,7 @@ impl fmt::Display for UpstreamJobs {
             (UpstreamResult::Succeeded, JoinPolicy::Latest) => "after new successes of",
             (UpstreamResult::Succeeded, JoinPolicy::Window) => "after all runs of",
         };
-        write!(f, "{what} {}", self.jobs.join(" and "))
+        write!(f, "{what} {}", self.entries().join(" and "))
     }
 }
 

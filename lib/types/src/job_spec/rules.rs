@@ -17,7 +17,7 @@ use super::upload::is_name_of;
 use super::{
     AFTER_MAX, CHANNELS_MAX, Data, Events, JobKind, JobSpec, JoinPolicy, NotificationTrigger, Notify,
     PARAM_BYTES_MAX, PARAMS_MAX, PATTERN_BYTES_MAX, PATTERNS_MAX, Param, Pattern, Schedule, TASKS_MAX,
-    UpstreamJobs,
+    UpstreamJobs, UpstreamResult,
 };
 use crate::name::{NAME_MAX, NameKind};
 use crate::time::Millis;
@@ -74,6 +74,7 @@ impl JobSpec {
             tasks,
             params,
             after,
+            depends_on_past,
             timeout,
             queue_timeout,
             cleanup_timeout,
@@ -97,6 +98,15 @@ impl JobSpec {
         ensure("upload", is_own_upload, "not a valid upload name for this tenant")?;
         schedule.iter().try_for_each(check_schedule)?;
         after.iter().try_for_each(check_upstream_jobs)?;
+        if *depends_on_past {
+            ensure(
+                "depends_on_past",
+                schedule.is_some() || after.is_some(),
+                "requires `schedule` or `after`",
+            )?;
+            let reason = "cannot be combined with `inputs`, `outputs` or `window`, whose windows are rebuilt in any order";
+            ensure("depends_on_past", data.is_none(), reason)?;
+        }
         notify.iter().try_for_each(|channels| check_channels(channels))?;
         check_params(params, schedule.is_some() || after.is_some())?;
 
@@ -153,11 +163,17 @@ fn check_pattern(list: &str, pattern: &Pattern) -> Checked {
     }
 }
 
-fn check_upstream_jobs(UpstreamJobs { jobs, join, on: _, allow_gaps }: &UpstreamJobs) -> Checked {
+fn check_upstream_jobs(after: &UpstreamJobs) -> Checked {
+    let UpstreamJobs { jobs, tasks, join, on, allow_gaps } = after;
     ensure("after.jobs", !jobs.is_empty(), "must not be empty")?;
     at_most("after.jobs", jobs.len(), AFTER_MAX)?;
     jobs.iter().try_for_each(|job| valid_name("after.jobs", job, NameKind::Object))?;
     distinct("after.jobs", jobs)?;
+    at_most("after.jobs", after.entries().len(), AFTER_MAX)?;
+    tasks.values().flatten().try_for_each(|task| valid_name("after.jobs", task, NameKind::Object))?;
+    tasks.values().try_for_each(|tasks| distinct("after.jobs", tasks))?;
+    let awaits_success = tasks.is_empty() || *on == UpstreamResult::Succeeded;
+    ensure("after.on", awaits_success, "must be `succeeded` if `after` names a task")?;
     ensure("after.allow_gaps", !allow_gaps || *join == JoinPolicy::Window, "requires `join: window`")
 }
 

@@ -159,21 +159,24 @@ pub struct Superseded {
 canonical!(Superseded { 1: generation, 2: when, 3: last, 4: until });
 
 /// What happened for one logical date of a job: either it has a run, whatever started it, or it was skipped.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Outcome {
     pub kind: OutcomeKind,
     /// The number of scheduled times covered. It exceeds 1 if missed times were skipped together.
     pub count: u32,
     /// Whether the run succeeded.
     pub succeeded: bool,
+    /// Set if `succeeded` does not describe each task: those that succeeded, among the tasks that downstream jobs
+    /// depended on when the run finished. It outlasts the run's steps.
+    pub succeeded_tasks: Option<Arc<Vec<String>>>,
 }
 
-canonical!(Outcome { 1: kind, 2: count, 3: succeeded });
+canonical!(Outcome { 1: kind, 2: count, 3: succeeded, 4: succeeded_tasks });
 
 impl Outcome {
     /// Creates the outcome of a single scheduled time that was just fired or skipped.
     pub fn new(kind: OutcomeKind) -> Outcome {
-        Outcome { kind, count: 1, succeeded: false }
+        Outcome { kind, count: 1, succeeded: false, succeeded_tasks: None }
     }
 }
 
@@ -200,6 +203,8 @@ pub struct SpecRecord {
     output_edges: Arc<[(u16, u16)]>,
     /// The same pairs as `(reader, source)`, in ascending order.
     input_edges: Arc<[(u16, u16)]>,
+    /// The positions of the tasks, ordered by name. Derived from `spec`.
+    by_name: Arc<[u16]>,
     /// The request class (interned placement requirements) of each task.
     pub classes: Digested<Vec<ClassHandle>>,
     /// The hash of `spec`, cached because the record is rehashed whenever `users` changes.
@@ -209,7 +214,7 @@ pub struct SpecRecord {
 }
 
 // The spec and the classes are immutable, so they are hashed only once. `key` stands in for the spec.
-digest!(SpecRecord { 1: users, 2: key, 3: classes } without { spec, dependents, output_edges, input_edges, memory });
+digest!(SpecRecord { 1: users, 2: key, 3: classes } without { spec, dependents, output_edges, input_edges, by_name, memory });
 
 impl SpecRecord {
     /// Creates a record for `spec`. `classes` must hold the request class of each task.
@@ -219,8 +224,11 @@ impl SpecRecord {
         let reversed: BTreeSet<(u16, u16)> = edges.iter().map(|&(source, reader)| (reader, source)).collect();
         let (output_edges, input_edges) = (edges.into_iter().collect(), reversed.into_iter().collect());
         let memory = SpecRecord::memory_of(&spec);
+        let mut by_name: Vec<u16> = (0..=u16::MAX).take(spec.tasks.len()).collect();
+        by_name.sort_by_key(|position| &spec.tasks[usize::from(*position)].name);
         SpecRecord {
             spec,
+            by_name: by_name.into(),
             users,
             dependents,
             output_edges,
@@ -229,6 +237,12 @@ impl SpecRecord {
             key,
             memory,
         }
+    }
+
+    /// Returns the position of the task with this name, in logarithmic time.
+    pub fn position_of(&self, name: &str) -> Option<u16> {
+        let name_at = |position: &u16| self.spec.tasks[usize::from(*position)].name.as_str();
+        Some(self.by_name[self.by_name.binary_search_by_key(&name, name_at).ok()?])
     }
 
     /// Returns the positions of the tasks that read the outputs of the task at `source`.

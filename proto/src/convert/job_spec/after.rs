@@ -10,12 +10,12 @@ pub(super) fn from_proto(after: v1::After) -> Result<UpstreamJobs, Error> {
     let join = JoinPolicy::from_proto(after.join, "join")?;
     let on =
         parse_keyword(&after.on, &UpstreamResult::ALL, UpstreamResult::as_str, "on")?.unwrap_or_default();
-    Ok(UpstreamJobs { jobs: after.jobs, join, on, allow_gaps: after.allow_gaps })
+    Ok(UpstreamJobs { join, on, allow_gaps: after.allow_gaps, ..UpstreamJobs::from_entries(after.jobs) })
 }
 
 pub(super) fn to_proto(after: &UpstreamJobs) -> v1::After {
     v1::After {
-        jobs: after.jobs.clone(),
+        jobs: after.entries(),
         join: after.join.to_proto(),
         on: on_to_proto(after.on),
         allow_gaps: after.allow_gaps,

@@ -26,6 +26,7 @@ impl State {
                 Interval::TIMES_MAX
             )),
             Hold::Upstream(position) => dependency(self.describe_upstream(run, position)?),
+            Hold::Past(date) => dependency(self.describe_past(run, date)),
             Hold::Inputs(blocker) => dependency(blocker.describe_for(self, Some(run))),
             Hold::SameDate(other) => WaitReason::Overlap {
                 what: format!("run {other} for the same logical date must finish first"),
@@ -56,12 +57,14 @@ impl State {
         let after = self.required_upstream(run)?;
         let (name, required) = (&after.jobs[position], self.required_dates(run, after, position).len());
         let unmet: Vec<(Timestamp, DateStatus)> = self.unmet_dates(run, after, position).collect();
+        let tasks = after.tasks_of(name);
         let describe = |(date, status): &(Timestamp, DateStatus)| {
             let status = match status {
                 DateStatus::Missing => "no run",
                 DateStatus::Unfinished(_) => "not finished",
                 DateStatus::Failed(_) => "failed",
-                DateStatus::Succeeded => "stale",
+                DateStatus::Succeeded if tasks.is_empty() => "stale",
+                DateStatus::Succeeded => "the run succeeded without it",
             };
             format!("{} ({status})", date.rfc3339())
         };
@@ -73,7 +76,9 @@ impl State {
             1 => String::new(),
             _ => format!("{} of {required} scheduled times: ", unmet.len()),
         };
-        let mut text = format!("upstream job {name} has not succeeded for {scope}{}", listed.join(", "));
+        let part = if tasks.is_empty() { String::new() } else { format!("task {} of ", tasks.join(" or ")) };
+        let mut text =
+            format!("{part}upstream job {name} has not succeeded for {scope}{}", listed.join(", "));
         let mut absent = unmet
             .iter()
             .filter(|(date, status)| {
@@ -91,7 +96,7 @@ impl State {
                 }
                 None => format!("; run `berth job run {name} --as-of {first}`"),
             };
-        } else if unmet.iter().any(|(_, status)| *status == DateStatus::Succeeded) {
+        } else if tasks.is_empty() && unmet.iter().any(|(_, status)| *status == DateStatus::Succeeded) {
             text += &format!("; run `berth repair {name} --stale`");
         }
         if matches!(run.cause, RunCause::Manual(_)) && run.retries.is_none() {

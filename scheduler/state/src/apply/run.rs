@@ -299,9 +299,11 @@ impl Change<'_> {
             {
                 self.record_skip(job, logical_date, reason, 1);
             }
+            _ if self.is_outcome(handle) => self.record_run(handle, false),
             _ => {}
         }
         self.wake_siblings(handle);
+        self.wake_successors(job, logical_date);
         self.enqueue_polled_events(handle);
         self.fill_free_slots(job);
         self.trigger_downstream(handle, &reason);

@@ -11,6 +11,7 @@ use berth_types::time::{Millis, Timestamp};
 
 use super::shortest_first;
 use crate::State;
+use crate::admission::is_regular;
 use crate::outcomes::DateStatus;
 
 /// Maximum number of runs per command.
@@ -122,7 +123,7 @@ fn interval_of(state: &State, calendar: &mut dyn Calendar, run: &Run) -> Option<
 }
 
 /// Returns a job's failed logical dates in `(from, until]`. They may have been backfilled under a schedule that has
-/// changed since. Ad hoc dates are left out; they are never whole seconds.
+/// changed since. Ad hoc dates are left out.
 fn failed_dates(
     state: &State,
     job: JobHandle,
@@ -131,9 +132,7 @@ fn failed_dates(
 ) -> impl Iterator<Item = Timestamp> {
     let dates = state.tables().outcomes.range((job, from)..=(job, until)).map(|((_, date), _)| *date);
     dates.filter(move |date| {
-        *date > from
-            && date.0.is_multiple_of(1000)
-            && matches!(state.date_status(job, *date), DateStatus::Failed(_))
+        *date > from && is_regular(date) && matches!(state.date_status(job, *date), DateStatus::Failed(_))
     })
 }
 

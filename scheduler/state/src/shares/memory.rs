@@ -30,7 +30,8 @@ impl Memory for Interval {
 
 impl Memory for Outcome {
     fn memory(&self) -> u64 {
-        96
+        let tasks = self.succeeded_tasks.as_deref();
+        96 + tasks.map_or(0, |tasks| 48 + tasks.iter().map(|name| 32 + name.len() as u64).sum::<u64>())
     }
 }
 

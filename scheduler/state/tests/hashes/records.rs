@@ -283,7 +283,12 @@ fn a_cursor() -> Cursor {
 }
 
 fn an_outcome() -> Outcome {
-    Outcome { kind: OutcomeKind::Skipped(SkipReason::CatchUp), count: 4, succeeded: true }
+    Outcome {
+        kind: OutcomeKind::Skipped(SkipReason::CatchUp),
+        count: 4,
+        succeeded: true,
+        succeeded_tasks: Some(Arc::new(vec!["orders".into()])),
+    }
 }
 
 fn a_run() -> Run {

@@ -85,7 +85,9 @@ pub(crate) fn a_job() -> JobSpec {
         schedule: Some(a_schedule()),
         tasks: vec![a_task("split"), a_task("load")],
         params: vec![a_param()],
+        depends_on_past: true,
         after: Some(UpstreamJobs {
+            tasks: [("import".to_owned(), vec!["orders".to_owned()])].into(),
             jobs: vec!["import".into()],
             join: JoinPolicy::Latest,
             on: UpstreamResult::Succeeded,

@@ -30,6 +30,7 @@ class JobFields(TypedDict, total=False):
     cleanup_timeout: Duration
     deadline: Duration | Table
     after: Sequence[str] | Table
+    depends_on_past: bool
     events: Table
     inputs: str | Table | Sequence[str | Table]
     outputs: str | Table | Sequence[str | Table]

@@ -90,7 +90,11 @@ fn without_batch_dependencies(spec: &JobSpec, batch: &JobNames) -> Option<JobSpe
         return None;
     }
     let rest = UpstreamJobs { jobs, ..after.clone() };
-    Some(JobSpec { after: Some(rest).filter(|after| !after.jobs.is_empty()), ..spec.clone() })
+    Some(JobSpec {
+        depends_on_past: false,
+        after: Some(rest).filter(|after| !after.jobs.is_empty()),
+        ..spec.clone()
+    })
 }
 
 /// The spec files, the value of `--tenant`, and the upload option.

@@ -92,7 +92,7 @@ impl Change<'_> {
         let last = shift.to.max(job.evicted_until.unwrap_or_default());
         let count = self.state.spec(job.spec).schedule.as_ref().and_then(|schedule| schedule.count);
         let future = self.state.tables.outcomes.range((handle, last + Millis(1))..=(handle, Timestamp::MAX));
-        let future: Vec<_> = future.map(|((_, date), outcome)| (*date, *outcome)).collect();
+        let future: Vec<_> = future.map(|((_, date), outcome)| (*date, outcome.clone())).collect();
         let mut passed = 0u32;
         for (date, outcome) in future {
             passed = passed.saturating_add(outcome.count);

@@ -1,10 +1,10 @@
 //! Validates job dependencies (`after`), and prevents deletion of jobs that have downstream jobs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::command::reply::Rejection;
 use berth_types::id::{JobHandle, TenantHandle};
-use berth_types::job_spec::{AFTER_MAX, JobSpec, JoinPolicy, UpstreamJobs, UpstreamResult};
+use berth_types::job_spec::{AFTER_MAX, JobSpec, JoinPolicy, TaskRole, UpstreamJobs, UpstreamResult};
 
 use crate::State;
 use crate::apply::Change;
@@ -15,12 +15,12 @@ const DEPENDENCIES_SEARCHED_MAX: usize = 100_000;
 const LISTED_JOBS_MAX: usize = 10;
 
 impl Change<'_> {
-    /// Rejects a spec with unknown upstream jobs or a dependency cycle.
+    /// Rejects a spec with unknown upstream jobs, with a dependency cycle, or without a task that others depend on.
     pub(super) fn check_after(&self, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
-        match find_after_error(self.state, tenant, spec) {
-            Some((_, error)) => Err(Rejection::Invalid(error)),
-            None => Ok(()),
-        }
+        let error = find_after_error(self.state, tenant, spec).map(|(_, error)| error);
+        error
+            .or_else(|| find_removed_task(self.state, tenant, spec))
+            .map_or(Ok(()), |error| Err(Rejection::Invalid(error)))
     }
 
     /// Rejects deletion of a job that has downstream jobs.
@@ -41,6 +41,24 @@ impl Change<'_> {
             )))
         }
     }
+}
+
+/// Returns an error message if a new version of a job lacks a task that a downstream job depends on.
+pub fn find_removed_task(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Option<String> {
+    let job = state.job_named(tenant, &spec.name)?;
+    state.downstream_of(job).find_map(|downstream| {
+        let task = missing_task(spec, state.required_tasks(job, downstream))?;
+        let name = &state.job(downstream).name;
+        Some(format!("job `{name}` would never run again without task `{task}`; change its `after` first"))
+    })
+}
+
+fn missing_task<'a>(spec: &JobSpec, required: &'a [String]) -> Option<&'a String> {
+    let mut missing: BTreeSet<&String> = required.iter().collect();
+    for task in spec.tasks.iter().filter(|task| task.role == TaskRole::Main) {
+        missing.remove(&task.name);
+    }
+    missing.pop_first()
 }
 
 /// Validates a job's `after` list. On failure, returns the index of the offending job name and an error
@@ -71,11 +89,18 @@ pub fn find_after_error(state: &State, tenant: TenantHandle, spec: &JobSpec) -> 
     }
     for (position, upstream) in after.jobs.iter().enumerate() {
         if *upstream == spec.name {
-            return Some((position, "a job cannot depend on itself".to_owned()));
+            return Some((
+                position,
+                "a job cannot depend on itself; to wait for its previous run, set `depends_on_past: true`"
+                    .to_owned(),
+            ));
         }
         let Some(handle) = state.job_named(tenant, upstream) else {
             return Some((position, format!("job `{upstream}` not found in this tenant; submit it first")));
         };
+        if let Some(task) = missing_task(state.spec(state.job(handle).spec), after.tasks_of(upstream)) {
+            return Some((position, format!("job `{upstream}` has no task `{task}` in its `tasks`")));
+        }
         if window && state.spec(state.job(handle).spec).schedule.is_none() {
             return Some((
                 position,

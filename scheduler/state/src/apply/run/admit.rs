@@ -23,9 +23,9 @@ use berth_types::job_spec::{self, BUFFERED_MAX, Overlap};
 use berth_types::model::transition::Phased;
 use berth_types::model::{CancelCause, Interval, Job, Run, RunState, RunWait, StepState, Timer, WorkItem};
 use berth_types::reason::{EndReason, SkipReason};
-use berth_types::time::Timestamp;
+use berth_types::time::{Millis, Timestamp};
 
-use crate::admission::Admission;
+use crate::admission::{Admission, is_regular};
 use crate::apply::Change;
 use crate::outcomes::Timezone;
 use crate::shares::Memory;
@@ -115,6 +115,20 @@ impl Change<'_> {
             run.logical_date == logical_date
                 || (run.state == RunState::Waiting(RunWait::Runs) && run.cause.batch() == cause.batch())
         });
+    }
+
+    /// Wakes the next runs after a logical date, if the job has `depends_on_past`. Later ones wait for those.
+    pub(super) fn wake_successors(&mut self, job: JobHandle, date: Timestamp) {
+        if !self.state.depends_on_past(job) {
+            return;
+        }
+        let mut reads = 0;
+        let later = self.state.index.waiting_runs_of(job, date + Millis(1)..=Timestamp::MAX);
+        let next = later.map(|run| self.state.run(run).logical_date).inspect(|_| reads += 1).find(is_regular);
+        self.spend_on_reads(reads);
+        if let Some(next) = next {
+            self.wake_runs(job, next..=next, |run| run.state == RunState::Waiting(RunWait::Runs));
+        }
     }
 
     /// Enqueues some of a job's waiting runs for readmission.
@@ -270,6 +284,10 @@ impl Change<'_> {
         // A run whose result was only marked executes nothing, so it does not displace another run's success.
         if self.state.run(handle).steps_open > 0 {
             self.record_run(handle, false);
+        }
+        // The tasks that a retry keeps may be all that a downstream run needs.
+        if let Run { job, logical_date, retries: Some(_), .. } = *self.state.run(handle) {
+            self.wake_downstream(job, logical_date..=logical_date);
         }
         // `to_open` is a stack, so push in reverse to open the first steps first.
         for handle in self.state.run(handle).step_handles().rev() {

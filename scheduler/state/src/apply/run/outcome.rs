@@ -1,8 +1,8 @@
 //! Maintains the outcome of each logical date of a job, within a bound per job.
 
 use berth_types::id::{JobHandle, RunHandle};
-use berth_types::model::{Job, Outcome, OutcomeKind};
-use berth_types::reason::SkipReason;
+use berth_types::model::{Job, Outcome, OutcomeKind, RunState};
+use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
 use crate::apply::Change;
@@ -22,7 +22,13 @@ impl Change<'_> {
             !self.state.is_variant(run)
         };
         if counts {
-            let outcome = Outcome { succeeded, ..Outcome::new(OutcomeKind::Run(run.id)) };
+            let succeeded_tasks = match run.state {
+                RunState::Ended { ref reason, .. } if !matches!(reason, EndReason::Skipped(_)) => {
+                    self.state.succeeded_tasks(run, succeeded)
+                }
+                _ => None,
+            };
+            let outcome = Outcome { succeeded, succeeded_tasks, ..Outcome::new(OutcomeKind::Run(run.id)) };
             self.record_outcome(run.job, run.logical_date, outcome);
         }
     }
@@ -62,11 +68,12 @@ impl Change<'_> {
     /// Dates before the job's retained history have a separate allowance. Otherwise, the outcomes of a backfill of
     /// old dates would be evicted at once, before downstream jobs could use them.
     fn record_outcome(&mut self, job: JobHandle, logical_date: Timestamp, outcome: Outcome) {
-        if self.state.tables.outcomes.insert((job, logical_date), outcome).is_some() {
-            return;
-        }
         let Job { tenant, evicted_until, .. } = *self.state.job(job);
         self.state.index.charge(tenant, outcome.memory());
+        self.wake_successors(job, logical_date);
+        if let Some(replaced) = self.state.tables.outcomes.insert((job, logical_date), outcome) {
+            return self.state.index.refund(tenant, replaced.memory());
+        }
         let is_old = Some(logical_date) <= evicted_until;
         let count = self.state.index.outcomes_of_job.entry((job, is_old)).or_default();
         *count += 1;

@@ -20,8 +20,6 @@ use berth_types::id::{RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::model::transition::Phased;
 use berth_types::model::{PreviousTasks, RunRetries, RunState, RunWait, Step, StepState, TaskState, Timer};
 
-use berth_types::reason::EndReason;
-
 use crate::apply::Change;
 use crate::state::RunEnd;
 use plan::{DirAction, Plan, StepAction};
@@ -92,9 +90,9 @@ impl Change<'_> {
     }
 
     fn restart_run(&mut self, handle: RunHandle, plan: &Plan, automatic: bool) {
-        if let RunState::Ended { reason: EndReason::Succeeded, .. } = self.state.run(handle).state {
-            self.revoke_success(handle);
-        }
+        self.revoke_unused_successes(handle, |position| {
+            plan.actions[usize::from(position)] != StepAction::Keep
+        });
         self.state.index.refund_run(&self.state.tables, handle);
         self.state.retain_spec(plan.spec);
         self.state.release_spec(self.state.run(handle).spec);
@@ -123,6 +121,10 @@ impl Change<'_> {
             run.retry_pending = false;
         });
         self.state.index.charge_run(&self.state.tables, handle);
+        // Downstream runs that have not started yet wait until the run succeeds again.
+        if self.is_outcome(handle) {
+            self.record_run(handle, false);
+        }
         let run = self.state.run(handle).clone();
         self.state.index.active_runs.insert((run.job, handle));
         self.state.index.bind_run(handle, &run);

@@ -154,6 +154,7 @@ impl Change<'_> {
     /// Finishes a step, updates its downstream steps, and finishes the run if this was its last step.
     pub(in crate::apply) fn close_step(&mut self, handle: StepHandle, state: StepState) {
         self.end_step(handle, state);
+        self.trigger_task_dependents(handle);
         self.update_dependents(handle);
         self.end_run_if_done(handle);
     }

@@ -194,8 +194,12 @@ fn long_job(name: &str, tasks: u16) -> JobSpec {
 }
 
 fn after(spec: JobSpec, upstream: &str, on: UpstreamResult) -> JobSpec {
-    let after =
-        UpstreamJobs { jobs: vec![upstream.to_owned()], join: JoinPolicy::SameRun, on, allow_gaps: false };
+    let after = UpstreamJobs {
+        jobs: vec![upstream.to_owned()],
+        join: JoinPolicy::SameRun,
+        on,
+        ..UpstreamJobs::default()
+    };
     JobSpec { after: Some(after), ..spec }
 }
 

@@ -127,7 +127,7 @@ fn fired_and_downstream_runs_are_not_repeated() {
             jobs: vec!["tick".into()],
             join,
             on: UpstreamResult::Succeeded,
-            allow_gaps: false,
+            ..UpstreamJobs::default()
         });
         let downstream = submit(JobSpec { after, ..single("next") }, None);
         original.save();

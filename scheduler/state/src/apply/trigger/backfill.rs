@@ -30,6 +30,11 @@ impl Change<'_> {
             );
             return Err(Rejection::Invalid(message));
         }
+        if self.state.depends_on_past(job) && !logical_dates.is_sorted() {
+            return Err(Rejection::Invalid(
+                "a job with `depends_on_past` must be backfilled oldest date first".into(),
+            ));
+        }
         let dates = Arc::new(logical_dates.into_iter().map(|date| (date, DateState::Pending)).collect());
         let work = BatchWork::Backfill(Backfill { job, dates, round: 0, rerun, no_downstream });
         Ok(Reply::BatchStarted { id: self.add_batch(job, max_parallel, work)? })
@@ -48,9 +53,16 @@ impl Change<'_> {
                 BatchState::Failed
             };
         }
+        let at_limit = if self.state.depends_on_past(job) {
+            // Keep one more date waiting, so that no newer run gets in between. Runs for later dates do not count,
+            // because they wait for the next one.
+            let earlier = backfill.dates.iter().take_while(|(_, state)| *state != DateState::Pending);
+            earlier.filter(|(_, state)| *state == DateState::Running).count() > 1
+        } else {
+            running >= batch.max_parallel as usize
+        };
         // A backfill that has no run left to wake it exceeds the job's limit of waiting runs by one.
-        let is_full =
-            running >= batch.max_parallel as usize || (running > 0 && self.state.has_too_many_waiting(job));
+        let is_full = at_limit || (running > 0 && self.state.has_too_many_waiting(job));
         if batch.state == BatchState::Paused || is_full || backfill.count(DateState::Pending) == 0 {
             return batch.state;
         }

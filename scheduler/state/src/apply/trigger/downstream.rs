@@ -5,10 +5,11 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use berth_types::encoding::hash;
-use berth_types::id::{JobHandle, RunHandle, RunId};
+use berth_types::id::{JobHandle, RunHandle, RunId, StepHandle};
 use berth_types::job_spec::{JoinPolicy, UpstreamJobs, UpstreamResult};
 use berth_types::model::{
-    DownstreamRequest, Outcome, OutcomeKind, RootCause, RunCause, RunState, RunWait, StepState, WorkItem,
+    DownstreamRequest, Outcome, OutcomeKind, RootCause, Run, RunCause, RunState, RunWait, Step, StepState,
+    WorkItem,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::Timestamp;
@@ -22,7 +23,6 @@ impl Change<'_> {
     pub(in crate::apply) fn trigger_downstream(&mut self, handle: RunHandle, reason: &EndReason) {
         let run = self.state.run(handle);
         let (job, logical_date, no_downstream) = (run.job, run.logical_date, run.no_downstream);
-        let retries = run.retries.as_ref().is_some_and(|retries| retries.downstream);
         self.wake_downstream(job, logical_date..=logical_date);
         if no_downstream {
             return;
@@ -31,7 +31,8 @@ impl Change<'_> {
         for downstream in downstream_jobs {
             let spec = Arc::clone(self.state.spec(self.state.job(downstream).spec));
             let Some(after) = &spec.after else { continue };
-            self.spend_on_reads(after.jobs.len());
+            let tasks = after.tasks_of(&self.state.job(job).name);
+            self.spend_on_reads(after.jobs.len() + tasks.len());
             match (after.on, after.join) {
                 // The run that succeeded in this one's place may have been told not to trigger downstream jobs.
                 (UpstreamResult::Succeeded, JoinPolicy::SameRun)
@@ -41,6 +42,15 @@ impl Change<'_> {
                     self.join_same_date(downstream, after, handle);
                 }
                 _ if matches!(reason, EndReason::Skipped(_)) => {}
+                // The success of tasks was passed on at once, unless the dependency was added since.
+                (_, JoinPolicy::SameRun) if !tasks.is_empty() => {
+                    if !self.state.are_tasks_done(job, logical_date, tasks) {
+                        self.skip_downstream(downstream, logical_date, SkipReason::Upstream);
+                    } else if self.run_for_date(downstream, logical_date).is_none() {
+                        self.join_same_date(downstream, after, handle);
+                    }
+                }
+                _ if !tasks.is_empty() => {}
                 (UpstreamResult::Succeeded, JoinPolicy::SameRun) if !reason.is_success() => {
                     self.skip_downstream(downstream, logical_date, SkipReason::Upstream);
                 }
@@ -48,19 +58,49 @@ impl Change<'_> {
                 (UpstreamResult::Failed | UpstreamResult::Ended, _) => {
                     self.request_downstream(self.request_after(downstream, after, handle));
                 }
-                (UpstreamResult::Succeeded, JoinPolicy::SameRun) => {
-                    match self.run_for_date(downstream, logical_date) {
-                        Some(used) => self.mark_outdated(used, retries),
-                        None => self.join_same_date(downstream, after, handle),
-                    }
+                (UpstreamResult::Succeeded, _) => self.pass_success(downstream, after, handle),
+            }
+        }
+    }
+
+    /// Propagates the success of a step to the downstream jobs for which it was the last required task.
+    pub(in crate::apply) fn trigger_task_dependents(&mut self, step: StepHandle) {
+        let Step { run: handle, position, state: StepState::Succeeded, .. } = *self.state.step(step) else {
+            return;
+        };
+        let Run { job, logical_date, no_downstream, .. } = *self.state.run(handle);
+        let mut is_required = false;
+        for downstream in self.state.downstream_of(job).collect::<Vec<_>>() {
+            self.spend_on_reads(1 + self.state.required_tasks(job, downstream).len());
+            let (run, tasks) = (self.state.run(handle), self.state.required_tasks(job, downstream));
+            if tasks.iter().any(|task| self.state.deciding_step(run, task) == Some(position))
+                && tasks.iter().all(|task| self.state.has_task_succeeded(run, task))
+            {
+                is_required = true;
+                let spec = Arc::clone(self.state.spec(self.state.job(downstream).spec));
+                if let Some(after) = spec.after.as_ref().filter(|_| !no_downstream) {
+                    self.pass_success(downstream, after, handle);
                 }
-                (UpstreamResult::Succeeded, JoinPolicy::Latest) => {
-                    self.join_latest(downstream, after, handle)
-                }
-                (UpstreamResult::Succeeded, JoinPolicy::Window) => {
-                    if let Some(used) = self.run_of_interval(downstream, logical_date) {
-                        self.mark_outdated(used, retries);
-                    }
+            }
+        }
+        if is_required {
+            self.wake_downstream(job, logical_date..=logical_date);
+        }
+    }
+
+    /// Acts on a new success of what `job` depends on in the run `upstream`.
+    fn pass_success(&mut self, job: JobHandle, after: &UpstreamJobs, upstream: RunHandle) {
+        let run = self.state.run(upstream);
+        let retries = run.retries.as_ref().is_some_and(|retries| retries.downstream);
+        match after.join {
+            JoinPolicy::SameRun => match self.run_for_date(job, run.logical_date) {
+                Some(used) => self.mark_outdated(used, retries),
+                None => self.join_same_date(job, after, upstream),
+            },
+            JoinPolicy::Latest => self.join_latest(job, after, upstream),
+            JoinPolicy::Window => {
+                if let Some(used) = self.run_of_interval(job, run.logical_date) {
+                    self.mark_outdated(used, retries);
                 }
             }
         }
@@ -84,14 +124,22 @@ impl Change<'_> {
         }
     }
 
-    /// Withdraws the success of a run that is being retried. Downstream runs that have not started yet wait until
-    /// it succeeds again.
-    pub(in crate::apply) fn revoke_success(&mut self, handle: RunHandle) {
-        if self.is_outcome(handle) {
-            self.record_run(handle, false);
-        }
-        let downstream_jobs: Vec<JobHandle> = self.state.downstream_of(self.state.run(handle).job).collect();
-        for downstream in downstream_jobs {
+    /// Withdraws from jobs with `join: latest` the successes that a retry undoes. `is_rerun` tells whether the step at
+    /// a position runs again.
+    pub(in crate::apply) fn revoke_unused_successes(
+        &mut self,
+        handle: RunHandle,
+        is_rerun: impl Fn(u16) -> bool,
+    ) {
+        let (state, run) = (&*self.state, self.state.run(handle));
+        let is_undone = |downstream: &JobHandle| match state.required_tasks(run.job, *downstream) {
+            [] => matches!(run.state, RunState::Ended { reason: EndReason::Succeeded, .. }),
+            tasks => {
+                tasks.iter().all(|task| state.has_task_succeeded(run, task))
+                    && tasks.iter().filter_map(|task| state.deciding_step(run, task)).any(&is_rerun)
+            }
+        };
+        for downstream in state.downstream_of(run.job).filter(is_undone).collect::<Vec<_>>() {
             let after = self.state.spec(self.state.job(downstream).spec).after.as_ref();
             let bit = after.map_or(0, |after| self.bit_of(after, handle));
             self.state.tables.joins.update(&downstream, |join| join.succeeded &= !bit);
@@ -123,9 +171,10 @@ impl Change<'_> {
     fn join_same_date(&mut self, job: JobHandle, after: &UpstreamJobs, upstream: RunHandle) {
         let (request, tenant) = (self.request_after(job, after, upstream), self.state.job(job).tenant);
         let has_succeeded = |name: &String| {
-            self.state
-                .job_named(tenant, name)
-                .is_some_and(|job| self.state.is_done(job, request.logical_date))
+            self.state.job_named(tenant, name).is_some_and(|job| match after.tasks_of(name) {
+                [] => self.state.is_done(job, request.logical_date),
+                tasks => self.state.are_tasks_done(job, request.logical_date, tasks),
+            })
         };
         if after.jobs.iter().all(has_succeeded) {
             // The time zone must not depend on which upstream job finished last.

@@ -40,6 +40,7 @@ impl Change<'_> {
         match Plan::after_mark(self.state, &run, position) {
             Ok(plan) => {
                 self.restart_run(handle, &plan, false);
+                self.trigger_task_dependents(step);
                 self.end_run_if_done(step);
                 Ok(Reply::Done)
             }

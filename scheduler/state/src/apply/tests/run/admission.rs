@@ -1,5 +1,6 @@
 //! Tests of admission: concurrency limits, pauses and dependencies hold for every cause, at the moment a run starts.
 
+mod fine_dependencies;
 mod model;
 
 use berth_types::command::reply::Reply;
@@ -8,7 +9,7 @@ use berth_types::fixtures::{SimpleCalendar, test_job, test_task};
 use berth_types::id::{JobHandle, NodeHandle, RequestId, RunHandle};
 use berth_types::job_spec::{
     Calendar, CatchUp, Deadline, Events, JobSpec, JoinPolicy, Missed, Notify, Overlap, Recurrence, Schedule,
-    ScheduleOwner, UpstreamJobs, UpstreamResult,
+    ScheduleOwner, UpstreamJobs,
 };
 use berth_types::model::{BatchState, RootCause, RunCause, RunState};
 use berth_types::reason::{EndReason, SkipReason};
@@ -33,11 +34,7 @@ fn scheduled(name: &str, minutes: u64, overlap: Overlap) -> JobSpec {
 }
 
 fn after(spec: JobSpec, jobs: &[&str], join: JoinPolicy) -> JobSpec {
-    let jobs = jobs.iter().map(|job| (*job).to_owned()).collect();
-    JobSpec {
-        after: Some(UpstreamJobs { jobs, join, on: UpstreamResult::Succeeded, allow_gaps: false }),
-        ..spec
-    }
+    JobSpec { after: Some(UpstreamJobs { join, ..UpstreamJobs::from_entries(jobs) }), ..spec }
 }
 
 fn limited(spec: JobSpec, limit: u32) -> JobSpec {

@@ -79,7 +79,7 @@ fn spec(name: &str, after: Option<(&[&str], JoinPolicy)>, interval: Option<u64>)
         jobs: jobs.iter().map(|job| (*job).into()).collect(),
         join,
         on: UpstreamResult::Succeeded,
-        allow_gaps: false,
+        ..UpstreamJobs::default()
     });
     let schedule = interval.and_then(|interval| every(Millis(interval), Overlap::AllowAll));
     JobSpec { after, schedule, ..test_job(name, vec![test_task("t", &[])]) }
@@ -164,8 +164,14 @@ fn rejects_unsatisfiable_dependencies() {
 #[test]
 fn triggers_on_upstream_failure() {
     let mut jobs = Jobs::new();
-    let after =
-        |on| Some(UpstreamJobs { jobs: vec!["a".into()], join: JoinPolicy::SameRun, on, allow_gaps: false });
+    let after = |on| {
+        Some(UpstreamJobs {
+            jobs: vec!["a".into()],
+            join: JoinPolicy::SameRun,
+            on,
+            ..UpstreamJobs::default()
+        })
+    };
     let mut add = |name, on| {
         let reply =
             jobs.cluster.execute(submit(JobSpec { after: after(on), ..spec(name, None, None) }, None));
@@ -188,7 +194,7 @@ fn failure_handler_runs_for_each_failure_including_retries() {
         jobs: vec!["a".into(), "b".into()],
         join: JoinPolicy::SameRun,
         on: UpstreamResult::Failed,
-        allow_gaps: false,
+        ..UpstreamJobs::default()
     });
     let reply = jobs.cluster.execute(submit(JobSpec { after, ..spec("h", None, None) }, None));
     let Reply::Submitted { job: handler, .. } = reply else { panic!("{reply:?}") };

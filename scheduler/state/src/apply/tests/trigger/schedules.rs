@@ -112,7 +112,7 @@ fn schedule_change_records_pending_times_as_superseded() {
     let dropped =
         |count| Some(Outcome { count, ..Outcome::new(OutcomeKind::Skipped(SkipReason::Superseded)) });
     let last = Timestamp(cluster.now.0 / 60_000 * 60_000);
-    let outcome = |at| cluster.state.tables().outcomes.get(&(job, at)).copied();
+    let outcome = |at| cluster.state.tables().outcomes.get(&(job, at)).cloned();
     assert_eq!((outcome(next), outcome(last)), (dropped(1), dropped(10)));
 }
 

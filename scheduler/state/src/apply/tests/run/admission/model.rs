@@ -8,14 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_types::command::{Fire, RepairRequest, WindowSelector};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{Data, EVENTS_PARAM, Output, Uri};
-use berth_types::model::TenantScope;
+use berth_types::model::{Run, TenantScope};
 use berth_types::time::window::Size;
 use proptest::prelude::*;
 
 use super::*;
 
-/// `both` runs after `part` and `other`, and `report` after four runs of `part`. `files` declares data.
-const JOBS: [&str; 6] = ["part", "other", "both", "report", "orders", "files"];
+/// `both` runs after `part` and a task of `other`, `report` after four runs of `part`, and `ledger` after its own
+/// previous run. `files` declares data.
+const JOBS: [&str; 7] = ["part", "other", "both", "report", "ledger", "orders", "files"];
 const OVERLAPS: [Overlap; 5] =
     [Overlap::Skip, Overlap::AllowAll, Overlap::BufferOne, Overlap::BufferAll, Overlap::CancelOther];
 
@@ -73,7 +74,7 @@ fn action() -> impl Strategy<Value = Action> {
             .prop_map(|(job, age, force)| Action::Start { job, age, force }),
         2 => any::<usize>().prop_map(Action::Retry),
         1 => any::<usize>().prop_map(Action::Cancel),
-        2 => (0usize..4, 0u64..6, 1u32..4, prop::bool::weighted(0.2))
+        2 => (0usize..5, 0u64..6, 1u32..4, prop::bool::weighted(0.2))
             .prop_map(|(job, age, max_parallel, rerun)| Action::Backfill { job, age, max_parallel, rerun }),
         1 => (1u64..6).prop_map(|age| Action::Repair { age }),
         1 => (1u64..5, 0usize..3).prop_map(|(batch, action)| Action::Control { batch, action }),
@@ -87,8 +88,9 @@ fn spec(name: &str, overlap: Overlap) -> JobSpec {
     match name {
         "part" => scheduled(name, 1, overlap),
         "other" => scheduled(name, 2, overlap),
-        "both" => after(job(name), &["part", "other"], JoinPolicy::SameRun),
+        "both" => after(job(name), &["part", "other.t"], JoinPolicy::SameRun),
         "report" => report(overlap),
+        "ledger" => JobSpec { depends_on_past: true, ..scheduled(name, 1, overlap) },
         "orders" => on_events(name),
         _ => {
             let outputs =
@@ -125,6 +127,14 @@ struct Model {
     requested_while_paused: BTreeSet<RunHandle>,
     rerun_batches: BTreeSet<u64>,
     emitted: BTreeSet<String>,
+}
+
+/// Returns the previous logical date for which a run of `ledger` was requested, if `run` depends on it.
+fn previous_date(jobs: &Jobs, name: &str, run: &Run) -> Option<(&'static str, Timestamp)> {
+    let runs = jobs.runs("ledger").into_iter().map(|other| jobs.cluster.state.run(other));
+    let dates = runs.filter(|other| !other.ad_hoc).map(|other| other.logical_date);
+    let date = dates.filter(|date| *date < run.logical_date).max()?;
+    (name == "ledger" && !run.ad_hoc).then_some(("ledger", date))
 }
 
 struct Checker {
@@ -237,8 +247,10 @@ impl Checker {
                 assert!(running <= limit || (is_forced && !is_retry), "too many runs of {name}: {run:?}");
                 let may_ignore_pause = model.requested_while_paused.contains(&handle);
                 assert!(!model.paused.contains(name) || may_ignore_pause, "{name} is paused: {run:?}");
-                let is_ready =
-                    dependencies(name, run.logical_date).iter().all(|key| succeeded.contains_key(key));
+                let is_ready = dependencies(name, run.logical_date)
+                    .iter()
+                    .chain(&previous_date(&self.jobs, name, run))
+                    .all(|key| succeeded.contains_key(key));
                 assert!(is_ready || is_forced, "{name} started before its dependencies: {run:?}");
                 let was_asked = match run.cause {
                     RunCause::Schedule { .. } | RunCause::After(_) => is_retry,
@@ -264,6 +276,13 @@ impl Checker {
         for name in JOBS {
             for run in state.index().active_runs_of(self.jobs.handle(name)).map(|run| state.run(run)) {
                 let needs = dependencies(name, run.logical_date);
+                let is_unfinished =
+                    |date| state.index().waiting_runs_of(run.job, date..=date).next().is_some();
+                if previous_date(&self.jobs, name, run)
+                    .is_some_and(|key| !self.model.succeeded.contains_key(&key) || is_unfinished(key.1))
+                {
+                    continue;
+                }
                 assert!(
                     needs.iter().any(|key| !self.model.succeeded.contains_key(key)),
                     "{name} is stuck: {run:?}"
