@@ -206,9 +206,14 @@ pub fn member_role(role: MemberRole) -> &'static str {
     }
 }
 
-/// Formats a task name: `count[3]` for an array task, otherwise just `merge`.
-pub fn task(name: &str, index: u32, array: bool) -> String {
-    if array { format!("{name}[{index}]") } else { name.to_owned() }
+/// Formats a task name: `clean[de]` for a task with a value, `count[3]` for another array task, otherwise just
+/// `merge`.
+pub fn task(name: &str, index: u32, value: &str, array: bool) -> String {
+    match value {
+        _ if !array => name.to_owned(),
+        "" => format!("{name}[{index}]"),
+        value => format!("{name}[{value}]"),
+    }
 }
 
 /// Formats a token name as `TENANT/NAME`, or `NAME` for a cluster-wide token.

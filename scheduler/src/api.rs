@@ -6,6 +6,7 @@
 mod agents;
 mod authorize;
 mod batches;
+mod history;
 mod jobs;
 mod lineage;
 mod logs;
@@ -34,6 +35,7 @@ use crate::auth::Scope;
 use crate::raft_log::Log;
 
 pub use authorize::Subsystems;
+pub use history::{Sampler, UsageStore};
 pub use request_span::{RequestSpanLayer, RequestSpanService};
 pub use shares::{SharesLayer, SharesService};
 pub use tasks::broker::ExecBroker;

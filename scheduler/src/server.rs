@@ -27,7 +27,7 @@ use berth_tls::{Credentials, Peering};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::{ExecBroker, Subsystems};
+use crate::api::{ExecBroker, Sampler, Subsystems};
 use crate::auth::known_agents::KnownAgents;
 use crate::auth::rotation::KeyringReplica;
 use crate::auth::sso::Sso;
@@ -236,6 +236,9 @@ impl Server {
         tasks.spawn_until_stop("rejections", OnFailure::StopProcess, rejections.clone().run(log.clone()));
         tasks.spawn_until_stop("token-use", OnFailure::StopProcess, token_use.clone().run(log.clone()));
         let access = AccessLayer::new(authenticator(&log), rejections, token_use.clone());
+        let exec_broker = ExecBroker::new(hub.clone());
+        let (sampler, usage) = Sampler::new(log.clone(), exec_broker.clone());
+        tasks.spawn_until_stop("usage-sampler", OnFailure::Log, sampler.run());
         let subsystems = Subsystems {
             log: log.clone(),
             address: client_address,
@@ -253,7 +256,8 @@ impl Server {
             known_agents: KnownAgents::default(),
             token_use,
             sso: config.sso.map(Sso::new),
-            exec_broker: ExecBroker::new(hub.clone()),
+            exec_broker,
+            usage,
             hub,
             tasks: tasks.clone(),
         };

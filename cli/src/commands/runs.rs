@@ -7,5 +7,6 @@ pub(crate) mod progress;
 pub(crate) mod queue;
 pub(crate) mod run;
 pub(crate) mod search;
+mod task_name;
 pub(crate) mod top;
 pub(crate) mod why;

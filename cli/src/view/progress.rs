@@ -17,9 +17,9 @@ const BYTES: &str = "bytes";
 /// Renders one line per task that reports progress, such as `copy  [#####---------------] 25%  1Gi of 4Gi,
 /// 200Mi/s, 15s left`.
 pub(crate) fn lines(tasks: &[TaskUsage], rows: usize) -> Vec<String> {
-    let progress = tasks
-        .iter()
-        .filter_map(|task| Some((labels::task(&task.task, task.index, task.array), task.progress.as_ref()?)));
+    let progress = tasks.iter().filter_map(|task| {
+        Some((labels::task(&task.task, task.index, &task.value, task.array), task.progress.as_ref()?))
+    });
     let mut table = Table::without_header();
     progress.take(rows).for_each(|(name, progress)| table.row([name, line(progress)]));
     table.render().lines().map(str::to_owned).collect()

@@ -43,6 +43,7 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
         ("job", format!("{}/{}, version {}", run.tenant, run.job, run.version)),
         ("state", state),
         ("cause", cause(run)),
+        ("started by", run.started_by.clone()),
         ("window", run.window.clone()),
         // Omit the logical date if it adds nothing, as for a manual run, where it equals the creation time.
         (

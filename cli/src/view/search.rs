@@ -64,7 +64,7 @@ pub(crate) fn summary(found: &FindReply, shows_hits: bool) -> Vec<String> {
 /// Describes where a hit came from, such as `2026-03-01T10:00:00Z acme/orders 3kd9a0 load[3] node-a`.
 fn source(hit: &Hit) -> String {
     let job = if hit.job.is_empty() { hit.tenant.clone() } else { format!("{}/{}", hit.tenant, hit.job) };
-    let task = labels::task(&hit.task, hit.index.unwrap_or(0), hit.index.is_some());
+    let task = labels::task(&hit.task, hit.index.unwrap_or(0), "", hit.index.is_some());
     let attempt = if hit.attempt > 1 { format!("attempt {}", hit.attempt) } else { String::new() };
     let kind = if hit.stream.is_empty() { format!("({})", hit.kind) } else { String::new() };
     let parts =

@@ -26,7 +26,7 @@ pub(crate) struct LastLines {
 
 pub(super) fn failure(failed: &FailedTask) -> String {
     let task = &failed.task;
-    let name = labels::task(&task.name, task.index, task.array);
+    let name = labels::task(&task.name, task.index, &task.value, task.array);
     let attempt = task.attempts.last();
     let location = attempt.map(|a| format!(", attempt {} on {}", a.number, a.node)).unwrap_or_default();
     let reason = labels::reason(task.reason.as_ref());
@@ -117,7 +117,7 @@ pub(crate) fn tasks(tasks: &[TaskView], now_ms: u64) -> String {
             why => why.or(Some(progress_line).filter(|progress_line| !progress_line.is_empty())),
         };
         table.row([
-            labels::task(&task.name, task.index, task.array),
+            labels::task(&task.name, task.index, &task.value, task.array),
             task_state(task).to_owned(),
             attempt.map_or_else(|| "-".to_owned(), |a| a.number.to_string()),
             attempt.map_or_else(|| "-".to_owned(), node_with_ports),

@@ -18,7 +18,7 @@ pub(crate) fn top(tasks: &[TaskSample], reply: &UsageReply, rows: usize) -> Stri
         let names = [
             task.run.get(..12).unwrap_or(&task.run).to_owned(),
             format!("{}/{}", task.tenant, task.job),
-            labels::task(&task.task, task.index, task.array),
+            labels::task(&task.task, task.index, &task.value, task.array),
             task.node.clone(),
         ];
         table.row(cells(names, task, *rate));
@@ -41,8 +41,11 @@ pub(crate) fn running(tasks: &[TaskUsage], rows: usize) -> String {
     for task in tasks.iter().take(rows) {
         let Some(used) = &task.usage else { continue };
         let ran = used.time_ms.saturating_sub(task.started_ms);
-        let names =
-            [labels::task(&task.task, task.index, task.array), task.node.clone(), units::duration(ran)];
+        let names = [
+            labels::task(&task.task, task.index, &task.value, task.array),
+            task.node.clone(),
+            units::duration(ran),
+        ];
         table.row(cells(names, task, Some(used.cpu_ms * 1000 / ran.max(1))));
     }
     table.render()

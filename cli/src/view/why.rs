@@ -107,7 +107,7 @@ fn preemptions(why: &WhyReply, is_plan: bool) -> Option<String> {
             if preemption.task.is_empty() {
                 "a task".to_owned()
             } else {
-                labels::task(&preemption.task, preemption.index, true)
+                labels::task(&preemption.task, preemption.index, "", true)
             },
             describe_run(&preemption.tenant, &preemption.run),
             preemption.node.clone(),

@@ -8,6 +8,9 @@ pub mod fields;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+
 use crate::{Error, Store};
 
 /// A connection's settings by name, including `kind`. An empty value counts as unset.
@@ -19,6 +22,41 @@ pub fn parse(text: &str) -> (Settings, &str) {
     let (head, secret) = text.split_once("\n\n").unwrap_or((text, ""));
     let settings = head.lines().filter_map(|line| line.split_once('='));
     (settings.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect(), secret)
+}
+
+/// Returns the text of a connection, the inverse of [`parse`] and [`split_secret`].
+///
+/// # Errors
+/// Returns an error if [`check`] fails, or if the credentials do not match the settings.
+pub fn to_text(settings: &Settings, secret: &str, client_key: &str) -> Result<String, Error> {
+    check(get(settings, "kind").unwrap_or_default(), settings)?;
+    for Setting { name, .. } in SETTINGS.iter().filter(|setting| setting.is_pem_file) {
+        let Some(value) = get(settings, name) else { continue };
+        let pem = String::from_utf8_lossy(&BASE64.decode(value).unwrap_or_default()).into_owned();
+        // Other members of the tenant can see the settings.
+        if pem.contains("PRIVATE KEY-----") || !pem.contains("-----BEGIN CERTIFICATE-----") {
+            return Err(Error::new(
+                name,
+                format!("`{name}` must contain PEM certificates and no private key"),
+            ));
+        }
+    }
+    if get(settings, "client_cert").is_some() == client_key.is_empty() {
+        return Err(Error::new(
+            "client_cert",
+            "a client certificate requires both `client_cert` and `client_key`",
+        ));
+    }
+    if !secret.is_empty() && !needs_secret(settings) {
+        return Err(Error::new(
+            "auth",
+            "this credential provider takes no secret; remove it or change `auth`",
+        ));
+    }
+    let set = settings.iter().filter(|(_, value)| !value.is_empty());
+    let head: String = set.map(|(name, value)| format!("{name}={value}\n")).collect();
+    // Put the secret on its own line, so that it is masked wherever it appears in task logs.
+    Ok(format!("{head}\n{}\n{client_key}", secret.trim()))
 }
 
 /// Splits the text after a connection's settings into the secret and the private key of its client certificate.
@@ -340,6 +378,15 @@ pub fn secret_prompt(settings: &Settings) -> Option<&'static str> {
 pub fn applies(name: &str, settings: &Settings) -> bool {
     let Ok(store) = store(get(settings, "kind").unwrap_or("az")) else { return false };
     provider(store, settings).is_ok_and(|provider| provider.accepts(store, name))
+}
+
+/// Returns the credential providers of a store, the default first, each with the settings that apply besides
+/// `kind` and `auth`.
+pub fn providers(store: Store) -> impl Iterator<Item = (Auth, Vec<&'static str>)> {
+    PROVIDERS.iter().filter(move |row| row.stores.contains(&store)).map(move |row| {
+        let names = SETTINGS.iter().map(|setting| setting.name);
+        (row.auth, names.filter(|name| *name != "auth" && row.accepts(store, name)).collect())
+    })
 }
 
 impl Provider {

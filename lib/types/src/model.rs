@@ -48,7 +48,7 @@ pub use run::{
     FileLocation, Interval, Labels, Mark, PreviousTasks, RootCause, Run, RunCause, RunOrigin, RunRetries,
     RunState, RunSummary, RunWait, StepRetries,
 };
-pub use step::{MISSING_ON_MAX, Step, StepState};
+pub use step::{MISSING_ON_MAX, Step, StepState, StepTimes};
 pub use task::{
     Attempt, AttemptState, DoneTask, OUTPUT_BYTES_MAX, Outputs, Previous, Progress, PublishedPort,
     RUN_OUTPUT_BYTES_MAX, Task, TaskState, Usage,

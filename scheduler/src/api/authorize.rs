@@ -20,7 +20,7 @@ use tracing::Span;
 use tracing::field::display;
 
 use super::tasks::broker::ExecBroker;
-use super::{error_status, failed};
+use super::{UsageStore, error_status, failed};
 use crate::auth::known_agents::KnownAgents;
 use crate::auth::sso::{SignIn, Sso};
 use crate::auth::vault::Vault;
@@ -257,5 +257,6 @@ pub struct Subsystems {
     pub hub: LogHub,
     pub task_logs: TaskLogs,
     pub exec_broker: ExecBroker,
+    pub usage: UsageStore,
     pub tasks: Tasks,
 }

@@ -12,7 +12,7 @@ use berth_proto::convert::status::{detail, to_status};
 use berth_proto::v1::logs_server::Logs;
 use berth_proto::v1::{self, ErrorCode, LogStream, log_chunk, read_logs_request};
 use berth_state::State;
-use berth_types::id::{AttemptHandle, RunHandle};
+use berth_types::id::{AttemptHandle, RunHandle, StepHandle};
 use futures_util::StreamExt;
 use tokio::time::timeout;
 use tonic::{Request, Response, Status};
@@ -140,6 +140,7 @@ async fn read_from_node(
 /// The node that holds an attempt's logs, and the locator that identifies those logs to clients.
 pub(super) struct AttemptLocation {
     pub(super) run: RunHandle,
+    pub(super) step: StepHandle,
     pub(super) attempt: AttemptHandle,
     /// The name of the node, or `None` if it was removed.
     pub(super) node: Option<String>,
@@ -165,7 +166,7 @@ pub(super) fn find_attempt(
         let message = format!("the run has several tasks; specify one of {}", names.join(", "));
         return Err(error_status(ErrorCode::UnknownTask, message));
     };
-    let step = state.step(step);
+    let (handle, step) = (step, state.step(step));
     if request.index >= step.size {
         let message =
             format!("task `{}` has {} indexes, starting at 0", state.task_spec(step).name, step.size);
@@ -186,7 +187,7 @@ pub(super) fn find_attempt(
         incarnation: 0,
         stream: LogStream::Unspecified.into(),
     };
-    Ok(AttemptLocation { run, attempt, node, locator })
+    Ok(AttemptLocation { run, step: handle, attempt, node, locator })
 }
 
 /// Relays the node's frames as chunks, and grants the node flow control credit as the client consumes them.

@@ -20,8 +20,8 @@ pub(super) use event::run_event;
 pub(super) use explanation::{plan, why};
 pub(super) use job::{job, next_scheduled_times, outcomes};
 pub(super) use lineage::{can_see_dataset, dataset, graph};
-pub(super) use run::{found_run, run, run_with_steps, step, summary};
-pub(super) use task::task;
+pub(super) use run::{found_run, run, run_with_steps, step, step_state, summary};
+pub(super) use task::{task, with_value};
 
 /// Converts resource amounts to a map keyed by resource name.
 fn named_resources(state: &State, resources: &Resources) -> BTreeMap<String, u64> {

@@ -9,6 +9,7 @@ use berth_proto::v1::{self, ErrorCode, RunStatus};
 use berth_state::State;
 use berth_types::command::{Command, MarkTask, RetryRun};
 use berth_types::id::{RequestId, RunHandle, RunId, StepHandle, TaskHandle};
+use berth_types::job_spec::Count;
 use berth_types::model::TaskState;
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
@@ -26,6 +27,8 @@ use watch::Selection;
 
 /// Maximum number of tasks examined for one page. A page of a filtered list can therefore be short, or even empty.
 const TASKS_SCANNED_MAX: usize = 250_000;
+/// Starts a page token that points into the pass over the failed tasks.
+const FAILURES_PREFIX: &str = "failed/";
 
 #[tonic::async_trait]
 impl Runs for Api {
@@ -74,26 +77,7 @@ impl Runs for Api {
             return Ok(Response::new(reply));
         };
         let steps = find_steps(state, run, &request.task)?;
-        let sizes = steps.into_iter().filter_map(|step| Some((step, state.tables().steps.get(step)?.size)));
-        let matches_state =
-            |view: &v1::TaskView| request.states.is_empty() || request.states.contains(&view.state);
-        let mut indexes = indexes_from(sizes, request.index, &request.page_token);
-        let tasks = (indexes.by_ref().take(TASKS_SCANNED_MAX))
-            .map(|(step, index)| (step, state.step(step).task(index)))
-            .filter(|(_, task)| !request.failed_only || has_failed(state, *task))
-            .filter_map(|(step, task)| Some((step, render::task(state, step, task, request.with_outputs)?)))
-            .filter(|(_, view)| matches_state(view));
-        let size = pagination::size(request.page_size);
-        let (tasks, mut next_page_token) = pagination::paginate(
-            tasks,
-            size,
-            |(_, view)| view.clone(),
-            |(step, view)| format!("{step}/{}", view.index),
-        );
-        if next_page_token.is_empty() {
-            next_page_token =
-                indexes.next().map(|(step, index)| format!("{step}/{index}")).unwrap_or_default();
-        }
+        let (tasks, next_page_token) = task_page(state, &steps, &request);
         Ok(Response::new(v1::ListTasksReply { tasks, next_page_token, as_of_index: view.applied.index }))
     }
 
@@ -219,6 +203,52 @@ pub(super) fn find_steps(state: &State, run: RunHandle, name: &str) -> Result<Ve
         )
     })?;
     Ok(vec![record.step(position)])
+}
+
+/// Returns a page of the tasks of these steps, and the next page token. One pass finds the failed tasks if they
+/// are requested alone or first, and a second pass finds the rest.
+fn task_page(
+    state: &State,
+    steps: &[StepHandle],
+    request: &v1::ListTasksRequest,
+) -> (Vec<v1::TaskView>, String) {
+    let is_split = request.failed_only || request.failures_first;
+    let (failures_from, rest_from) = match request.page_token.strip_prefix(FAILURES_PREFIX) {
+        Some(token) => (Some(token), ""),
+        None => (request.page_token.is_empty().then_some(""), request.page_token.as_str()),
+    };
+    let pass = |failures: bool, token| {
+        let sizes = steps.iter().filter_map(move |handle| {
+            let step = state.tables().steps.get(*handle)?;
+            let is_skipped = request.skip_arrays && state.task_spec(step).count != Count::Single;
+            (!is_skipped).then_some((*handle, if failures { step.opened } else { step.size }))
+        });
+        indexes_from(sizes, request.index, token).map(move |(step, index)| (failures, step, index))
+    };
+    let passes = [
+        failures_from.filter(|_| is_split).map(|token| pass(true, token)),
+        (!request.failed_only).then(|| pass(false, rest_from)),
+    ];
+    let mut positions = passes.into_iter().flatten().flatten();
+    let to_token = |(failures, step, index): (bool, StepHandle, u32)| {
+        format!("{}{step}/{index}", if failures { FAILURES_PREFIX } else { "" })
+    };
+    let tasks =
+        positions.by_ref().take(TASKS_SCANNED_MAX).filter_map(|position @ (failures, step, index)| {
+            let task = state.step(step).task(index);
+            if is_split && has_failed(state, task) != failures {
+                return None;
+            }
+            let view = render::task(state, step, task, request.with_outputs)?;
+            (request.states.is_empty() || request.states.contains(&view.state)).then_some((position, view))
+        });
+    let (tasks, token) = pagination::paginate(
+        tasks,
+        pagination::size(request.page_size),
+        |((_, step, _), view)| render::with_value(state, *step, view.clone()),
+        |(position, _)| to_token(*position),
+    );
+    (tasks, if token.is_empty() { positions.next().map(to_token).unwrap_or_default() } else { token })
 }
 
 /// Returns `true` if a task ran and failed. Skipped, cancelled and upstream-failed tasks do not count.

@@ -1,7 +1,7 @@
 //! The `Tasks` service: executes a command in a task, reads its files and reports its resource usage.
 
 pub(super) mod broker;
-mod usage;
+pub(super) mod usage;
 
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use berth_proto::v1::exec_input::Message as InputMessage;
 use berth_proto::v1::exec_output::Message as OutputMessage;
 use berth_proto::v1::tasks_server::Tasks;
 use berth_proto::v1::{self, ErrorCode, ExecInput, ExecOutput, FilePart};
+use berth_state::assignment;
 use berth_types::model::Run;
 use futures_util::StreamExt;
 use futures_util::stream::unfold;
@@ -115,6 +116,28 @@ impl Tasks for Api {
             }
         });
         Ok(Response::new(Box::pin(parts)))
+    }
+
+    async fn get_command(
+        &self,
+        request: Request<v1::GetCommandRequest>,
+    ) -> Result<Response<v1::GetCommandReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let v1::GetCommandRequest { run, tenant, task, index, attempt } = request;
+        let state = &admitted.read(false).await?.state;
+        let found =
+            find_attempt(state, &v1::TaskRef { run, tenant, task, index, attempt }, admitted.scope())?;
+        let description =
+            assignment::describe(state, found.step, index, found.attempt, berth_calendar::day_in).map_err(
+                |error| error_status(ErrorCode::RunState, format!("cannot render the command: {error}")),
+            )?;
+        let entry = |(name, value)| v1::get_command_reply::Entry { name, value };
+        Ok(Response::new(v1::GetCommandReply {
+            command: description.command,
+            settings: description.settings.into_iter().map(entry).collect(),
+            environment: description.env.into_iter().map(entry).collect(),
+            retried_since: description.retried_since,
+        }))
     }
 
     async fn usage(&self, request: Request<v1::UsageRequest>) -> Result<Response<v1::UsageReply>, Status> {

@@ -258,8 +258,6 @@ impl Session {
             }
             (Some(from_agent::Message::Reports(reports)), Some((node, _))) => self.on_reports(reports, node),
             (Some(from_agent::Message::FactsChanged(changed)), Some(_)) => self.on_facts(changed),
-            // Usage samples are not used yet.
-            (Some(from_agent::Message::Usage(_)), _) => Action::Nothing,
             (_, _) => Action::reject(Code::Invalid, "unexpected message"),
         }
     }

@@ -10,6 +10,7 @@ use berth_proto::convert::report::MESSAGE_BYTES_MAX;
 use berth_proto::v1::audit_server::AuditServer;
 use berth_proto::v1::batches_server::BatchesServer;
 use berth_proto::v1::events_server::EventsServer;
+use berth_proto::v1::history_server::HistoryServer;
 use berth_proto::v1::jobs_server::JobsServer;
 use berth_proto::v1::join_server::JoinServer;
 use berth_proto::v1::keys_server::KeysServer;
@@ -87,6 +88,7 @@ pub(super) fn routes(
         .add_service(JobsServer::from_arc(Arc::clone(&api)))
         .add_service(RunsServer::from_arc(Arc::clone(&api)))
         .add_service(BatchesServer::from_arc(Arc::clone(&api)))
+        .add_service(HistoryServer::from_arc(Arc::clone(&api)))
         .add_service(LineageServer::from_arc(Arc::clone(&api)))
         .add_service(
             EventsServer::from_arc(Arc::clone(&api)).max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX),

@@ -3,6 +3,7 @@
 mod budget;
 mod transfer;
 mod context;
+mod description;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -15,6 +16,7 @@ use berth_types::time::{Millis, Timestamp};
 
 use crate::{State, outputs};
 use context::LaunchContext;
+pub use description::{Description, describe};
 
 /// Maximum length in bytes of an argument, environment variable or file after substitution. Linux rejects longer
 /// arguments and variables.
@@ -26,6 +28,8 @@ pub const TEXT_BYTES_MAX: usize = 128 * 1024;
 pub enum Error {
     #[error("the attempt has already finished")]
     Over,
+    #[error("the attempt's records have been deleted")]
+    Deleted,
     #[error(transparent)]
     Output(#[from] outputs::Error),
     #[error("cannot expand a window variable: the run has no time window")]

@@ -140,7 +140,27 @@ impl<'a> StepOutput<'a> {
     }
 }
 
+/// Maximum length of a value that names a task, in bytes.
+const NAME_VALUE_BYTES_MAX: usize = 200;
+/// Maximum number of tasks whose outputs are searched for the value that names a task.
+const NAME_SOURCES_MAX: u32 = 1_000;
+
 impl State {
+    /// Returns the list item that a mapped task stands for, if it is suitable as a name and cheap to find.
+    pub fn task_value<'a>(&'a self, step: &'a Step, index: u32) -> Option<String> {
+        let value = match &self.task_spec(step).count {
+            Count::Single | Count::Fixed(_) => return None,
+            Count::Each(values) => values.get(index as usize)?,
+            Count::LengthOf { task, key } => {
+                let source = self.tables().steps.get(self.run(step.run).step(*task));
+                let output =
+                    StepOutput::new(self, source.filter(|source| source.size <= NAME_SOURCES_MAX)?, key);
+                output.value_at(output.position(index).ok()?).ok()?
+            }
+        };
+        (value.len() <= NAME_VALUE_BYTES_MAX && !value.contains(char::is_control)).then(|| value.clone())
+    }
+
     /// Returns the positions of the unfinished steps whose outputs a waiting step reads. The step does not open
     /// before they have finished, even if its trigger rule is satisfied, because their outputs can still change.
     pub fn unfinished_sources<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = u16> + 'a {

@@ -14,7 +14,7 @@ use berth_json::{Schemas, comment, enum_values};
 use prost_reflect::{FieldDescriptor, Kind};
 use serde_json::{Value, json};
 
-use crate::response::{JSON, JSON_LINES};
+use crate::response::{BINARY, JSON, JSON_LINES};
 use crate::rest::fields;
 use crate::rest::routes::{ROUTES, Reply, Route};
 
@@ -74,6 +74,7 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
     let content = match route.reply {
         Reply::Message => json!({ JSON: { "schema": schemas.describe(&method.output()) } }),
         Reply::Token => json!({ JSON: { "schema": plain_object(&[("token", "string")]) } }),
+        Reply::Files => json!({ JSON: { "schema": file_listing(schemas) }, BINARY: {} }),
         Reply::Log => json!({ JSON_LINES: { "schema": log_line() } }),
     };
     let mut operation = json!({
@@ -135,6 +136,14 @@ fn diagnostic() -> Value {
     schema["properties"]["why"] = json!({ "type": "array", "items": { "type": "string" } });
     schema["properties"]["help"] = json!({ "type": ["string", "null"] });
     schema["properties"]["related"] = json!({ "type": "array", "items": with_span(&["label"]) });
+    schema
+}
+
+fn file_listing(schemas: &mut Schemas) -> Value {
+    let entry =
+        berth_json::DESCRIPTORS.get_message_by_name("berth.v1.FileEntry").expect("the message exists");
+    let mut schema = plain_object(&[("truncated", "boolean")]);
+    schema["properties"]["items"] = json!({ "type": "array", "items": schemas.describe(&entry) });
     schema
 }
 

@@ -9,6 +9,7 @@ use futures_util::{Stream, StreamExt};
 use serde_json::Value;
 
 pub(crate) const JSON: &str = "application/json";
+pub(crate) const BINARY: &str = "application/octet-stream";
 pub(crate) const JSON_LINES: &str = "application/x-ndjson";
 
 pub(crate) fn json(value: &Value) -> Response {

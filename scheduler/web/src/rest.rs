@@ -1,6 +1,7 @@
 //! The REST API: translates an HTTP request into a gRPC call, and its response into JSON.
 
 pub(crate) mod fields;
+pub(crate) mod files;
 pub(crate) mod routes;
 pub(crate) mod live;
 pub(crate) mod logs;
@@ -77,6 +78,7 @@ async fn forward(
             once; if the response is lost, revoke the token and create a new one",
         )),
         Reply::Token => Ok(response::json(&call.create_token(&caller.client).await?)),
+        Reply::Files => files::read(caller, &call).await,
         Reply::Log => {
             let mut lines = logs::read(&caller.client, &call).fuse();
             let first = timeout(FIRST_LINE_TIMEOUT, lines.next()).await.ok().flatten().transpose()?;

@@ -128,9 +128,9 @@ impl Client {
                     states: filter.states.iter().map(|&state| state.into()).collect(),
                     with_outputs: filter.with_outputs,
                     failed_only: filter.failed_only,
-                    page_size: 0,
                     page_token,
                     stale_ok: client.stale_ok(),
+                    ..ListTasksRequest::default()
                 };
                 let reply = client.read(call!(RunsClient::list_tasks, request)).await?;
                 Ok((reply.tasks, reply.next_page_token))

@@ -42,7 +42,7 @@ pub(crate) async fn run_once(
         let escapes = std::io::stdout().is_terminal();
         let mut printer = Printer::new(session.output, escapes, &task.name, task.index);
         if tasks.len() > 1 {
-            printer = printer.with_prefix(&labels::task(&task.name, task.index, task.array));
+            printer = printer.with_prefix(&labels::task(&task.name, task.index, &task.value, task.array));
         }
         let query = LogQuery { index: task.index, ..LogQuery::new(run.as_str(), &task.name) };
         printer.print(client, query).await?;

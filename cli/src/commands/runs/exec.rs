@@ -8,6 +8,7 @@ use clap::Args;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
+use super::task_name;
 use crate::commands::runs::run::RunArg;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -25,9 +26,9 @@ pub(crate) struct Exec {
     run: RunArg,
     /// Task name; optional if the run has only one task
     task: Option<String>,
-    /// Index of the task in its array
-    #[arg(long, default_value_t = 0)]
-    index: u32,
+    /// Index of the task in its array [default: 0]
+    #[arg(long)]
+    index: Option<u32>,
     /// Do not allocate a pseudo-terminal, even if stdin is a terminal
     #[arg(long)]
     no_terminal: bool,
@@ -48,7 +49,8 @@ impl Exec {
             environment: term.map(|term| ("TERM".to_owned(), term)).into_iter().collect(),
         };
         let run = self.run.find(&client).await?.id;
-        let task = AttemptRef { index: self.index, ..AttemptRef::new(run, self.task.unwrap_or_default()) };
+        let (task, index) = task_name::resolve(&client, &run, self.task.as_deref(), self.index).await?;
+        let task = AttemptRef { index: index.unwrap_or(0), ..AttemptRef::new(run, task.unwrap_or_default()) };
         let mut program = client.exec(&task, request).await?;
         let _raw = interactive.then(ModeGuard::raw).transpose()?;
         let input_loop = forward_input(program.input());

@@ -14,6 +14,7 @@ use berth_spec::Code;
 use clap::{Args, ValueEnum};
 use futures_util::{StreamExt, TryStreamExt};
 
+use super::task_name;
 use crate::args::timestamp::PastTimestampArg;
 use crate::commands::runs::run::{RunArg, is_finished};
 use crate::failure::Failure;
@@ -68,9 +69,11 @@ enum StreamFilter {
 }
 
 impl Logs {
-    pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
+    pub(crate) async fn run(mut self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
         let run = self.run.find(&client).await?;
+        (self.task, self.index) =
+            task_name::resolve(&client, &run.id, self.task.as_deref(), self.index).await?;
         let step = self.step(&run)?;
         if self.follow {
             return Box::pin(follow::follow(session, &client, &run, &self, step)).await;
@@ -156,7 +159,7 @@ impl Logs {
         }
         let mut unreadable = 0;
         for task in &ran {
-            let name = labels::task(&task.name, task.index, task.array);
+            let name = labels::task(&task.name, task.index, &task.value, task.array);
             let mut printer = self.printer(session, &task.name, task.index);
             if !session.output.is_json() && tasks.len() > 1 {
                 if std::io::stdout().is_terminal() {

@@ -9,6 +9,7 @@ use clap_complete::engine::ArgValueCandidates;
 use serde_json::Value;
 
 use super::run::find;
+use super::task_name;
 use crate::args::completion;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -41,10 +42,11 @@ impl Why {
             }
             found => found?,
         };
-        let (task, index) = task_arg.map(split_index).transpose()?.unzip();
+        let (task, index) = task_name::resolve(&client, &run.id, task_arg, None).await?;
+        let task = task.as_deref();
         let mut why = client.why(&run.id, task).await?;
         let mut selected = None;
-        if let (Some(task), Some(index)) = (task, index.flatten()) {
+        if let (Some(task), Some(index)) = (task, index) {
             selected = Box::pin(find_task(&client, &run, task, index)).await?;
         }
         if let Some(selected) = &selected {
@@ -93,7 +95,10 @@ impl Why {
 
     /// Resolves `a/b` as job `b` of tenant `a`, or failing that, as task `b` of the run or job `a`.
     async fn find(&self, client: &Client) -> Result<(RunView, Option<&str>), Failure> {
-        match (find(client, &self.target, &self.tenant).await, self.target.rsplit_once('/')) {
+        // The value in `task[value]` may contain slashes.
+        let slash = self.target.split('[').next().and_then(|path| path.rfind('/'));
+        let parts = slash.map(|at| (&self.target[..at], &self.target[at + 1..]));
+        match (find(client, &self.target, &self.tenant).await, parts) {
             (Err(failure), Some((run, task))) if failure.exit() != Exit::Unavailable => {
                 let run = find(client, run, &self.tenant).await.map_err(|_| failure)?;
                 Ok((run, Some(task)))
@@ -171,17 +176,6 @@ async fn describe_job_waits(client: &Client, job_view: &JobView) -> String {
         );
     }
     text
-}
-
-/// Parses `load` or `load[3]`.
-fn split_index(text: &str) -> Result<(&str, Option<u32>), Failure> {
-    let text = text.trim_end_matches("[]");
-    let Some((name, rest)) = text.split_once('[') else { return Ok((text, None)) };
-    match rest.strip_suffix(']').and_then(|index| index.parse().ok()) {
-        None => Err(Failure::usage(format!("invalid task name `{text}`"))
-            .help(format!("use `{name}` or `{name}[0]`"))),
-        index => Ok((name, index)),
-    }
 }
 
 /// Looks up one task of a step. Returns `None` if the step's tasks have not been created yet, or if their

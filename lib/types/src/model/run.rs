@@ -20,6 +20,8 @@ pub struct Run {
     /// The version of the job.
     pub version: u64,
     pub cause: RunCause,
+    /// The user who requested the run or its batch.
+    pub started_by: Option<Arc<String>>,
     /// The scheduled time, or the time of the request for a manual run.
     pub logical_date: Timestamp,
     /// The IANA time zone in which the logical date is formatted, or `None` for UTC.
@@ -101,6 +103,7 @@ canonical!(Run {
     26: ad_hoc,
     30: output_memory,
     40: target,
+    56: started_by,
     60: user,
     64: alerts,
 });
@@ -287,6 +290,7 @@ pub struct RunSummary {
     /// The version of the job.
     pub version: u64,
     pub cause: RunCause,
+    pub started_by: Option<Arc<String>>,
     pub logical_date: Timestamp,
     pub created: Timestamp,
     pub ended: Timestamp,
@@ -307,6 +311,7 @@ canonical!(RunSummary {
     7: reason,
     8: tasks,
     9: succeeded,
+    56: started_by,
 });
 
 impl RunState {

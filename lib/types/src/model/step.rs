@@ -7,7 +7,7 @@ use crate::id::{NodeHandle, RunHandle, TaskHandle};
 use crate::job_spec::{StepResult, TaskSpec};
 use crate::model::{Mark, PreviousTasks, StepRetries};
 use crate::reason::EndReason;
-use crate::time::Timestamp;
+use crate::time::{Millis, Timestamp};
 
 /// The instance of one spec task within a run, covering all its array indexes. An index gets its own task
 /// record when it is first placed.
@@ -17,6 +17,7 @@ pub struct Step {
     /// The position of the task in the spec.
     pub position: u16,
     pub state: StepState,
+    pub times: StepTimes,
     /// The number of unfinished upstream steps.
     pub waits_for: u16,
     /// The number of tasks (array indexes) in the step. It is known once the step is open, that is, eligible
@@ -78,6 +79,7 @@ canonical!(Step {
     28: attempts,
     29: done,
     35: cleanup_until,
+    56: times,
 });
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,6 +98,56 @@ pub enum StepState {
 
 canonical!(enum StepState { 1: Waiting, 2: Open, 3: Succeeded, 4: Failed, 5: Skipped });
 
+/// When a step became ready, had its first task placed, and finished, in cluster time. A retry of the run starts
+/// over. Zero stands for "not yet", because `Option` would double the size.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct StepTimes {
+    ready: Timestamp,
+    placed: Timestamp,
+    ended: Timestamp,
+}
+
+canonical!(StepTimes { 1: ready, 2: placed, 3: ended });
+
+impl StepTimes {
+    pub fn ready_at(now: Timestamp) -> StepTimes {
+        StepTimes { ready: now, ..StepTimes::default() }
+    }
+
+    pub fn record_placement(&mut self, now: Timestamp) {
+        self.placed = self.placed().unwrap_or(now);
+    }
+
+    pub fn record_end(&mut self, now: Timestamp) {
+        self.ended = now;
+    }
+
+    pub fn ready(self) -> Option<Timestamp> {
+        Some(self.ready).filter(|at| at.0 > 0)
+    }
+
+    pub fn placed(self) -> Option<Timestamp> {
+        Some(self.placed).filter(|at| at.0 > 0)
+    }
+
+    pub fn ended(self) -> Option<Timestamp> {
+        Some(self.ended).filter(|at| at.0 > 0)
+    }
+
+    pub fn queue_wait(self) -> Option<Millis> {
+        Some(self.placed()?.since(self.ready()?))
+    }
+
+    pub fn duration(self) -> Option<Millis> {
+        Some(self.ended()?.since(self.placed()?))
+    }
+
+    /// Returns the times that have been recorded.
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Timestamp> {
+        [&mut self.ready, &mut self.placed, &mut self.ended].into_iter().filter(|at| at.0 > 0)
+    }
+}
+
 impl Step {
     /// Creates a step that depends on `waits_for` upstream steps.
     pub fn new(run: RunHandle, position: u16, waits_for: u16) -> Step {
@@ -103,6 +155,7 @@ impl Step {
             run,
             position,
             state: StepState::Waiting,
+            times: StepTimes::default(),
             waits_for,
             size: 0,
             first_task: TaskHandle(0),

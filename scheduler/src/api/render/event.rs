@@ -3,7 +3,7 @@ use berth_state::State;
 use berth_types::command::event::StateEvent;
 use berth_types::id::{AttemptHandle, RunHandle, RunId, StepHandle, TaskHandle};
 
-use super::{run, run_with_steps, step, summary, task};
+use super::{run, run_with_steps, step, summary, task, with_value};
 use crate::raft_log::views::RecordedEvent;
 
 /// Renders a run event, with the changed object as it is in `state`. Returns `None` if the event has no run
@@ -95,7 +95,11 @@ impl Subject {
                 let run = tables.steps.get(record.step)?.run;
                 Some((
                     tables.runs.get(run)?.id,
-                    run_event::Now::Task(task(state, record.step, handle, false)?),
+                    run_event::Now::Task(with_value(
+                        state,
+                        record.step,
+                        task(state, record.step, handle, false)?,
+                    )),
                 ))
             }
             Subject::Attempt(handle) => Subject::Task(tables.attempts.get(handle)?.task).render(state, kind),

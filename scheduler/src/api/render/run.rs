@@ -40,6 +40,8 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
         timezone: run.timezone.as_deref().cloned().unwrap_or_default(),
         logical_date_ms: run.logical_date.0,
         created_ms: run.created.0,
+        started_ms: run.started.map(|at| at.0),
+        started_by: run.started_by.as_deref().cloned().unwrap_or_default(),
         ended_ms,
         tasks: sizes.sum(),
         tasks_succeeded: sum(|step| step.succeeded),
@@ -122,6 +124,7 @@ pub(in crate::api) fn summary(state: &State, id: RunId, summary: &RunSummary) ->
         root_cause: summary.cause.root().as_str().to_owned(),
         logical_date_ms: summary.logical_date.0,
         created_ms: summary.created.0,
+        started_by: summary.started_by.as_deref().cloned().unwrap_or_default(),
         ended_ms: Some(summary.ended.0),
         tasks: summary.tasks,
         tasks_succeeded: summary.succeeded,
@@ -139,20 +142,12 @@ fn with_status(run: v1::RunView) -> v1::RunView {
 pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
     let step = state.step(handle);
     let spec = state.task_spec(step);
-    let step_state = match step.state {
-        StepState::Waiting => v1::StepState::Waiting,
-        StepState::Open => v1::StepState::Open,
-        StepState::Succeeded => v1::StepState::Succeeded,
-        StepState::Skipped => v1::StepState::Skipped,
-        StepState::Failed => match step.first_failure {
-            Some(EndReason::Cancelled(_)) => v1::StepState::Cancelled,
-            Some(EndReason::Skipped(_)) => v1::StepState::Skipped,
-            _ => v1::StepState::Failed,
-        },
-    };
     v1::StepView {
         name: spec.name.clone(),
-        state: step_state.into(),
+        state: step_state(step).into(),
+        ready_ms: step.times.ready().map(|at| at.0),
+        placed_ms: step.times.placed().map(|at| at.0),
+        ended_ms: step.times.ended().map(|at| at.0),
         size: known_size(step, &spec.count),
         ready: step.ready(),
         live: step.live,
@@ -169,6 +164,20 @@ pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
             at_ms: mark.at.0,
         }),
         note: state.last_note(step).filter(|_| step.is_ended()).unwrap_or_default().to_owned(),
+    }
+}
+
+pub(in crate::api) fn step_state(step: &Step) -> v1::StepState {
+    match step.state {
+        StepState::Waiting => v1::StepState::Waiting,
+        StepState::Open => v1::StepState::Open,
+        StepState::Succeeded => v1::StepState::Succeeded,
+        StepState::Skipped => v1::StepState::Skipped,
+        StepState::Failed => match step.first_failure {
+            Some(EndReason::Cancelled(_)) => v1::StepState::Cancelled,
+            Some(EndReason::Skipped(_)) => v1::StepState::Skipped,
+            _ => v1::StepState::Failed,
+        },
     }
 }
 

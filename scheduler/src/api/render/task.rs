@@ -37,6 +37,7 @@ pub(in crate::api) fn task(
     Some(v1::TaskView {
         name: spec.name.clone(),
         index,
+        value: String::new(),
         state: task_state.into(),
         wait: explain::task_wait_reason(state, handle).as_ref().map(reason::wait_to_proto),
         reason: end.map(reason::to_proto),
@@ -52,6 +53,11 @@ pub(in crate::api) fn task(
             .map(|s| disconnection(state, s)),
         memory_max_bytes: spec.memory_max.or_else(|| spec.resources.get(MEMORY).copied()),
     })
+}
+
+/// Adds the value of a mapped task. Finding it can take a search, so lists do this after filtering.
+pub(in crate::api) fn with_value(state: &State, step: StepHandle, task: v1::TaskView) -> v1::TaskView {
+    v1::TaskView { value: state.task_value(state.step(step), task.index).unwrap_or_default(), ..task }
 }
 
 /// Renders the disconnection of a node that may still be running a task.

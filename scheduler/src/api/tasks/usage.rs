@@ -44,7 +44,7 @@ pub(super) async fn collect(
         by_node.entry(task.node.clone()).or_default().push(attempt.0);
     }
     let queries = by_node.into_iter().map(|(node, attempts)| async {
-        let measured = measure(broker, &node, attempts).await;
+        let measured = measure(broker, &node, attempts, std::convert::identity).await;
         (node, measured)
     });
     let mut disconnected_nodes = Vec::new();
@@ -103,7 +103,9 @@ fn running(
         let is_match = (request.task.is_empty() || request.task == task.task)
             && request.index.is_none_or(|index| index == task.index)
             && (request.node.is_empty() || request.node == task.node);
-        is_match.then_some((handle, task))
+        is_match.then(|| {
+            (handle, v1::TaskUsage { value: state.task_value(step, task.index).unwrap_or_default(), ..task })
+        })
     });
     let mut tasks: Vec<_> = seen.take(TASKS_MAX + 1).collect();
     let truncated = tasks.len() > TASKS_MAX;
@@ -121,6 +123,7 @@ fn task(state: &State, attempt: &Attempt, node: NodeHandle) -> Option<v1::TaskUs
         job: job.name.clone(),
         task: spec.name.clone(),
         index: u32::try_from(attempt.task.0.checked_sub(step.first_task.0)?).ok()?,
+        value: String::new(),
         array: spec.count != Count::Single,
         node: state.node(node).name.clone(),
         started_ms: attempt.started.map_or(0, |at| at.0),
@@ -131,8 +134,14 @@ fn task(state: &State, attempt: &Attempt, node: NodeHandle) -> Option<v1::TaskUs
     })
 }
 
-/// Returns the usage and progress of attempts on a node, or `None` if the node does not respond.
-async fn measure(broker: &ExecBroker, node: &str, attempts: Vec<u64>) -> Option<Vec<Measurement>> {
+/// Returns the usage and progress of attempts on a node, or `None` if the node does not respond. `keep`
+/// selects the parts of each measurement to hold in memory.
+pub(in crate::api) async fn measure(
+    broker: &ExecBroker,
+    node: &str,
+    attempts: Vec<u64>,
+    keep: fn(Measurement) -> Measurement,
+) -> Option<Vec<Measurement>> {
     let all = async {
         let requested = attempts.len();
         let mut inspection = broker.open(node, Purpose::Measure(Measure { attempts })).await?;
@@ -140,7 +149,7 @@ async fn measure(broker: &ExecBroker, node: &str, attempts: Vec<u64>) -> Option<
         while measured.len() < requested
             && let Some(NodeMessage::Measurement(one)) = inspection.next().await
         {
-            measured.push(one);
+            measured.push(keep(one));
         }
         Some(measured)
     };

@@ -3,11 +3,14 @@
 use berth_proto::v1::secrets_server::Secrets;
 use berth_proto::v1::{self, ErrorCode};
 use berth_state::State;
+use berth_transfer_spec::{Store, connection};
 use berth_types::command::Command;
 use berth_types::job_spec::{CHANNEL_PREFIX, CONNECTION_PREFIX};
 use berth_types::model::Secret;
+use berth_types::name::NameKind;
 use tonic::{Request, Response, Status};
 
+use crate::api::authorize::Authorized;
 use crate::api::jobs::list::jobs_of;
 use crate::api::lineage::facts;
 use crate::api::{Api, error_status, invalid, parse_idempotency_key};
@@ -31,6 +34,50 @@ fn users(state: &State, tenant: &str, name: &str) -> Vec<String> {
     uses.map(|job| state.job(job).name.clone()).take(USERS_MAX).collect()
 }
 
+async fn store_secret(
+    admitted: &Authorized<'_>,
+    request: v1::SetSecretRequest,
+) -> Result<Response<v1::SetSecretReply>, Status> {
+    admitted.require_encryption()?;
+    let v1::SetSecretRequest { tenant, name, value, idempotency_key: request_key } = request;
+    if value.is_empty() || value.len() > VALUE_BYTES_MAX || value.contains('\0') {
+        return Err(invalid("value", "must be 1 to 65536 bytes, with no NUL bytes"));
+    }
+    if let Some(channel) = name.strip_prefix(CHANNEL_PREFIX) {
+        check_tenant_channel(channel, &value, admitted.may(Action::Operate))
+            .map_err(|reason| error_status(ErrorCode::Invalid, reason))?;
+    }
+    let vault = admitted.server.vault.as_ref().ok_or_else(|| {
+        let message = "cannot store secrets: this cluster was started without TLS certificates; see \
+             docs/guides/access-control.md to add them";
+        error_status(ErrorCode::Membership, message)
+    })?;
+    let sealed = vault.encrypt(&tenant, &name, &value, &request_key);
+    let store = facts::changed_store(&admitted.read(false).await?.state, vault, &tenant, &name, &sealed);
+    let (index, _) = admitted
+        .write(
+            parse_idempotency_key(&request_key)?,
+            Command::SetSecret { tenant, name, ciphertext: sealed, store },
+        )
+        .await?;
+    Ok(Response::new(v1::SetSecretReply { index }))
+}
+
+fn connection_kind(name: &str, store: Store) -> v1::ConnectionKind {
+    // A task cannot use the identity of the machine directly.
+    let usable = connection::providers(store).filter(|(auth, _)| !auth.is_ambient());
+    let providers = usable.map(|(auth, settings)| v1::CredentialProvider {
+        name: auth.name().to_owned(),
+        settings: settings.into_iter().map(str::to_owned).collect(),
+        secret: auth.secret().unwrap_or_default().to_owned(),
+    });
+    v1::ConnectionKind {
+        name: name.to_owned(),
+        description: store.description().to_owned(),
+        providers: providers.collect(),
+    }
+}
+
 #[tonic::async_trait]
 impl Secrets for Api {
     async fn set(
@@ -38,29 +85,38 @@ impl Secrets for Api {
         request: Request<v1::SetSecretRequest>,
     ) -> Result<Response<v1::SetSecretReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
-        admitted.require_encryption()?;
-        let v1::SetSecretRequest { tenant, name, value, idempotency_key: request_key } = request;
-        if value.is_empty() || value.len() > VALUE_BYTES_MAX || value.contains('\0') {
-            return Err(invalid("value", "must be 1 to 65536 bytes, with no NUL bytes"));
+        store_secret(&admitted, request).await
+    }
+
+    async fn set_connection(
+        &self,
+        request: Request<v1::SetConnectionRequest>,
+    ) -> Result<Response<v1::SetSecretReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let v1::SetConnectionRequest { tenant, name, settings, secret, client_key, idempotency_key } =
+            request;
+        if !NameKind::Object.is_valid(&name) {
+            let message = format!("a connection name must have {}", NameKind::Object.rule());
+            return Err(error_status(ErrorCode::Invalid, message));
         }
-        if let Some(channel) = name.strip_prefix(CHANNEL_PREFIX) {
-            check_tenant_channel(channel, &value, admitted.may(Action::Operate))
-                .map_err(|reason| invalid("value", &reason))?;
-        }
-        let vault = admitted.server.vault.as_ref().ok_or_else(|| {
-            let message = "cannot store secrets: this cluster was started without TLS certificates; see \
-             docs/guides/access-control.md to add them";
-            error_status(ErrorCode::Membership, message)
-        })?;
-        let sealed = vault.encrypt(&tenant, &name, &value, &request_key);
-        let store = facts::changed_store(&admitted.read(false).await?.state, vault, &tenant, &name, &sealed);
-        let (index, _) = admitted
-            .write(
-                parse_idempotency_key(&request_key)?,
-                Command::SetSecret { tenant, name, ciphertext: sealed, store },
-            )
-            .await?;
-        Ok(Response::new(v1::SetSecretReply { index }))
+        let value = connection::to_text(&settings, &secret, &client_key)
+            .map_err(|error| error_status(ErrorCode::Invalid, error.message))?;
+        let name = format!("{CONNECTION_PREFIX}{name}");
+        store_secret(&admitted, v1::SetSecretRequest { tenant, name, value, idempotency_key }).await
+    }
+
+    async fn list_connection_kinds(
+        &self,
+        request: Request<v1::ListConnectionKindsRequest>,
+    ) -> Result<Response<v1::ListConnectionKindsReply>, Status> {
+        self.auth.admit(request, |_| Resource::Visible)?;
+        let kinds = Store::SCHEMES.map(|(name, store)| connection_kind(name, store));
+        let settings = connection::SETTINGS.map(|setting| v1::ConnectionSetting {
+            name: setting.name.to_owned(),
+            description: setting.help.to_owned(),
+            pem: setting.is_pem_file,
+        });
+        Ok(Response::new(v1::ListConnectionKindsReply { kinds: kinds.into(), settings: settings.into() }))
     }
 
     async fn list(

@@ -106,7 +106,8 @@ impl Change<'_> {
         let run = submit.start.map(|key| {
             let Submit { params, no_downstream, force: forced, .. } = submit;
             let request = self.dated_request(job, RunCause::Manual(key), submit.as_of);
-            self.request_run(job, RunRequest { params, no_downstream, forced, pinned, ..request })
+            let started_by = Some(self.actor.clone());
+            self.request_run(job, RunRequest { started_by, params, no_downstream, forced, pinned, ..request })
         });
         Ok(Reply::Submitted { job, version: self.state.job(job).version, changed, run })
     }

@@ -95,6 +95,7 @@ impl Change<'_> {
                 job: run.job,
                 version: run.version,
                 cause: run.cause,
+                started_by: run.started_by.clone(),
                 logical_date: run.logical_date,
                 created: run.created,
                 ended: at,

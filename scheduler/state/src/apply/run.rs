@@ -35,6 +35,8 @@ pub(super) use admit::ALL_DATES;
 /// A request for a run. Every cause submits one to [`Change::request_run`].
 pub(super) struct RunRequest {
     pub(super) cause: RunCause,
+    /// The user who requested the run directly.
+    pub(super) started_by: Option<String>,
     pub(super) logical_date: Timestamp,
     /// See [`Run::ad_hoc`].
     pub(super) ad_hoc: bool,
@@ -57,6 +59,7 @@ impl RunRequest {
     pub(super) fn new(cause: RunCause, logical_date: Timestamp) -> RunRequest {
         RunRequest {
             cause,
+            started_by: None,
             logical_date,
             ad_hoc: false,
             timezone: Timezone::OfSource,
@@ -137,12 +140,14 @@ impl Change<'_> {
         let handle = RunHandle(self.state.tables.header.next.run);
         self.state.tables.header.next.run += 1;
         let (first_step, steps) = self.create_steps(handle, &tasks);
+        let batch_owner = || Some(self.state.tables.batches.get(&cause.batch()?)?.by.clone());
         let run = Run {
             id,
             job,
             spec,
             version,
             cause,
+            started_by: request.started_by.or_else(batch_owner).map(Arc::new),
             logical_date,
             timezone: self.timezone_for(job, request.timezone),
             created: self.now,

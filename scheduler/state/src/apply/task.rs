@@ -115,6 +115,9 @@ impl Change<'_> {
         self.state.tables.steps.update(step, |step| {
             leave(step, before);
             enter(step, next);
+            if *next == TaskState::Live {
+                step.times.record_placement(self.now);
+            }
         });
         // The queue entry changes only when the step gains its first placeable task or loses its last one.
         if was_placeable != (self.state.placeable(self.state.step(step)) > 0) {

@@ -26,7 +26,8 @@ pub(super) struct LaunchContext<'a> {
     pub(super) step: &'a Step,
     pub(super) spec: &'a TaskSpec,
     pub(super) run: &'a Run,
-    pub(super) node: &'a Node,
+    /// `None` if the attempt has finished and its node was removed.
+    node: Option<&'a Node>,
     pub(super) tenant: &'a str,
     pub(super) job: &'a str,
     format_date: DateFormatter,
@@ -39,7 +40,15 @@ impl<'a> LaunchContext<'a> {
         attempt: &'a Attempt,
         format_date: DateFormatter,
     ) -> LaunchContext<'a> {
-        let task = state.task(attempt.task);
+        LaunchContext::of_task(state, state.task(attempt.task), attempt, format_date)
+    }
+
+    pub(super) fn of_task(
+        state: &'a State,
+        task: &'a Task,
+        attempt: &'a Attempt,
+        format_date: DateFormatter,
+    ) -> LaunchContext<'a> {
         let step = state.step(task.step);
         let run = state.run(step.run);
         let job = state.job(run.job);
@@ -50,7 +59,7 @@ impl<'a> LaunchContext<'a> {
             step,
             spec: state.task_spec(step),
             run,
-            node: state.node(attempt.node),
+            node: state.tables().nodes.get(attempt.node).map(AsRef::as_ref),
             tenant: &state.tenant(job.tenant).name,
             job: &job.name,
             format_date,
@@ -182,11 +191,16 @@ impl<'a> LaunchContext<'a> {
         .collect()
     }
 
-    fn run_dir(&self) -> String {
-        format!("{}/{}", self.node.facts.run_dirs.trim_end_matches('/'), self.run.dir_name())
+    fn node_name(&self) -> String {
+        self.node.map_or("${node.name}", |node| &node.name).to_owned()
     }
 
-    fn program(&self) -> Result<Program, Error> {
+    fn run_dir(&self) -> String {
+        let Some(node) = self.node else { return "${run.dir}".to_owned() };
+        format!("{}/{}", node.facts.run_dirs.trim_end_matches('/'), self.run.dir_name())
+    }
+
+    pub(super) fn program(&self) -> Result<Program, Error> {
         match &self.spec.program {
             ProgramSpec::Exec { command, image } => {
                 Ok(Program::Exec { command: self.render_all(command)?, image: image.clone() })
@@ -216,7 +230,7 @@ impl<'a> LaunchContext<'a> {
             ("BERTH_TASK_INDEX", self.task.index.to_string()),
             ("BERTH_TASK_COUNT", self.step.size.to_string()),
             ("BERTH_ATTEMPT", self.attempt.number.to_string()),
-            ("BERTH_NODE", self.node.name.clone()),
+            ("BERTH_NODE", self.node_name()),
         ]
         .map(|(name, value)| (name.to_owned(), value))
         .into();

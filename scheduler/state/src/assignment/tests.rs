@@ -85,6 +85,37 @@ impl Scenario {
     }
 }
 
+#[test]
+fn describes_a_mapped_task_after_its_records_and_node_are_gone() {
+    let clean = TaskSpec {
+        count: Count::LengthOf { task: 0, key: "country".into() },
+        env: vec![("URL".into(), Template::parse("${task.value}:${secrets.db}").unwrap())],
+        ..exec("clean", &[0], &["clean", "${task.value}", "${node.name}"])
+    };
+    let mut scenario = Scenario::of(vec![test_task("list", &[]), clean]);
+    scenario.done(0, 0, "country=a\tb\ncountry=de\n");
+    scenario.done(1, 0, "");
+    let attempt = scenario.start(1, 1);
+    let Scenario { mut cluster, run } = scenario;
+    let step = cluster.step(run, 1);
+    let values = [0, 1, 2].map(|index| cluster.state.task_value(cluster.state.step(step), index));
+    assert_eq!(values, [None, Some("de".into()), None]);
+    let live = describe(&cluster.state, step, 1, attempt, date_in_utc).unwrap();
+    assert_eq!(live.command, ["clean", "de", "n1"]);
+    assert_eq!(live.env, [("URL".into(), "de:${secrets.db}".into())]);
+
+    cluster.end(attempt, EndReason::Succeeded);
+    cluster.sleep(Millis::from_secs(120));
+    cluster.advance_all();
+    assert!(cluster.state.tables().attempts.get(attempt).is_none());
+    assert_eq!(describe(&cluster.state, step, 1, attempt, date_in_utc), Ok(live));
+
+    let node = cluster.state.node_named("n1").unwrap();
+    cluster.execute(Command::MarkNodeLost { node, epoch: cluster.state.node(node).epoch });
+    cluster.execute(Command::RemoveNode { node: "n1".into(), dead: false });
+    assert_eq!(describe(&cluster.state, step, 1, attempt, date_in_utc).unwrap().command[2], "${node.name}");
+}
+
 fn launch_of(assignment: Assignment) -> Launch {
     match assignment.intent {
         Intent::Start(launch) => *launch,

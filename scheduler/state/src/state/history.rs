@@ -12,7 +12,7 @@ use crate::shares::Memory;
 // Estimated memory per record in bytes, including table and index overhead. These values must never change,
 // because members running different releases must agree on which runs to compact.
 const RUN_BYTES: u64 = 400;
-const STEP_BYTES: u64 = 160;
+const STEP_BYTES: u64 = 184;
 pub(crate) const TASK_BYTES: u64 = 50;
 /// Memory per attempt in bytes, including its usage record.
 pub(crate) const ATTEMPT_BYTES: u64 = 110;

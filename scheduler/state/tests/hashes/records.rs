@@ -297,6 +297,7 @@ fn a_run() -> Run {
         job: JobHandle(1),
         spec: SpecHandle(2),
         version: 3,
+        started_by: None,
         cause: RunCause::Manual(KEY),
         logical_date: Timestamp(4),
         created: Timestamp(5),
@@ -333,6 +334,7 @@ pub(crate) fn an_interval() -> Interval {
 fn a_summary() -> RunSummary {
     RunSummary {
         job: JobHandle(1),
+        started_by: None,
         version: 2,
         cause: RunCause::Schedule { generation: 3 },
         logical_date: Timestamp(4),
@@ -349,6 +351,7 @@ fn a_step() -> Step {
         run: RunHandle(1),
         position: 2,
         state: StepState::Open,
+        times: Default::default(),
         waits_for: 3,
         size: 4,
         first_task: TaskHandle(5),

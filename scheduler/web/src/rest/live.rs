@@ -92,7 +92,7 @@ fn topic_updates(
                 stream::unfold(topic, |mut topic| async { Some((topic.changed().await, topic)) }).boxed()
             }
             Reply::Log => logs::read_resuming(client.clone(), &call).then(throttle).boxed(),
-            Reply::Token => unreachable!("GET routes never create tokens"),
+            Reply::Token | Reply::Files => unreachable!("these routes use POST"),
         },
     }
 }

@@ -16,6 +16,8 @@ pub(crate) enum Reply {
     Token,
     /// A stream of log lines. See `crate::rest::logs`.
     Log,
+    /// A directory listing or the contents of a file. See `crate::rest::files`.
+    Files,
 }
 
 #[derive(Debug)]
@@ -64,6 +66,12 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::GET, "/v1/jobs/{tenant}/{job}/events", "Events/List"),
     route(Method::GET, "/v1/search", "Search/Find"),
     route(Method::GET, "/v1/usage", "Tasks/Usage"),
+    route(Method::GET, "/v1/runs/{run}/command", "Tasks/GetCommand"),
+    Route { verb: Method::POST, path: "/v1/files", method: "Tasks/ReadFiles", reply: Reply::Files },
+    route(Method::GET, "/v1/jobs/{tenant}/{job}/grid", "History/GetGrid"),
+    route(Method::GET, "/v1/runs/{run}/usage", "History/GetTaskUsage"),
+    route(Method::GET, "/v1/nodes/{name}/usage", "History/GetNodeUsage"),
+    route(Method::GET, "/v1/tenants/{name}/usage", "History/GetTenantUsage"),
     route(Method::GET, "/v1/pools", "Pools/List"),
     route(Method::POST, "/v1/pools", "Pools/Apply"),
     route(Method::GET, "/v1/pools/{name}", "Pools/Get"),
@@ -88,6 +96,8 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::GET, "/v1/secrets", "Secrets/List"),
     route(Method::PUT, "/v1/secrets/{tenant}/{name}", "Secrets/Set"),
     route(Method::DELETE, "/v1/secrets/{tenant}/{name}", "Secrets/Delete"),
+    route(Method::PUT, "/v1/connections/{tenant}/{name}", "Secrets/SetConnection"),
+    route(Method::GET, "/v1/connection-kinds", "Secrets/ListConnectionKinds"),
     Route { verb: Method::POST, path: "/v1/tokens", method: "Tokens/Create", reply: Reply::Token },
     route(Method::GET, "/v1/tokens", "Tokens/List"),
     route(Method::DELETE, "/v1/tokens/{name}", "Tokens/Revoke"),

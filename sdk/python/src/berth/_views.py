@@ -62,6 +62,8 @@ class Task:
 
     name: str
     index: int
+    value: str | None
+    """The list item that a mapped task is named by, as in `clean[de]`."""
     status: Status
     reason: str | None
     """The result, or the reason why the task is waiting."""
@@ -74,6 +76,7 @@ class Task:
         return cls(
             name=view.name,
             index=view.index,
+            value=view.value or None,
             status=_status(reason, is_waiting=view.state == runs.TASK_STATE_WAITING),
             reason=format_reason(reason) if reason else view.wait.text or None,
             outputs={key: list(output.values) for key, output in view.outputs.items()},

@@ -42,17 +42,17 @@ impl FromArgMatches for SettingFlags {
 }
 
 impl SettingFlags {
-    /// Applies the flags to a connection's existing settings, and checks the result.
+    /// Applies the flags to a connection's existing settings.
     pub(super) fn apply(self, mut settings: Settings, kind: Option<String>) -> Result<Settings, Failure> {
         let kind = kind.or_else(|| settings.get("kind").cloned()).unwrap_or_else(|| "az".to_owned());
         if settings.get("kind") != Some(&kind) {
             // Settings for another kind of store do not carry over.
-            settings = Settings::from([("kind".to_owned(), kind.clone())]);
+            settings = Settings::from([("kind".to_owned(), kind)]);
         }
         let mut given = Settings::new();
         for (setting, value) in self.0 {
             let is_file = setting.is_pem_file && !value.is_empty();
-            let value = if is_file { BASE64.encode(read_certificates(Path::new(&value))?) } else { value };
+            let value = if is_file { BASE64.encode(read_file(Path::new(&value))?) } else { value };
             given.insert(setting.name.to_owned(), value);
         }
         settings.extend(given.clone());
@@ -61,32 +61,22 @@ impl SettingFlags {
         settings.retain(|name, value| {
             !value.is_empty() && (given.contains_key(name) || connection::applies(name, &merged))
         });
-        connection::check(&kind, &settings).map_err(|error| Failure::usage(error.message))?;
         Ok(settings)
     }
 }
 
 /// Returns the stored form of a connection, after reading its secret from the terminal or stdin.
 pub(super) fn connection_text(settings: &Settings, client_key: Option<&Path>) -> Result<String, Failure> {
-    if settings.contains_key("client_cert") != client_key.is_some() {
-        return Err(Failure::usage("a client certificate requires both --client-cert and --client-key"));
+    let client_key = client_key.map(read_file).transpose()?.unwrap_or_default();
+    let to_text = |secret: &str| {
+        connection::to_text(settings, secret, &client_key).map_err(|error| Failure::usage(error.message))
+    };
+    // Report invalid settings before prompting.
+    let without_secret = to_text("")?;
+    match connection::secret_prompt(settings) {
+        Some(prompt) => to_text(&read_secret(&format!("{prompt}: "))?),
+        None => Ok(without_secret),
     }
-    let mut text: String = settings.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
-    let secret = connection::secret_prompt(settings).map(|prompt| read_secret(&format!("{prompt}: ")));
-    // Put the secret on its own line, so that it is masked wherever it appears in task logs.
-    text += &format!("\n{}\n", secret.transpose()?.unwrap_or_default().trim());
-    text.extend(client_key.map(read_file).transpose()?);
-    Ok(text)
-}
-
-/// Reads a PEM file that will be stored as a setting, which other members of the tenant can see.
-fn read_certificates(path: &Path) -> Result<String, Failure> {
-    let pem = read_file(path)?;
-    if pem.contains("PRIVATE KEY-----") || !pem.contains("-----BEGIN CERTIFICATE-----") {
-        let message = format!("{} must contain PEM certificates and no private key", path.display());
-        return Err(Failure::usage(message));
-    }
-    Ok(pem)
 }
 
 fn read_file(path: &Path) -> Result<String, Failure> {

@@ -172,7 +172,7 @@ impl<'a> Follower<'a> {
             let Some(progress) = self.tasks.get_mut(&key) else { continue };
             let Some(number) = progress.next.pop_front() else { continue };
             let task = &progress.task;
-            let name = labels::task(&task.name, task.index, task.array);
+            let name = labels::task(&task.name, task.index, &task.value, task.array);
             if let Some(before) = progress.current.replace(number)
                 && !self.session.output.is_json()
             {

@@ -11,6 +11,7 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 
 use super::RunArg;
+use crate::commands::runs::task_name;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::output::table::Table;
@@ -61,9 +62,9 @@ pub(crate) struct AttemptArgs {
     /// Task name; optional if the run has only one task or the path is in the run's directory
     #[arg(long)]
     task: Option<String>,
-    /// Index of the task in its array
-    #[arg(long, default_value_t = 0)]
-    index: u32,
+    /// Index of the task in its array [default: 0]
+    #[arg(long)]
+    index: Option<u32>,
     /// Attempt number, starting at 1 [default: the latest]
     #[arg(long)]
     attempt: Option<u32>,
@@ -120,7 +121,8 @@ impl AttemptArgs {
     /// because they all share that directory.
     async fn find(self, client: &Client, path: &str) -> Result<AttemptRef, Failure> {
         let run = self.run.find(client).await?;
-        let task = match self.task {
+        let (task, index) = task_name::resolve(client, &run.id, self.task.as_deref(), self.index).await?;
+        let task = match task {
             Some(task) => task,
             None if path.trim_start_matches('/').starts_with("run") => {
                 let started = run.steps.iter().rfind(|step| step.live + step.succeeded + step.failed > 0);
@@ -128,7 +130,7 @@ impl AttemptArgs {
             }
             None => String::new(),
         };
-        Ok(AttemptRef { index: self.index, attempt: self.attempt, ..AttemptRef::new(run.id, task) })
+        Ok(AttemptRef { index: index.unwrap_or(0), attempt: self.attempt, ..AttemptRef::new(run.id, task) })
     }
 }
 

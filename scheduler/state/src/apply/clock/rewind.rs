@@ -197,6 +197,7 @@ fn rewind_runs(tables: &mut Tables, shift: Shift) {
         }
     });
     rewrite_hot(&mut tables.steps, |step| {
+        step.times.iter_mut().for_each(|at| shift.move_event(at));
         step.cleanup_until = step.cleanup_until.map(|due| shift.deadline(due))
     });
     rewrite(&mut tables.batches, |batch| {

@@ -18,7 +18,9 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::model::transition::Phased;
-use berth_types::model::{PreviousTasks, RunRetries, RunState, RunWait, Step, StepState, TaskState, Timer};
+use berth_types::model::{
+    PreviousTasks, RunRetries, RunState, RunWait, Step, StepState, StepTimes, TaskState, Timer,
+};
 
 use crate::apply::Change;
 use crate::state::RunEnd;
@@ -148,6 +150,7 @@ impl Change<'_> {
         let first_task = self.state.tables.steps.update(handle, |step| {
             let with_record = step.failed - (step.size - step.opened);
             step.state = StepState::Open;
+            step.times = StepTimes::default();
             step.failed = 0;
             step.first_failure = None;
             (step.missing_on, step.missing_everywhere) = (None, false);
@@ -159,6 +162,7 @@ impl Change<'_> {
 
     /// Makes the failed tasks of a reopened step available for placement, once its run has been admitted.
     pub(super) fn resume_step(&mut self, handle: StepHandle) {
+        self.state.tables.steps.update(handle, |step| step.times = StepTimes::ready_at(self.now));
         self.arm_gang_timeout(handle);
         self.state.index.requeue(&self.state.tables, handle);
         self.emit(StateEvent::StepOpened(handle));

@@ -4,7 +4,7 @@
 use berth_types::command::event::StateEvent;
 use berth_types::id::{StepHandle, TaskHandle};
 use berth_types::job_spec::{Count, ProgramSpec, ResultCounts, TriggerDecision};
-use berth_types::model::{RunState, Step, StepState, TaskState, WorkItem};
+use berth_types::model::{RunState, Step, StepState, StepTimes, TaskState, WorkItem};
 use berth_types::reason::EndReason;
 
 use crate::apply::Change;
@@ -68,6 +68,7 @@ impl Change<'_> {
         self.state.tables.steps.update(handle, |step| {
             assert_eq!(step.state, StepState::Waiting, "a step opens once");
             step.state = StepState::Open;
+            step.times = StepTimes::ready_at(self.now);
             step.size = size;
             step.first_task = first_task;
         });
@@ -187,6 +188,7 @@ impl Change<'_> {
     fn end_step(&mut self, handle: StepHandle, state: StepState) {
         let (run, first_task) = self.state.tables.steps.update(handle, |step| {
             step.state = state;
+            step.times.record_end(self.now);
             (step.run, step.first_task)
         });
         if self.state.index.open_steps.get(&first_task) == Some(&handle) {

@@ -27,7 +27,7 @@ impl LaunchContext<'_> {
             Variable::TaskCount => self.step.size.to_string(),
             Variable::TaskValue => self.own_value()?,
             Variable::Attempt => self.attempt.number.to_string(),
-            Variable::NodeName => self.node.name.clone(),
+            Variable::NodeName => self.node_name(),
             Variable::Param(name) => self.param(name)?,
             Variable::Secret(_) | Variable::Connection { .. } => {
                 return Err(Error::MisplacedSecret { name: variable.stored_secret().unwrap_or_default() });

@@ -1,0 +1,243 @@
+//! Samples resource usage periodically. Every server reads requests and limits from its own view, and the leader
+//! also polls the nodes for measurements.
+//!
+//! A node chooses neither when it is sampled nor a sample's time, and can affect only its own attempts.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use berth_proto::agent::Measurement;
+use berth_proto::v1::{ResourceSample, Usage, UsageSample};
+use berth_state::State;
+use berth_state::quota::Quota;
+use berth_types::id::{AttemptHandle, NodeHandle};
+use berth_types::job_spec::{ProgramSpec, TaskSpec};
+use berth_types::resources::{CPU, MEMORY, Resources};
+use berth_types::time::Millis;
+use futures_util::{StreamExt, stream};
+use tokio::task::{JoinError, spawn_blocking};
+use tokio::time::{Instant, sleep_until};
+
+use super::store::{INTERVAL, Owner, Round, UsageStore};
+use crate::api::ExecBroker;
+use crate::api::tasks::usage::measure;
+use crate::raft_log::Log;
+
+/// A cluster with more nodes or live attempts than this is sampled proportionally less often.
+const NODES_PER_INTERVAL: usize = 1_000;
+const ATTEMPTS_PER_INTERVAL: usize = 20_000;
+const CONCURRENT_POLLS: usize = 64;
+/// Measurements above this multiple of a node's capacity are discarded. A node may offer less than its hardware has.
+const PLAUSIBLE_FACTOR: u64 = 16;
+
+/// The latest report on each live attempt.
+type Readings = BTreeMap<AttemptHandle, Usage>;
+
+/// The background task that fills a [`UsageStore`].
+#[derive(Debug)]
+pub struct Sampler {
+    log: Log,
+    broker: ExecBroker,
+    store: UsageStore,
+}
+
+impl Sampler {
+    pub fn new(log: Log, broker: ExecBroker) -> (Sampler, UsageStore) {
+        let store = UsageStore::default();
+        (Sampler { log, broker, store: store.clone() }, store)
+    }
+
+    /// Samples until the runtime shuts down.
+    pub async fn run(self) {
+        let mut previous = Readings::new();
+        loop {
+            let (started, interval) = (Instant::now(), interval(&self.log.latest().state));
+            let Ok(readings) = self.sample(interval, previous).await else { return };
+            previous = readings;
+            sleep_until(started + Duration::from_millis(interval.0)).await;
+        }
+    }
+
+    async fn sample(&self, interval: Millis, previous: Readings) -> Result<Readings, JoinError> {
+        let (view, time) = (self.log.latest(), self.log.time().time);
+        let reports = if self.log.is_leader() { self.poll(&view.state).await } else { Vec::new() };
+        let store = self.store.clone();
+        spawn_blocking(move || {
+            let readings = accept(&view.state, reports);
+            let round = round(&view.state, &previous, &readings);
+            store.lock().record(time, interval, round);
+            readings
+        })
+        .await
+    }
+
+    async fn poll(&self, state: &State) -> Vec<(NodeHandle, Vec<Measurement>)> {
+        let nodes: Vec<NodeHandle> = state.index().nodes.values().copied().collect();
+        let polls = stream::iter(nodes).map(|node| async move {
+            tokio::task::yield_now().await;
+            let attempts = measurable_attempts(state, node);
+            if attempts.is_empty() {
+                return (node, Vec::new());
+            }
+            // Progress messages can be large, and are not needed here.
+            let usage_only = |measurement| Measurement { progress: None, ..measurement };
+            (
+                node,
+                measure(&self.broker, &state.node(node).name, attempts, usage_only).await.unwrap_or_default(),
+            )
+        });
+        polls.buffer_unordered(CONCURRENT_POLLS).collect().await
+    }
+}
+
+fn interval(state: &State) -> Millis {
+    let (nodes, attempts) = (state.index().nodes.len(), state.index().live());
+    let factor = nodes.div_ceil(NODES_PER_INTERVAL).max(attempts.div_ceil(ATTEMPTS_PER_INTERVAL));
+    Millis(INTERVAL.0 * factor.max(1) as u64)
+}
+
+fn measurable_attempts(state: &State, node: NodeHandle) -> Vec<u64> {
+    let has_process = |attempt: &AttemptHandle| {
+        state.attempt(*attempt).started.is_some()
+            && !matches!(state.task_spec(state.step_of_attempt(*attempt)).program, ProgramSpec::Fake(_))
+    };
+    state.index().attempts_on(node).filter(has_process).map(|attempt| attempt.0).collect()
+}
+
+/// Keeps one reading per live attempt, and only from the node that runs it.
+fn accept(state: &State, reports: Vec<(NodeHandle, Vec<Measurement>)>) -> Readings {
+    let mut readings = Readings::new();
+    for (node, measurements) in reports {
+        readings.extend(measurements.into_iter().filter_map(|measurement| {
+            let handle = AttemptHandle(measurement.attempt);
+            state
+                .tables()
+                .attempts
+                .get(handle)
+                .filter(|attempt| attempt.is_live() && attempt.node == node)?;
+            Some((handle, measurement.usage?))
+        }));
+    }
+    readings
+}
+
+fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
+    let (index, mut round) = (state.index(), Round::default());
+    let tenants = index
+        .tenants
+        .values()
+        .map(|&tenant| (Owner::Tenant(tenant), index.quotas.account(tenant).tree.running == 0));
+    let nodes =
+        index.nodes.values().map(|&node| (Owner::Node(node), index.attempts_on(node).next().is_none()));
+    for (owner, is_idle) in tenants.chain(nodes) {
+        let sample = round.owners.entry(owner).or_insert(allocation(state, owner));
+        add_measured(sample, [is_idle.then_some(0); 2]);
+    }
+    for (&handle, reading) in readings {
+        let (attempt, step) = (state.attempt(handle), state.step_of_attempt(handle));
+        // Without an earlier reading, use the average since the attempt started.
+        let at_start = attempt.started.map(|at| Usage { time_ms: at.0, ..Usage::default() });
+        let cpu = previous.get(&handle).or(at_start.as_ref()).and_then(|before| millicores(before, reading));
+        let measured = [(CPU, cpu), (MEMORY, Some(reading.memory_bytes))].map(|(resource, value)| {
+            let capacity = state.node(attempt.node).facts.capacity.get(resource)?;
+            value.filter(|value| value / PLAUSIBLE_FACTOR <= *capacity)
+        });
+        let (tenant, mut sample) = (state.tenant_of_step(step), task_allocation(state.task_spec(step)));
+        add_measured(&mut sample, measured);
+        round.attempts.push((handle, index.quotas.top(tenant), sample));
+        let tenants = index.quotas.path(tenant).map(|(tenant, _)| Owner::Tenant(tenant));
+        for owner in tenants.chain([Owner::Node(attempt.node)]) {
+            round.owners.entry(owner).and_modify(|sum| add_measured(sum, measured));
+        }
+    }
+    round
+}
+
+/// Returns the CPU usage between two readings, or `None` if the node's clock or counter went backwards. The period
+/// counts as at least a second, because setting up the sandbox would dominate a shorter one.
+fn millicores(before: &Usage, after: &Usage) -> Option<u64> {
+    let elapsed_ms = after.time_ms.checked_sub(before.time_ms)?.max(1000);
+    Some(after.cpu_ms.checked_sub(before.cpu_ms)?.checked_mul(1000)? / elapsed_ms)
+}
+
+/// Adds measurements of CPU and memory to a sample.
+fn add_measured(sample: &mut UsageSample, measured: [Option<u64>; 2]) {
+    for (resource, value) in [&mut sample.cpu, &mut sample.memory].into_iter().zip(measured) {
+        if let (Some(resource), Some(value)) = (resource, value) {
+            resource.measured = Some(resource.measured.unwrap_or(0).saturating_add(value));
+        }
+    }
+}
+
+/// Returns the requests and limits of a task.
+pub(super) fn task_allocation(spec: &TaskSpec) -> UsageSample {
+    let memory_max = spec.memory_max.or_else(|| spec.resources.get(MEMORY).copied());
+    let [cpu, memory] = [(CPU, spec.cpu_max), (MEMORY, memory_max)].map(|(resource, limit)| {
+        let requested = spec.resources.get(resource).copied().unwrap_or(0);
+        Some(ResourceSample { requested, limit, ..ResourceSample::default() })
+    });
+    UsageSample { time_ms: 0, cpu, memory }
+}
+
+/// Returns the requests, guarantees and limits of a tenant or node.
+pub(super) fn allocation(state: &State, owner: Owner) -> UsageSample {
+    let [cpu, memory] = [CPU, MEMORY].map(|resource| {
+        let handle = state.index().resources.get(resource);
+        let amount = |amounts: &Resources| handle.map_or(0, |handle| amounts.get(*handle));
+        Some(match owner {
+            Owner::Node(node) => ResourceSample {
+                requested: amount(state.index().used_on(node)),
+                limit: state.node(node).facts.capacity.get(resource).copied(),
+                ..ResourceSample::default()
+            },
+            Owner::Tenant(tenant) => {
+                let balance = &state.index().quotas.account(tenant).tree;
+                ResourceSample {
+                    measured: None,
+                    requested: amount(&balance.used),
+                    guarantee: Some(amount(&balance.guarantee)).filter(|guarantee| *guarantee > 0),
+                    limit: Quota::of(state, tenant).limit(resource).map(|(limit, _)| limit),
+                }
+            }
+        })
+    });
+    UsageSample { time_ms: 0, cpu, memory }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_state::testing::Cluster;
+    use berth_types::fixtures::{test_job, test_task};
+
+    use super::*;
+
+    #[test]
+    fn ignores_foreign_repeated_and_implausible_measurements() {
+        let mut cluster = Cluster::new();
+        let (own, other) = (cluster.node("n1"), cluster.node("n2"));
+        let run = cluster.run(test_job("j", vec![test_task("a", &[])]));
+        let attempt = cluster.place(cluster.task(run, 0, 0), own).unwrap();
+        let state = &cluster.state;
+        let previous = [(attempt, Usage { time_ms: 10_000, cpu_ms: 1_000, ..Usage::default() })].into();
+        let measured = |node, time_ms, cpu_ms, memory_bytes| {
+            let usage = Some(Usage { time_ms, cpu_ms, memory_bytes, ..Usage::default() });
+            let report = [attempt.0, attempt.0, u64::MAX].map(|attempt| Measurement {
+                attempt,
+                usage,
+                progress: None,
+            });
+            let round = round(state, &previous, &accept(state, vec![(node, report.into())]));
+            let tenant = Owner::Tenant(state.job(state.run(run).job).tenant);
+            let [of_node, of_tenant] = [Owner::Node(own), tenant].map(|owner| {
+                [round.owners[&owner].cpu, round.owners[&owner].memory].map(|sample| sample?.measured)
+            });
+            assert_eq!(of_node, of_tenant);
+            of_node
+        };
+        assert_eq!(measured(own, 20_000, 6_000, 77), [Some(500), Some(77)]);
+        assert_eq!(measured(other, 20_000, 6_000, 77), [None, None]);
+        assert_eq!(measured(own, 5_000, 6_000, u64::MAX), [None, None]);
+        assert_eq!(measured(own, 10_000, u64::MAX, 77), [None, Some(77)]);
+        assert_eq!(measured(own, 20_000, 0, 77), [None, Some(77)]);
+    }
+}

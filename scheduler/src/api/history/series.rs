@@ -1,0 +1,81 @@
+//! A time series with at most one point per step. As with RRDtool's MAX consolidation, samples that share a step
+//! are merged into their maximum, so that a spike stays visible at any resolution.
+
+use std::collections::VecDeque;
+
+use berth_proto::v1::{ResourceSample, UsageSample};
+use berth_types::time::{Millis, Timestamp};
+
+/// A sample in 40 bytes. NaN stands for an absent value, which `f32::max` ignores.
+#[derive(Debug, Clone, Copy)]
+struct Point {
+    time: Timestamp,
+    values: [[f32; 4]; 2],
+}
+
+#[derive(Debug)]
+pub(super) struct Series {
+    step: Millis,
+    points: VecDeque<Point>,
+}
+
+impl Series {
+    pub(super) fn new(step: Millis) -> Series {
+        Series { step, points: VecDeque::new() }
+    }
+
+    pub(super) fn step(&self) -> Millis {
+        self.step
+    }
+
+    pub(super) fn push(&mut self, time: Timestamp, sample: &UsageSample) {
+        // Points are in the future after an operator has moved the cluster time back.
+        self.points.truncate(self.points.partition_point(|point| point.time <= time));
+        self.merge(Point {
+            time,
+            values: [sample.cpu, sample.memory].map(|one| pack(one.unwrap_or_default())),
+        });
+    }
+
+    fn merge(&mut self, point: Point) {
+        match self.points.back_mut().filter(|last| last.time.0 / self.step.0 == point.time.0 / self.step.0) {
+            Some(last) => {
+                let pairs = last.values.as_flattened_mut().iter_mut().zip(point.values.as_flattened());
+                pairs.for_each(|(kept, new)| *kept = kept.max(*new));
+            }
+            None => self.points.push_back(point),
+        }
+    }
+
+    /// Drops the points that are older than `period`.
+    pub(super) fn expire(&mut self, now: Timestamp, period: Millis) {
+        self.points.drain(..self.points.partition_point(|point| now.since(point.time) > period));
+    }
+
+    /// Doubles the step until at most `points_max` points remain.
+    pub(super) fn downsample(&mut self, points_max: usize) {
+        while self.points.len() > points_max {
+            self.step = Millis(self.step.0.saturating_mul(2));
+            std::mem::take(&mut self.points).into_iter().for_each(|point| self.merge(point));
+        }
+    }
+
+    pub(super) fn samples(&self) -> impl Iterator<Item = UsageSample> {
+        self.points.iter().map(|point| {
+            let [cpu, memory] = point.values.map(unpack).map(Some);
+            UsageSample { time_ms: point.time.0, cpu, memory }
+        })
+    }
+}
+
+fn pack(sample: ResourceSample) -> [f32; 4] {
+    [sample.measured, Some(sample.requested), sample.guarantee, sample.limit]
+        .map(|value| value.map_or(f32::NAN, |value| value as f32))
+}
+
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the values came from a u64")]
+fn unpack(values: [f32; 4]) -> ResourceSample {
+    let [measured, requested, guarantee, limit] =
+        values.map(|value| (!value.is_nan()).then_some(value as u64));
+    ResourceSample { measured, requested: requested.unwrap_or(0), guarantee, limit }
+}
