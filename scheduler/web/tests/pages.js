@@ -5,23 +5,22 @@ import { createServer } from "node:http";
 import { json } from "node:stream/consumers";
 import { describe, it } from "node:test";
 
-import { checkPage, checkSections, clickButton, setUp, signIn, waitForText } from "./support/browser.js";
+import {
+  COLOR_SCHEMES,
+  checkPage,
+  checkSections,
+  clickButton,
+  setUp,
+  signIn,
+  submitAction,
+  waitForText,
+} from "./support/browser.js";
 import { fake, shell, until } from "./support/cluster.js";
 import { setUpCompany } from "./support/company.js";
 
-const COLOR_SCHEMES = ["dark", "light"];
 const XSS_PAYLOAD = `<img src=x onerror=alert(1)>"'></td><script>alert(2)</script>`;
 
 const waitForState = (page, state) => waitForText(page.locator(".heading [role=status]"), state);
-
-/** Opens an action's dialog, fills in its fields, and submits it. */
-async function submitAction(page, label, fields = {}) {
-  await clickButton(page, `${label}…`);
-  const dialog = page.getByRole("dialog");
-  for (const [name, value] of Object.entries(fields)) await dialog.locator(`[name=${name}]`).fill(value);
-  await clickButton(dialog, label);
-  await dialog.waitFor({ state: "detached" });
-}
 
 describe("a cluster with three nodes", () => {
   let cluster, runs;

@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 
-import { checkPage, checkSections, setUp, waitForText } from "./support/browser.js";
+import { checkPage, checkSections, clickButton, setUp, waitForText } from "./support/browser.js";
 import { fake, until } from "./support/cluster.js";
 
 const NODES = 200;
-const RUNS = process.env.BERTH_TEST_SIZE === "long" ? 100_000 : 600;
+const IS_LONG = process.env.BERTH_TEST_SIZE === "long";
+const RUNS = IS_LONG ? 100_000 : 600;
 const BATCH_SIZE = 50;
 
 /** Scrolls a list to its last row, and checks that only a few rows are in the DOM. */
@@ -50,11 +51,31 @@ describe("a large cluster", () => {
   it("shows a run with 5,000 tasks", async (test) => {
     const page = await suite.visit("jobs");
     await page.goto(`${cluster.url}/runs/${wide}`);
+    await clickButton(page, "shard × 5,000");
     await page.locator("tr[aria-rowindex='5']").waitFor();
     test.diagnostic(`${await page.evaluate(() => Math.round(performance.now()))} ms`);
-    await scrollThrough(page, 5_000);
+    await scrollThrough(page, 5_001);
     await page.getByRole("link", { name: "shard[4999]" }).click();
     await waitForText(page, "Log of shard[4999]");
+  });
+
+  it("shows a grid of 100 runs by 200 tasks", async (test) => {
+    await cluster.addTenant("grid");
+    const rest = Array.from({ length: 199 }, (_, index) => fake(`task-${index}`, {}, { after: ["first"] }));
+    // A failed first task fills the other cells without running 20,000 tasks.
+    const runs = [
+      await cluster.submit("grid/large", { tasks: [fake("first", { exit_code: IS_LONG ? 0 : 1 }), ...rest] }),
+    ];
+    while (runs.length < 100) runs.push(await cluster.submit("grid/large"));
+    for (const run of runs) await cluster.waitForRun(run);
+    const page = await suite.visit("jobs");
+    await page.goto(`${cluster.url}/jobs/grid/large?runs=more`);
+    test.diagnostic(
+      `${await page.waitForFunction(() => document.querySelector("a.cell") && Math.round(performance.now()))} ms`,
+    );
+    await page.locator(".grid").evaluate((grid) => (grid.scrollTop = grid.scrollHeight));
+    await page.locator("[aria-label=task-198] a").nth(99).waitFor();
+    assert.ok((await page.locator(".grid-row").count()) < 60);
   });
 
   it(`scrolls through ${RUNS} runs`, async () => {

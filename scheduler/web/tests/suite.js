@@ -2,6 +2,8 @@
 
 import "./rest.js";
 import "./pages.js";
+import "./history.js";
+import "./manage.js";
 import "./sso.js";
 import "./lineage.js";
 import "./scale.js";

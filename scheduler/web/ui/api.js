@@ -58,11 +58,29 @@ export async function send(method, target, body) {
   clockOffset = Math.abs(offset) > 3000 ? offset : 0;
   if (response.ok) return response;
   if (response.status === 401) dispatchEvent(new Event(SIGNED_OUT));
+  throw await errorOf(response);
+}
+
+async function errorOf(response) {
   const { error } = await response.json().catch(() => ({}));
-  throw Object.assign(new Error(`the server returned HTTP ${response.status}`), error);
+  return Object.assign(new Error(`the server returned HTTP ${response.status}`), error);
 }
 
 export const request = async (method, target, body) => (await send(method, target, body)).json();
+
+/** Sends one POST request with a bearer token instead of the session. It is never repeated. */
+export async function postWithToken(target, token, body) {
+  const headers = { authorization: `Bearer ${token}`, "content-type": "application/json" };
+  const response = await fetch(target, { method: "POST", headers, credentials: "omit", body: JSON.stringify(body) });
+  if (!response.ok) throw await errorOf(response);
+  return response.json();
+}
+
+export function saveFile(blob, name) {
+  const href = URL.createObjectURL(blob);
+  Object.assign(document.createElement("a"), { href, download: name }).click();
+  URL.revokeObjectURL(href);
+}
 
 /** Starts a session with `{ code }`, `{ token }` or `{ sso }`. */
 export async function signIn(credentials) {

@@ -8,7 +8,7 @@ export const plural = (count, noun) => `${number(count)} ${noun}${count === 1 ? 
 export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 /** Shortens an ID to the same length as the CLI. */
 export const shortId = (id) => id.slice(0, 12);
-export const taskName = ({ name, index, array }) => (array ? `${name}[${index}]` : name);
+export const taskName = ({ name, index, value, array }) => (array ? `${name}[${value ?? index}]` : name);
 
 export function duration(ms) {
   const s = Math.round(ms / 1000);
@@ -35,6 +35,12 @@ export function day(ms) {
 
 export const clock = (ms) => new Date(ms).toTimeString().slice(0, 8);
 export const timestamp = (ms) => `${day(ms)} ${clock(ms)}`;
+
+/** Quotes an argument for a POSIX shell, if it needs that. */
+export const shellQuote = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`);
+
+/** The duration of a retried run is measured from the retry, as in `berth run list`. */
+export const runStart = (run) => run.retries?.at_ms ?? run.created_ms;
 
 export function bytes(count) {
   const power = Math.min(4, Math.floor(Math.log2(Math.max(1, count)) / 10));

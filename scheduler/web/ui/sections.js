@@ -4,6 +4,7 @@ import { canViewCluster, hasRole } from "./caller.js";
 import { Audit } from "./pages/audit.js";
 import { Batch } from "./pages/batch.js";
 import { Batches } from "./pages/batches.js";
+import { Connections } from "./pages/connections.js";
 import { Job } from "./pages/job.js";
 import { Jobs } from "./pages/jobs.js";
 import { Lineage } from "./pages/lineage.js";
@@ -13,8 +14,10 @@ import { Overview } from "./pages/overview.js";
 import { Run } from "./pages/run.js";
 import { Runs } from "./pages/runs.js";
 import { Search } from "./pages/search.js";
+import { Secrets } from "./pages/secrets.js";
 import { Servers } from "./pages/servers.js";
 import { Tenants } from "./pages/tenants.js";
+import { Tokens } from "./pages/tokens.js";
 
 const isAdmin = (caller) => hasRole(caller, "admin");
 
@@ -35,6 +38,22 @@ export const SECTIONS = [
   },
   { name: "tenants", title: "Tenants", key: "t", page: Tenants, icon: "M8 2a6 6 0 1 0 .1 0M8 2v6l5 3" },
   { name: "notifications", title: "Notifications", key: "m", page: Notifications, icon: "M2 3h12v10H2zM2 4l6 5 6-5" },
+  {
+    name: "connections",
+    title: "Connections",
+    key: "c",
+    page: Connections,
+    icon: "M6 2v3M10 2v3M4 5h8v2a4 4 0 0 1-8 0zM8 11v3",
+  },
+  { name: "secrets", title: "Secrets", key: "x", page: Secrets, icon: "M3 7h10v7H3zM5 7V5a3 3 0 0 1 6 0v2" },
+  {
+    name: "tokens",
+    title: "Tokens",
+    key: "y",
+    page: Tokens,
+    isVisible: isAdmin,
+    icon: "M5 8a3 3 0 1 0 .1 0M7 9l6-7M11 5l2 2",
+  },
   { name: "audit", title: "Audit", key: "a", page: Audit, isVisible: isAdmin, icon: "M3 2h10v12H3zM6 6h4M6 10h4" },
   {
     name: "servers",

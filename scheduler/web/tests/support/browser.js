@@ -12,9 +12,10 @@ const require = createRequire(import.meta.url);
 const { chromium } = require("playwright-core");
 const axe = require("axe-core");
 
+export const COLOR_SCHEMES = ["dark", "light"];
 export const SECTIONS = [
   ...["", "jobs", "runs", "batches", "lineage", "search"],
-  ...["nodes", "tenants", "notifications", "audit", "servers"],
+  ...["nodes", "tenants", "notifications", "connections", "secrets", "tokens", "audit", "servers"],
 ];
 
 /** Call this inside `describe`. A test fails if a page throws an error or violates the content security policy. */
@@ -58,6 +59,15 @@ export async function signIn(page, token) {
 
 export const clickButton = (within, name) => within.getByRole("button", { name, exact: true }).first().click();
 export const waitForText = (within, text) => within.getByText(text).first().waitFor();
+
+/** Opens an action's dialog, fills in its fields, and submits it. */
+export async function submitAction(page, label, fields = {}) {
+  await clickButton(page, `${label}…`);
+  const dialog = page.getByRole("dialog");
+  for (const [name, value] of Object.entries(fields)) await dialog.locator(`[name=${name}]`).fill(value);
+  await clickButton(dialog, label);
+  await dialog.waitFor({ state: "detached" });
+}
 
 /** Waits for the page to load its data, runs the axe accessibility checks, and takes a screenshot. */
 export async function checkPage(page, name, schemes = ["light"]) {

@@ -87,11 +87,13 @@ export class Cluster {
     return { child, matched, output: () => output };
   }
 
-  /** Runs a CLI command as an operator on the first server, and returns its JSON output. */
-  async berth(line) {
-    const args = [...line.split(" "), "--server", `unix:${this.servers[0].socket}`, "-o", "json"];
-    return JSON.parse((await promisify(execFile)(this.path("berth"), args, { env: this.env })).stdout);
+  /** Runs a CLI command as an operator on the first server, and returns its output. */
+  async output(line) {
+    const args = [...line.split(" "), "--server", `unix:${this.servers[0].socket}`];
+    return (await promisify(execFile)(this.path("berth"), args, { env: this.env })).stdout;
   }
+
+  berth = async (line) => JSON.parse(await this.output(`${line} -o json`));
 
   async newToken(name, role, flags = "") {
     return (await this.berth(`token create ${name} --role ${role} ${flags}`.trim())).token;

@@ -8,9 +8,9 @@ import { ErrorMessage } from "./basics.js";
 
 export const formValues = (form) => Object.fromEntries(new FormData(form));
 
-export const Field = ({ label, hint, children, ...input }) => html`<label class="field">
+export const Field = ({ label, hint, as = "input", children, ...input }) => html`<label class="field">
   <span>${label}</span>
-  ${children ? html`<select ...${input}>${children}</select>` : html`<input ...${input} />`}
+  ${children ? html`<select ...${input}>${children}</select>` : html`<${as} ...${input} />`}
   ${hint && html`<small>${hint}</small>`}
 </label>`;
 

@@ -42,7 +42,11 @@ export const Message = ({ text }) =>
 export const Empty = ({ text }) => html`<p class="empty"><${Message} text=${text} /></p>`;
 
 export const ErrorMessage = ({ error }) =>
-  error && html`<p class="note bad" role="alert"><${Message} text=${capitalize(error.message)} /></p>`;
+  error &&
+  html`<div class="note bad" role="alert">
+    <${Message} text=${capitalize(error.message)} />
+    ${error.details && html`<ul>${error.details.map((text) => html`<li><${Message} text=${text} /></li>`)}</ul>`}
+  </div>`;
 
 /** Renders `children(data)` once a hook's data has loaded. */
 export function Loaded({ from: { data, error }, children }) {
@@ -62,11 +66,14 @@ export const SegmentedControl = ({
   name,
   value = "",
   choices,
-}) => html`<div class="segmented" role="group" aria-label=${name}>
+  kind = "segmented",
+}) => html`<div class=${kind} role="group" aria-label=${name}>
   ${Object.entries(choices).map(
     ([choice, label]) => html`<a href=${withQuery({ [name]: choice })} aria-current=${choice === value}>${label}</a>`,
   )}
 </div>`;
+
+export const Tabs = (props) => html`<${SegmentedControl} kind="tabs" ...${props} />`;
 
 export const Bar = ({ part, whole }) =>
   html`<span class="bar"><span style=${{ width: percent(part, whole) }} /></span>`;

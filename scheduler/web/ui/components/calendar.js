@@ -36,7 +36,7 @@ function Day({ name, runs, selected, isPartial }) {
   const failed = tones.filter((value) => value === "bad").length;
   const label = `${name}: ${isPartial ? "at least " : ""}${plural(runs.length, "run")}, ${failed} still failing`;
   return html`<a class=${WORST_FIRST.find((value) => tones.includes(value))} title=${label} aria-label=${label}
-    aria-current=${selected} href=${withQuery({ day: selected ? "" : name, tab: "" })} />`;
+    aria-current=${selected} href=${withQuery({ day: selected ? "" : name, tab: "runs" })} />`;
 }
 
 /** Scrolls to today if the calendar does not fit. */

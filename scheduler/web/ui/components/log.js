@@ -1,6 +1,6 @@
 // Live output of one attempt. `source` is `{ run, task, index, attempt }`.
 
-import { api, path, send } from "../api.js";
+import { api, path, saveFile, send } from "../api.js";
 import { clock, plural } from "../format.js";
 import { subscribeToLog } from "../live/topics.js";
 import { jsonLines } from "../ndjson.js";
@@ -56,9 +56,7 @@ async function download(source, streams) {
       parts.push(line.text ?? "");
     }
   }
-  const href = URL.createObjectURL(new Blob(parts, { type: "text/plain" }));
-  Object.assign(document.createElement("a"), { href, download: `${Object.values(source).join("-")}.log` }).click();
-  URL.revokeObjectURL(href);
+  saveFile(new Blob(parts, { type: "text/plain" }), `${Object.values(source).join("-")}.log`);
 }
 
 /** Parses a log position such as `stdout:4096`. */

@@ -1,6 +1,7 @@
 // Components for lists of runs.
 
-import { number, runCause, shortId, timestamp, tone } from "../format.js";
+import { api, request } from "../api.js";
+import { number, runCause, runStart, shortId, timestamp, tone } from "../format.js";
 import { jobLink, runLink } from "../router.js";
 import { html } from "../ui.js";
 import { Elapsed, SegmentedControl, State, Time, percent } from "./basics.js";
@@ -10,9 +11,7 @@ export const JobName = ({ tenant, job, href = jobLink(tenant, job) }) =>
 
 export const RunId = ({ id }) => html`<a class="id" href=${runLink(id)}>${shortId(id)}</a>`;
 
-/** The duration of a retried run is measured from the retry, as in `berth run list`. */
-export const RunDuration = ({ run }) =>
-  html`<${Elapsed} from=${run.retries?.at_ms ?? run.created_ms} until=${run.ended_ms} />`;
+export const RunDuration = ({ run }) => html`<${Elapsed} from=${runStart(run)} until=${run.ended_ms} />`;
 
 export function TaskCounts({ run }) {
   const counts = { good: run.tasks_succeeded, bad: run.tasks_failed, busy: run.tasks_running };
@@ -58,3 +57,28 @@ export const RUN_COLUMNS = [
   { name: "Created", cell: (run) => html`<${Time} ms=${run.created_ms} />` },
   { name: "Duration", cell: (run) => html`<${RunDuration} run=${run} />` },
 ];
+
+function cancel(run) {
+  // The server accepts this, but nothing would be cancelled.
+  if (run.state === "ended") throw new Error("the run has already finished");
+  return request("POST", api(["runs", run.id, "cancel"]));
+}
+
+export const RUN_ACTIONS = {
+  noun: "run",
+  id: (run) => run.id,
+  name: (run) => `${run.job} ${shortId(run.id)}`,
+  actions: [
+    {
+      label: "Retry",
+      form: html`<p>This reruns the failed tasks of each run.</p>`,
+      perform: (run) => request("POST", api(["runs", run.id, "retry"])),
+    },
+    {
+      label: "Cancel",
+      kind: "danger",
+      form: html`<p>This stops the running tasks and then runs any <code>finally</code> tasks.</p>`,
+      perform: cancel,
+    },
+  ],
+};

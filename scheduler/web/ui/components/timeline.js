@@ -1,17 +1,23 @@
 // Gantt chart of a run: a bar per attempt, and a thin line for the wait before it.
+// An array is one row, which shows its first failures and expands to all of its tasks.
 
-import { duration, taskName, taskState, tone } from "../format.js";
-import { useNow } from "../live/hooks.js";
-import { withQuery } from "../router.js";
+import { duration, number, stepState, taskName, taskState, tone } from "../format.js";
+import { useNow, usePages } from "../live/hooks.js";
+import { navigate, withQuery } from "../router.js";
 import { html } from "../ui.js";
 import { State, percent } from "./basics.js";
-import { PagedTable } from "./table.js";
+import { DENSE_ROW_PX, PagedTable, VirtualTable, useVirtualRows } from "./table.js";
+
+/** Number of failed tasks shown below a collapsed array. */
+const FAILURES_SHOWN = 3;
+
+const span = (from, until, start, end) => ({
+  left: percent(start - from, until - from),
+  width: percent(end - start, until - from),
+});
 
 function Track({ task, from, until }) {
-  const between = (start, end) => ({
-    left: percent(start - from, until - from),
-    width: percent(end - start, until - from),
-  });
+  const between = (start, end) => span(from, until, start, end);
   const wait = (start, end, reason) =>
     html`<span class="delay" style=${between(start, end)} title="${reason}: ${duration(end - start)}" />`;
   const [marks, labels] = [[], []];
@@ -30,30 +36,89 @@ function Track({ task, from, until }) {
     aria-label=${labels.join("; ") || "no attempts in this period"}>${marks}</span>`;
 }
 
-export function Timeline({ run, from, selected, only }) {
+/** One bar for a whole step, divided by the states of its tasks. */
+function StepTrack({ step, from, until }) {
+  const [start, end] = [step.placed_ms, step.ended_ms ?? until];
+  if (!start || end < from) return html`<span class="track" />`;
+  const counts = { bad: step.failed, good: step.succeeded, busy: step.live };
+  const text = `${step.succeeded} succeeded, ${step.failed} did not succeed, ${step.live} running`;
+  const part = ([kind, count]) => count > 0 && html`<i class=${kind} style=${{ width: percent(count, step.size) }} />`;
+  return html`<span class="track" role="img" aria-label=${text}>
+    <span class="delay" style=${span(from, until, from, start)} />
+    <span class="attempt whole" style=${span(from, until, start, end)} title=${text}>
+      ${Object.entries(counts).map(part)}
+    </span>
+  </span>`;
+}
+
+const isTask = (row) => "attempts" in row;
+const taskLink = (task, index) => withQuery({ task, index, attempt: "", at: "", path: "" });
+
+function Name({ row, open }) {
+  if (isTask(row)) {
+    return html`<a class=${row.array ? "item" : null} title=${row.value && `${taskName(row)}, index ${row.index}`}
+      href=${taskLink(row.name, row.array && row.index)}>${taskName(row)}</a>`;
+  }
+  if (!row.array || !row.size || !row.ready_ms) return html`<a href=${taskLink(row.name)}>${row.name}</a>`;
+  const toggle = () => navigate(withQuery({ open: open !== row.name && row.name }), { replace: true });
+  return html`<button class="link disclosure" aria-expanded=${open === row.name} onClick=${toggle}>
+    ${row.name} <span class="dim">× ${number(row.size)}</span>
+  </button>`;
+}
+
+function rowState(row) {
+  if (!isTask(row)) return row.state === "waiting" ? "pending" : stepState(row);
+  return row.state === "waiting" && row.attempts.at(-1)?.preemption ? "preempted" : taskState(row);
+}
+
+function nodeOrCounts(row) {
+  if (isTask(row)) return row.attempts.at(-1)?.node ?? "–";
+  if (!row.array || !row.placed_ms) return "–";
+  return html`<span class="dim">${number(row.succeeded)} of ${number(row.size)} succeeded</span>`;
+}
+
+/** A row per step, followed by the tasks of the `open` array and by the first `failures` of the others. */
+function Steps({ run, failures, open, ...table }) {
+  const range = useVirtualRows(DENSE_ROW_PX);
+  const [first, last] = range;
+  const parts = ["runs", run.id, "tasks"];
+  const position = run.steps.findIndex((step) => step.array && step.name === open);
+  const rowsAboveMax = position + 1 + failures.length;
+  const singles = usePages(parts, { skip_arrays: true }, 0, last);
+  const array = usePages(parts, position >= 0 && { task: open, failures_first: true }, first - rowsAboveMax, last);
+  const byName = new Map(singles.items?.map((task) => [task.name, task]));
+  const failed = Map.groupBy(failures, (task) => task.name);
+  const items = run.steps.flatMap((step) => {
+    if (!step.array) return [byName.get(step.name) ?? step];
+    return [step, ...((step.name === open && array.items) || (failed.get(step.name) ?? []).slice(0, FAILURES_SHOWN))];
+  });
+  return html`<${VirtualTable} ...${table} items=${items} range=${range} hasMore=${array.hasMore} error=${array.error} />`;
+}
+
+export function Timeline({ run, failures, from, selected, query: { only, open } }) {
   const now = useNow(!run.ended_ms);
   const until = run.ended_ms ?? now;
-  const elapsed = (attempt) => (attempt?.started_ms ? duration((attempt.ended_ms ?? until) - attempt.started_ms) : "–");
-  const link = (task) =>
-    html`<a href=${withQuery({ task: task.name, index: task.index || "", attempt: "", at: "" })}>${taskName(task)}</a>`;
+  const elapsed = (row) => {
+    const last = isTask(row) ? row.attempts.at(-1) : { started_ms: row.placed_ms, ended_ms: row.ended_ms };
+    return last?.started_ms ? duration((last.ended_ms ?? until) - last.started_ms) : "–";
+  };
   const ticks = [1, 2, 3, 4].map((quarter) => html`<span>${duration(((until - from) * quarter) / 4)}</span>`);
-  const isPreempted = (task) => task.state === "waiting" && task.attempts.at(-1)?.preemption;
   const columns = [
-    { name: "Task", width: "17%", cell: link },
-    {
-      name: "State",
-      width: "9.5rem",
-      cell: (task) => html`<${State} of=${isPreempted(task) ? "preempted" : taskState(task)} />`,
-    },
-    { name: "Node", width: "11%", cell: (task) => task.attempts.at(-1)?.node ?? "–" },
-    { name: "Duration", width: "6rem", cell: (task) => elapsed(task.attempts.at(-1)) },
+    { name: "Task", width: "20%", cell: (row) => html`<${Name} row=${row} open=${open} />` },
+    { name: "State", width: "10rem", cell: (row) => html`<${State} of=${rowState(row)} />` },
+    { name: "Node", width: "12rem", cell: nodeOrCounts },
+    { name: "Duration", width: "6rem", cell: elapsed },
     {
       head: html`<span class="axis">${ticks}</span>`,
-      cell: (task) => html`<${Track} task=${task} from=${from} until=${until} />`,
+      cell: (row) =>
+        isTask(row)
+          ? html`<${Track} task=${row} from=${from} until=${until} />`
+          : html`<${StepTrack} step=${row} from=${from} until=${until} />`,
     },
   ];
-  return html`<${PagedTable} dense label="Tasks" columns=${columns} parts=${["runs", run.id, "tasks"]}
-    query=${{ failed_only: only === "failed", states: only === "running" && "starting,running,stopping" }}
-    isSelected=${(task) => task.name === selected.task && task.index === selected.index}
-    empty=${only ? "No tasks in this state." : "No tasks have started."} />`;
+  const isSelected = (row) => row.name === selected.task && (!row.array || row.index === selected.index);
+  const table = { label: "Tasks", dense: true, columns, isSelected };
+  if (!only) return html`<${Steps} ...${table} run=${run} failures=${failures} open=${open} />`;
+  return html`<${PagedTable} ...${table} parts=${["runs", run.id, "tasks"]} empty="No tasks in this state."
+    query=${{ failed_only: only === "failed", states: only === "running" && "starting,running,stopping" }} />`;
 }

@@ -9,7 +9,7 @@ import { JobName } from "./runs.js";
 
 /** Returns columns for CPU and memory. `limit` names the field that contains their limits. */
 export const resourceColumns = (limit, scale) =>
-  Object.entries({ cpu: "CPU", memory: "Memory" }).map(([resource, name]) => ({
+  Object.entries({ cpu: "CPU requested", memory: "Memory requested" }).map(([resource, name]) => ({
     name,
     cell: (item) => html`<${Usage} resource=${resource} used=${item.used} limit=${item[limit]} scale=${scale} />`,
   }));

@@ -1,10 +1,10 @@
 // Data-fetching hooks.
 
 import { api, isRetryable, now, request } from "../api.js";
-import { useEffect, useLayoutEffect, useState } from "../ui.js";
+import { useEffect, useLayoutEffect, useMemo, useState } from "../ui.js";
 import { subscribe } from "./topics.js";
 
-export const PAGE_SIZE = 200;
+const PAGE_SIZE = 200;
 const RETRY_MS = 3000;
 
 /** Returns the state update for a response. Keeps the old data while the cluster is unavailable. */
@@ -22,14 +22,17 @@ export function useLive(target) {
   return state.target === target ? state : {};
 }
 
-/** Like `useLive`, for large, rarely changing responses. Refetches when `version` changes or after an error. */
-export function useFetch(target, version) {
+/**
+ * Like `useLive`, for large, rarely changing responses. Refetches when `version` changes or after an error. `load`
+ * replaces the GET request.
+ */
+export function useFetch(target, version, load = () => request("GET", target)) {
   const [state, setState] = useState({});
   useEffect(() => {
     if (!target) return;
     let active = true;
     const read = async () => {
-      const response = await request("GET", target).then(
+      const response = await load().then(
         (data) => ({ data }),
         (error) => ({ error }),
       );
@@ -43,32 +46,40 @@ export function useFetch(target, version) {
 }
 
 /**
- * Returns the pages of a list loaded so far. Pages that contain rows `first` to `last` are kept live, each using the
- * cursor of the preceding page. The others keep their last contents.
+ * Returns the items of a list loaded so far. Pages that contain rows `first` to `last` are kept live, each using the
+ * cursor of the preceding page. The others keep their last contents. Loads nothing if `query` is false.
  */
 export function usePages(parts, query, first, last) {
-  const [{ pages, error }, setState] = useState({ pages: [] });
+  const list = query !== false && api(parts, query);
+  const [state, setState] = useState({});
+  const current = (state) => (state.list === list ? state : { pages: [] });
+  const { pages, error } = current(state);
   const visible = [];
-  for (let index = Math.floor(first / PAGE_SIZE); index <= Math.min(last / PAGE_SIZE, pages.length); index++) {
+  // The server can return short pages, so count the rows.
+  for (let index = 0, start = 0; list && index <= pages.length && start <= last; index++) {
     const page_token = pages[index - 1]?.next_page_token;
-    if (index === 0 || page_token) visible.push([index, api(parts, { ...query, page_size: PAGE_SIZE, page_token })]);
+    start += pages[index]?.items.length ?? Infinity;
+    if (start < first || (index > 0 && !page_token)) continue;
+    visible.push([index, api(parts, { ...query, page_size: PAGE_SIZE, page_token })]);
   }
   const store = (index, { data, error }) =>
-    setState(({ pages }) => {
-      if (!data || index > pages.length) return { pages, error };
-      return { pages: [...pages.slice(0, index), data, ...(data.next_page_token ? pages.slice(index + 1) : [])] };
+    setState((state) => {
+      const { pages } = current(state);
+      if (!data || index > pages.length) return { list, pages, error };
+      return { list, pages: [...pages.slice(0, index), data, ...(data.next_page_token ? pages.slice(index + 1) : [])] };
     });
   useLayoutEffect(() => {
     const subscriptions = visible.map(([index, target]) => subscribe(target, (line) => store(index, line)));
     return () => subscriptions.forEach((unsubscribe) => unsubscribe());
   }, [visible.join()]);
-  return { pages, error };
+  const items = useMemo(() => (pages.length ? pages.flatMap((page) => page.items) : undefined), [pages]);
+  return { items, hasMore: Boolean(pages.at(-1)?.next_page_token), error };
 }
 
 /** Like `useLive`, but loads all pages of a short list, such as the nodes. */
 export function useAll(parts, query) {
-  const { pages, error } = usePages(parts, query, 0, Infinity);
-  return { data: pages.length ? pages.flatMap((page) => page.items) : undefined, error };
+  const { items, error } = usePages(parts, query, 0, Infinity);
+  return { data: items, error };
 }
 
 /** Returns the current time. Rerenders the component every second while `ticking`. */

@@ -1,9 +1,9 @@
 import { api, path } from "../api.js";
-import { Card, Heading, Loaded, SegmentedControl, Time } from "../components/basics.js";
+import { Card, Heading, Loaded, Tabs, Time } from "../components/basics.js";
 import { Calendar, useHistory } from "../components/calendar.js";
 import { Graph } from "../components/graph.js";
 import { LineageLink } from "../components/lineage.js";
-import { RUN_COLUMNS, StateFilter } from "../components/runs.js";
+import { RUN_ACTIONS, RUN_COLUMNS, StateFilter } from "../components/runs.js";
 import { PagedTable, Table } from "../components/table.js";
 import { day, timestamp } from "../format.js";
 import { useFetch, useLive } from "../live/hooks.js";
@@ -12,11 +12,13 @@ import { html } from "../ui.js";
 import { OpenBatches } from "./batch/jobs.js";
 import { Backfill, Pause, Start } from "./job/actions.js";
 import { Events, hasEvents } from "./job/events.js";
+import { History, useGrid } from "./job/history.js";
 import { Versions } from "./job/versions.js";
 
 const COLUMNS = RUN_COLUMNS.map((column) =>
   column.name === "Job" ? { name: "Version", cell: (run) => run.version } : column,
 );
+const TABS = { "": "Grid", charts: "Charts", runs: "Runs", graph: "Graph", spec: "Spec and versions" };
 const UPCOMING_COLUMNS = [
   { name: "Local time", width: "60%", cell: timestamp },
   { name: "Relative", cell: (ms) => html`<${Time} ms=${ms} />` },
@@ -24,17 +26,17 @@ const UPCOMING_COLUMNS = [
 
 export function Job({ parts, query }) {
   const job = useLive(api(parts, { runs: 1 }));
+  const grid = useGrid(parts, query);
   if (!job.data) return html`<${Heading} title="Job" /><${Loaded} from=${job} />`;
-  return html`<${Details} job=${job.data} parts=${parts} query=${query} />`;
+  return html`<${Details} job=${job.data} grid=${grid} parts=${parts} query=${query} />`;
 }
 
-function Details({ job, parts, query }) {
+function Details({ job, grid, parts, query }) {
   const withSpec = useFetch(api(parts, { with_spec: true }), job.version);
   const history = useHistory(job);
   const { tenant, pause, schedule } = job;
   const breadcrumbs = html`<a href="/jobs">Jobs</a> / <a href=${path(["jobs"], { tenant })}>${tenant}</a>`;
-  const tabs = html`<${SegmentedControl} name="tab" value=${query.tab}
-    choices=${{ "": "Runs", graph: "Graph", spec: "Spec and versions" }} />`;
+  const tab = query.tab ?? "";
   const renderSpec = ({ spec }) =>
     query.tab === "graph"
       ? html`<${Graph} tasks=${spec.tasks} />`
@@ -53,23 +55,26 @@ function Details({ job, parts, query }) {
       </p>`
     }
     <${OpenBatches} batches=${job.batches} />
-    <div class="columns wide-first">
-      <${Card} title="Calendar"><${Calendar} history=${history} selected=${query.day} /><//>
-      <${Card} title="Upcoming runs" tools=${html`<span class="dim">${job.schedule_text}</span>`}>
-        <${Table} label="Upcoming runs" columns=${UPCOMING_COLUMNS} items=${job.next_ms}
-          empty=${schedule ? "No upcoming runs." : "This job has no schedule."} />
-      <//>
-    </div>
-    ${hasEvents(withSpec.data?.spec) && html`<${Events} job=${job} />`}
-    <${Card}>
-      <div class="toolbar">${tabs}${!query.tab && html`<div class="tools"><${RunFilter} query=${query} /></div>`}</div>
-      ${
-        query.tab
-          ? html`<${Loaded} from=${withSpec}>${renderSpec}<//>`
-          : html`<${JobRuns} job=${job} history=${history} query=${query} />`
-      }
-    <//>`;
+    <${Tabs} name="tab" value=${tab} choices=${TABS} />
+    ${["", "charts"].includes(tab) && html`<${History} live=${grid} query=${query} />`}
+    ${["", "runs"].includes(tab) && html`<${Schedule} job=${job} history=${history} day=${query.day} />`}
+    ${!tab && hasEvents(withSpec.data?.spec) && html`<${Events} job=${job} />`}
+    ${
+      tab === "runs" &&
+      html`<${Card} title="Runs" tools=${html`<${RunFilter} query=${query} />`}>
+        <${JobRuns} key=${query.day} job=${job} history=${history} query=${query} />
+      <//>`
+    }
+    ${["graph", "spec"].includes(tab) && html`<${Card}><${Loaded} from=${withSpec}>${renderSpec}<//><//>`}`;
 }
+
+const Schedule = ({ job, history, day }) => html`<div class="columns wide-first">
+  <${Card} title="Calendar"><${Calendar} history=${history} selected=${day} /><//>
+  <${Card} title="Upcoming runs" tools=${html`<span class="dim">${job.schedule_text}</span>`}>
+    <${Table} label="Upcoming runs" columns=${UPCOMING_COLUMNS} items=${job.next_ms}
+      empty=${job.schedule ? "No upcoming runs." : "This job has no schedule."} />
+  <//>
+</div>`;
 
 function RunFilter({ query }) {
   if (!query.day) return html`<${StateFilter} value=${query.state} />`;
@@ -77,7 +82,7 @@ function RunFilter({ query }) {
 }
 
 function JobRuns({ job, history, query }) {
-  const table = { label: "Runs", columns: COLUMNS, empty: "No matching runs." };
+  const table = { label: "Runs", columns: COLUMNS, bulk: RUN_ACTIONS, empty: "No matching runs." };
   if (!query.day)
     return html`<${PagedTable} ...${table} parts=${["runs"]}
       query=${{ tenant: job.tenant, job: job.name, statuses: query.state }} />`;

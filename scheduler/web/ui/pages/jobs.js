@@ -4,6 +4,7 @@ import { JobName, RunStrip } from "../components/runs.js";
 import { PagedTable } from "../components/table.js";
 import { runLink } from "../router.js";
 import { html } from "../ui.js";
+import { JOB_ACTIONS } from "./job/actions.js";
 
 function lastRun({ runs: [run] }) {
   if (!run) return html`<span class="dim">never</span>`;
@@ -34,5 +35,6 @@ export const Jobs = ({ query: { tenant, q, only } }) => html`
   <//>
   <${Card}>
     <${PagedTable} label="Jobs" columns=${COLUMNS} parts=${["jobs"]} empty=${q || only ? "No matching jobs." : NO_JOBS}
+      bulk=${JOB_ACTIONS}
       query=${{ tenant, name_contains: q?.toLowerCase(), failing_only: only === "failing", runs: 20 }} />
   <//>`;

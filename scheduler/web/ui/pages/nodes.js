@@ -17,7 +17,8 @@ import {
 import { TextFilter } from "../components/filters.js";
 import { JobName } from "../components/runs.js";
 import { Table } from "../components/table.js";
-import { amount, bytes, nodeState, plural, timestamp } from "../format.js";
+import { PeriodFilter, UsageHistory } from "../components/usage-charts.js";
+import { amount, bytes, nodeState, plural, taskName, timestamp } from "../format.js";
 import { useAll, useLive } from "../live/hooks.js";
 import { runLink, withQuery } from "../router.js";
 import { html, useEffect } from "../ui.js";
@@ -26,14 +27,16 @@ import { html, useEffect } from "../ui.js";
 const LARGE_BOXES_MAX = 24;
 const COLORS = 8;
 
+const nameOf = (task) => taskName({ ...task, name: task.task });
+
 const TASK_COLUMNS = [
   {
     name: "Job",
     cell: ({ tenant, job, run, task, index }) =>
       html`<${JobName} tenant=${tenant} job=${job} href=${runLink(run, { task, index })} />`,
   },
-  { name: "Task", cell: ({ task, index }) => `${task}[${index}]` },
-  { name: "CPU", cell: (task) => amount("cpu", task.cpu_milli) },
+  { name: "Task", cell: nameOf },
+  { name: "CPU request", cell: (task) => amount("cpu", task.cpu_milli) },
   { name: "Memory usage", cell: ({ usage }) => (usage ? bytes(usage.memory_bytes) : "–") },
   { name: "Started", cell: (task) => html`<${Time} ms=${task.started_ms} />` },
 ];
@@ -72,7 +75,7 @@ export function Nodes({ query }) {
   };
   return html`
     <${Heading} title="Nodes"><${TextFilter} label="Filter nodes" value=${query.q} /><//>
-    ${selected && html`<${Details} key=${selected.name} node=${selected} />`}
+    ${selected && html`<${Details} key=${selected.name} node=${selected} period=${query.period} />`}
     <${Loaded} from=${nodes}>${grid}<//>`;
 }
 
@@ -82,18 +85,18 @@ const NodeCard = ({ node, tasks = [], color, selected }) => html`<a class="card 
   <span class="blocks" role="img" aria-label=${plural(node.attempts, "task")}>
     ${tasks.map(
       (task) => html`<span class=${color(task.tenant)} style=${{ width: percent(task.cpu_milli, node.capacity.cpu) }}
-      title="${task.tenant}/${task.job}: ${task.task}[${task.index}]" />`,
+      title="${task.tenant}/${task.job}: ${nameOf(task)}" />`,
     )}
   </span>
   <span class="usages">
-    <small>CPU</small><small>Memory</small>
+    <small>CPU requested</small><small>Memory requested</small>
     ${["cpu", "memory"].map(
       (resource) => html`<${Usage} resource=${resource} used=${node.used} limit=${node.capacity} />`,
     )}
   </span>
 </a>`;
 
-function Details({ node }) {
+function Details({ node, period }) {
   const usage = useLive(api(["usage"], { node: node.name }));
   const empty = node.attempts ? `The node has ${plural(node.attempts, "task")}, not shown here.` : "No running tasks.";
   const table = ({ items }) =>
@@ -110,9 +113,10 @@ function Details({ node }) {
     Executors: html`<${Message} text=${node.executors.map(executorLabel).join(", ")} />`,
     Attributes: attributes(node).map((text) => html`<code>${text}</code>${" "}`),
   };
-  return html`<${Card} title=${node.name} tools=${html`<${Drain} node=${node} /><a
+  return html`<${Card} title=${node.name} tools=${html`<${PeriodFilter} value=${period} /><${Drain} node=${node} /><a
     href=${withQuery({ node: "" })}>Hide</a>`}>
     <${Properties} of=${properties} />
+    <${UsageHistory} parts=${["nodes", node.name]} period=${period} limitLabel="Capacity" />
     <${Loaded} from=${usage}>${table}<//>
   <//>`;
 }

@@ -8,7 +8,7 @@ import { Timeline } from "../components/timeline.js";
 import { plural, runCause, shortId, timestamp } from "../format.js";
 import { useFetch, useLive } from "../live/hooks.js";
 import { html } from "../ui.js";
-import { Cause, NotStarted, Waits } from "./run/banners.js";
+import { Cause, FAILURES_MAX, Waits } from "./run/banners.js";
 import { Task } from "./run/task.js";
 import { Why } from "./run/why.js";
 
@@ -38,6 +38,7 @@ const properties = (run) => ({
   Duration: html`<${RunDuration} run=${run} />${run.retries && " since the retry"}`,
   Tasks: html`<${TaskCounts} run=${run} />`,
   Trigger: runCause(run),
+  "Started by": run.started_by,
   Window: run.window,
   "Logical date": run.logical_date_ms !== run.created_ms && timestamp(run.logical_date_ms),
   "Time zone": run.timezone,
@@ -71,7 +72,7 @@ function Actions({ run }) {
 
 /** Returns the task selected in the URL. Defaults to the failed task, or to the last step that has started. */
 function select({ steps }, failed, query) {
-  if (query.task) return { task: query.task, index: Number(query.index) || 0 };
+  if (query.task) return { task: query.task, index: Number(query.index ?? failed?.index) || 0 };
   if (failed) return { task: failed.name, index: failed.index };
   const step =
     steps.find((step) => step.live || step.backoff) ?? steps.findLast((step) => step.succeeded || step.failed);
@@ -81,13 +82,18 @@ function select({ steps }, failed, query) {
 function Details({ run, query }) {
   const isGraph = query.view === "graph";
   const withSpec = useFetch(isGraph && api(["runs", run.id], { with_spec: true }), run.version);
-  const failures = useLive(run.tasks_failed > 0 && api(["runs", run.id, "tasks"], { failed_only: true, page_size: 1 }));
-  const failed = failures.data?.items[0];
-  const selected = select(run, failed, query);
+  const useFailures = (isNeeded, filter) =>
+    useLive(isNeeded && api(["runs", run.id, "tasks"], { failed_only: true, ...filter })).data?.items ?? [];
+  const failures = useFailures(run.tasks_failed > 0, { page_size: FAILURES_MAX });
+  const [failed] = failures;
+  // A link to a whole array opens its first failure.
+  const isFailedArray = run.steps.some((step) => step.name === query.task && step.array && step.failed > 0);
+  const [failedInArray] = useFailures(isFailedArray && !query.index, { task: query.task, page_size: 1 });
+  const selected = select(run, query.task ? failedInArray : failed, query);
   // Hours may pass between a failure and its retry, which would make the bars too small to see.
   const from = run.retries && query.span !== "whole" ? run.retries.at_ms : run.created_ms;
-  const timeline = html`<${Timeline} run=${run} from=${from} selected=${selected} only=${query.only} />
-    ${!query.only && html`<${NotStarted} run=${run} />`}`;
+  const timeline = html`<${Timeline} run=${run} from=${from} selected=${selected} failures=${failures}
+    query=${query} />`;
   const tools = html`
     ${!isGraph && run.retries && html`<${SegmentedControl} name="span" value=${query.span} choices=${TIME_RANGES} />`}
     ${!isGraph && html`<${SegmentedControl} name="only" value=${query.only} choices=${FILTERS} />`}
@@ -95,7 +101,7 @@ function Details({ run, query }) {
   const graph = ({ spec }) =>
     spec && html`<${Graph} tasks=${spec.tasks} steps=${run.steps} selected=${selected.task} />`;
   return html`
-    ${(failed || run.status === "failed") && html`<${Cause} run=${run} task=${failed} />`}
+    ${(failed || run.status === "failed") && html`<${Cause} run=${run} failures=${failures} />`}
     <${Waits} run=${run} />
     <${Card} title="Tasks" tools=${tools}>
       ${isGraph ? html`<${Loaded} from=${withSpec}>${graph}<//>` : timeline}

@@ -1,6 +1,6 @@
 import { Card, Heading } from "../components/basics.js";
 import { TenantFilter } from "../components/filters.js";
-import { RUN_COLUMNS, StateFilter } from "../components/runs.js";
+import { RUN_ACTIONS, RUN_COLUMNS, StateFilter } from "../components/runs.js";
 import { PagedTable } from "../components/table.js";
 import { html } from "../ui.js";
 
@@ -13,5 +13,5 @@ export const Runs = ({ query: { tenant, state } }) => html`
         <a href="/tenants">Show the queue</a></p>`
     }
     <${PagedTable} label="Runs" columns=${RUN_COLUMNS} parts=${["runs"]} query=${{ tenant, statuses: state }}
-      empty=${state ? "No runs in this state." : "No runs yet. Start one with `berth job run FILE`."} />
+      bulk=${RUN_ACTIONS} empty=${state ? "No runs in this state." : "No runs yet. Start one with `berth job run FILE`."} />
   <//>`;

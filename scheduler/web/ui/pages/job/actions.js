@@ -34,16 +34,30 @@ export function Start({ job, params }) {
   <//>`;
 }
 
+const resume = (job) => request("PUT", target(job, "pause"), { pause: null });
+const pause = (job, { note, until }) =>
+  request("PUT", target(job, "pause"), { pause: { note, until_ms: until ? Date.parse(until) : null } });
+
+const PauseFields = () => html`
+  <p>The schedule will not start new runs, and queued runs will wait. Active runs continue.</p>
+  <${Field} label="Reason" name="note" />
+  <${Field} label="Until" name="until" type="datetime-local" hint="Leave empty to resume manually." />`;
+
 export function Pause({ job }) {
-  const set = (pause) => request("PUT", target(job, "pause"), { pause });
-  if (job.pause) return html`<${Action} key="resume" label="Resume" perform=${() => set(null)} />`;
-  const pause = ({ note, until }) => set({ note, until_ms: until ? Date.parse(until) : null });
-  return html`<${Action} label="Pause" title="Pause ${job.name}" perform=${pause}>
-    <p>The schedule will not start new runs, and queued runs will wait. Active runs continue.</p>
-    <${Field} label="Reason" name="note" />
-    <${Field} label="Until" name="until" type="datetime-local" hint="Leave empty to resume manually." />
+  if (job.pause) return html`<${Action} key="resume" label="Resume" perform=${() => resume(job)} />`;
+  return html`<${Action} label="Pause" title="Pause ${job.name}" perform=${(values) => pause(job, values)}>
+    <${PauseFields} />
   <//>`;
 }
+
+export const JOB_ACTIONS = {
+  noun: "job",
+  id: (job) => `${job.tenant}/${job.name}`,
+  actions: [
+    { label: "Pause", form: html`<${PauseFields} />`, perform: pause },
+    { label: "Resume", perform: resume },
+  ],
+};
 
 function backfill(job, { from, until, ...rest }) {
   return request("POST", target(job, "backfills"), { from_ms: Date.parse(from), until_ms: Date.parse(until), ...rest });

@@ -3,12 +3,14 @@
 import { Message } from "../../components/basics.js";
 import { useLog } from "../../components/log.js";
 import { toPlainText } from "../../components/terminal.js";
-import { plural, stepState, taskName, timestamp } from "../../format.js";
+import { plural, taskName, timestamp } from "../../format.js";
 import { html } from "../../ui.js";
 
 const LAST_LINES = 4;
 const WAITS_MAX = 5;
-const NAMES_MAX = 20;
+const NAMES_MAX = 8;
+/** Number of failed tasks that the run page loads. */
+export const FAILURES_MAX = 100;
 
 /** Shows the tail of both streams, merged by time. Many programs warn on stderr but print errors on stdout. */
 function LastLines({ source }) {
@@ -17,7 +19,15 @@ function LastLines({ source }) {
   return shown.length > 0 && html`<pre>${shown.map((line) => toPlainText(line.text).slice(0, 400)).join("\n")}</pre>`;
 }
 
-export function Cause({ run, task }) {
+function OtherFailures({ tasks }) {
+  const more = tasks.length - NAMES_MAX;
+  return html`<p>
+    Also failed: ${tasks.slice(0, NAMES_MAX).map(taskName).join(", ")}
+    ${more > 0 && ` and ${tasks.length + 1 === FAILURES_MAX ? "at least " : ""}${more} more`}.
+  </p>`;
+}
+
+export function Cause({ run, failures: [task, ...others] }) {
   const attempt = task?.attempts.at(-1);
   return html`<section class="note bad" aria-label="Failure cause">
     <b>${task ? taskName(task) : "Run"}: ${(task ?? run).reason?.text}</b>
@@ -27,16 +37,8 @@ export function Cause({ run, task }) {
       attempt &&
       html`<${LastLines} source=${{ run: run.id, task: task.name, index: task.index, attempt: attempt.number }} />`
     }
+    ${others.length > 0 && html`<${OtherFailures} tasks=${others} />`}
   </section>`;
-}
-
-/** Lists the steps that have no tasks yet, and so do not appear in the timeline. */
-export function NotStarted({ run }) {
-  const hasTasks = (step) => step.ready || step.live || step.backoff || step.succeeded || step.failed;
-  const steps = run.steps.filter((step) => stepState(step) === "upstream_failed" || !hasTasks(step));
-  const names = steps.slice(0, NAMES_MAX).map((step) => `${step.name} (${stepState(step).replace("_", " ")})`);
-  if (steps.length > NAMES_MAX) names.push(`and ${steps.length - NAMES_MAX} more`);
-  return names.length > 0 && html`<p class="toolbar dim">Not started: ${names.join(", ")}</p>`;
 }
 
 function waitReason({ disconnection, wait }, run) {

@@ -1,13 +1,24 @@
-// One task of a run: its attempts, its progress and its log.
+// One task of a run: its attempts, its progress, and a panel with its log or other details.
 
 import { api, request } from "../../api.js";
 import { Action } from "../../components/action.js";
-import { Bar, Card, Empty, Loaded } from "../../components/basics.js";
+import { Bar, Card, Empty, Loaded, Tabs } from "../../components/basics.js";
 import { Log } from "../../components/log.js";
 import { bytes, duration, number, taskName } from "../../format.js";
 import { useLive } from "../../live/hooks.js";
 import { navigate, withQuery } from "../../router.js";
 import { html } from "../../ui.js";
+import { Files } from "./files.js";
+import { Command, Outputs, Resources } from "./panels.js";
+
+const PANELS = new Map([
+  ["", { title: "Log", view: Log }],
+  ["outputs", { title: "Outputs", view: Outputs }],
+  ["command", { title: "Command", view: Command }],
+  ["files", { title: "Files", view: Files }],
+  ["resources", { title: "Resources", view: Resources }],
+]);
+const TABS = Object.fromEntries([...PANELS].map(([name, { title }]) => [name, title]));
 
 export function Task({ run, selected, query }) {
   const tasks = useLive(api(["runs", run.id, "tasks"], { ...selected, with_outputs: true }));
@@ -38,14 +49,17 @@ export function Task({ run, selected, query }) {
       <//>`
     }`;
   const source = { run: run.id, ...selected, attempt: attempt?.number };
-  const log = () =>
+  const panel = PANELS.get(query.panel) ?? PANELS.get("");
+  const content = () =>
     attempt
-      ? html`<${Log} key=${JSON.stringify([source, query.at])} source=${source} query=${query} />`
+      ? html`<${panel.view} key=${JSON.stringify([source, query.at])} source=${source} query=${query}
+          task=${task} attempt=${attempt} />`
       : html`<${Empty} text="This task has not started." />`;
-  return html`<${Card} title="Log of ${task ? taskName(task) : selected.task}" tools=${tools}>
+  return html`<${Card} title="${panel.title} of ${task ? taskName(task) : selected.task}" tools=${tools}>
+    <${Tabs} name="panel" value=${query.panel} choices=${TABS} />
     ${progress && html`<${Progress} ...${progress} />`}
     <${Warnings} outputs=${task?.outputs} />
-    <${Loaded} from=${tasks}>${log}<//>
+    <${Loaded} from=${tasks}>${content}<//>
   <//>`;
 }
 
@@ -55,7 +69,9 @@ function Warnings({ outputs }) {
   if (!output("warnings") || !output("skipped") || !output("altered")) return null;
   return html`<div class="warnings wait" role="note">
     <strong>${output("skipped")} skipped, ${output("altered")} altered</strong>
-    <ul>${output("warnings").split(" | ").map((text) => html`<li>${text}</li>`)}</ul>
+    <ul>${output("warnings")
+      .split(" | ")
+      .map((text) => html`<li>${text}</li>`)}</ul>
   </div>`;
 }
 

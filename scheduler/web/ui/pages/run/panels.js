@@ -1,0 +1,57 @@
+// The outputs, the rendered command and the resource usage of a task.
+
+import { api } from "../../api.js";
+import { Empty, Loaded, Properties } from "../../components/basics.js";
+import { UsageCharts } from "../../components/usage-charts.js";
+import { amount, bytes, duration, shellQuote } from "../../format.js";
+import { useFetch, useLive } from "../../live/hooks.js";
+import { html } from "../../ui.js";
+
+const NO_SAMPLES =
+  "No samples. They are taken about every 10 seconds on nodes with cgroups or Docker, and are lost when the leader changes.";
+
+const Entries = ({ entries }) => html`<dl class="entries">
+  ${entries.map(({ name, value }) => html`<div><dt>${name}</dt><dd><pre>${value}</pre></dd></div>`)}
+</dl>`;
+
+export function Outputs({ task, attempt }) {
+  if (attempt !== task.attempts.at(-1)) return html`<${Empty} text="Only the latest attempt has outputs." />`;
+  const entries = Object.entries(task.outputs).map(([name, values]) => ({ name, value: values.join("\n") }));
+  if (entries.length) return html`<${Entries} entries=${entries} />`;
+  return html`<${Empty} text=${"No outputs. They appear when a task writes `key=value` to `$BERTH_OUTPUT` and succeeds."} />`;
+}
+
+export function Command({ source: { run, ...attempt } }) {
+  const content = ({ command, settings, environment, retried_since }) => {
+    const entries = [
+      { name: "command", value: command.map(shellQuote).join(" ") },
+      ...settings,
+      { name: "environment", value: environment.map(({ name, value }) => `${name}=${value}`).join("\n") },
+    ].filter(({ value }) => value);
+    if (!entries.length) return html`<${Empty} text="This task has no command." />`;
+    return html`
+      ${retried_since && html`<p class="note wait">The run was retried after this attempt, so some values may have changed since.</p>`}
+      <${Entries} entries=${entries} />`;
+  };
+  return html`<${Loaded} from=${useFetch(api(["runs", run, "command"], attempt))}>${content}<//>`;
+}
+
+export function Resources({
+  source: { run, ...selected },
+  attempt: { cpu_ms, memory_peak_bytes, started_ms, ended_ms },
+}) {
+  const content = (history) => {
+    const { cpu, memory } = history.current;
+    const properties = {
+      "CPU request": amount("cpu", cpu.requested),
+      "Average CPU":
+        cpu_ms && started_ms && ended_ms > started_ms && amount("cpu", (1000 * cpu_ms) / (ended_ms - started_ms)),
+      "CPU time": cpu_ms && duration(cpu_ms),
+      "Memory request": bytes(memory.requested),
+      "Peak memory": memory_peak_bytes && bytes(memory_peak_bytes),
+    };
+    return html`<${Properties} of=${properties} />
+      ${history.samples.length ? html`<${UsageCharts} history=${history} />` : html`<${Empty} text=${NO_SAMPLES} />`}`;
+  };
+  return html`<${Loaded} from=${useLive(api(["runs", run, "usage"], selected))}>${content}<//>`;
+}
