@@ -4,6 +4,7 @@ pub(crate) mod completion;
 pub(crate) mod duration;
 pub(crate) mod global;
 pub(crate) mod help;
+pub(crate) mod selector;
 pub(crate) mod timestamp;
 pub(crate) mod token_tenant;
 
@@ -16,7 +17,7 @@ use crate::commands::access::{audit, channel, context, login, secret, tenant, to
 use crate::commands::cluster::{node, operator, pool, ui};
 use crate::commands::daemon::{agent, config, dev, server};
 use crate::commands::data::{connection, cp, lineage, repair, transfer, volume};
-use crate::commands::jobs::{batch, event, explain, import, job, schedule};
+use crate::commands::jobs::{batch, calendar, event, explain, import, job, schedule};
 use crate::commands::runs::{exec, logs, notify, progress, queue, run, search, top, why};
 
 /// Berth is a multi-tenant cluster scheduler for batch jobs and data pipelines
@@ -84,6 +85,9 @@ pub(crate) enum Command {
     /// Preview schedules
     #[command(subcommand)]
     Schedule(schedule::Schedule),
+    /// Manage business calendars: the working days and holidays of schedules
+    #[command(subcommand)]
+    Calendar(calendar::Calendar),
     /// Convert a crontab, or Chronos, Slurm or Nomad jobs, to job specs
     #[command(subcommand)]
     Import(import::Import),

@@ -1,6 +1,7 @@
 //! Subcommands that define jobs: specs, schedules, batches, trigger events and imports.
 
 pub(crate) mod batch;
+pub(crate) mod calendar;
 pub(crate) mod event;
 pub(crate) mod explain;
 pub(crate) mod import;

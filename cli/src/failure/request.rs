@@ -109,6 +109,7 @@ fn not_found_help(what: ObjectKind) -> Option<&'static str> {
         ObjectKind::Secret => {
             Some("list secrets with `berth secret list`, or create one with `berth secret set NAME`")
         }
+        ObjectKind::Calendar => Some("list calendars with `berth calendar list`"),
         ObjectKind::Token => Some("list tokens with `berth token list`"),
         ObjectKind::Volume => Some("list volumes with `berth volume list`"),
         ObjectKind::File => Some("list files with `berth run files ls RUN`"),

@@ -7,10 +7,13 @@ use crate::output::{labels, units};
 use crate::view::run;
 
 pub(crate) fn list(jobs: &[JobView], now_ms: u64) -> String {
-    let mut table =
-        Table::new(["JOB", "VERSION", "STATE", "SCHEDULE", "NEXT", "ACTIVE", "LAST"]).right([1, 5]);
+    let header = ["JOB", "VERSION", "STATE", "SCHEDULE", "NEXT", "ACTIVE", "LAST", "OWNER", "LABELS"];
+    let has_metadata = jobs.iter().any(|job| !job.owner.is_empty() || !job.labels.is_empty());
+    let columns = if has_metadata { header.len() } else { header.len() - 2 };
+    let or_dash = |text: String| if text.is_empty() { "-".to_owned() } else { text };
+    let mut table = Table::new(header.into_iter().take(columns)).right([1, 5]);
     for job in jobs {
-        table.row([
+        let cells = [
             format!("{}/{}", job.tenant, job.name),
             job.version.to_string(),
             state(job).to_owned(),
@@ -18,9 +21,16 @@ pub(crate) fn list(jobs: &[JobView], now_ms: u64) -> String {
             job.next_fire_ms.map_or_else(|| "-".to_owned(), |at| units::relative(now_ms, at)),
             job.active_runs.to_string(),
             job.runs.first().map_or_else(|| "-".to_owned(), |run| last(run, now_ms)),
-        ]);
+            or_dash(job.owner.clone()),
+            or_dash(label_list(job)),
+        ];
+        table.row(cells.into_iter().take(columns));
     }
     table.render()
+}
+
+fn label_list(job: &JobView) -> String {
+    job.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
 }
 
 /// The status of the latest run, such as `failed 6h ago`.
@@ -42,6 +52,9 @@ pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String 
         job.next_fire_ms.map(|at| format!("{} ({})", units::timestamp(at), units::relative(now_ms, at)));
     let mut text = key_values([
         ("job", format!("{}/{}", job.tenant, job.name)),
+        ("description", job.description.split_whitespace().collect::<Vec<_>>().join(" ")),
+        ("owner", job.owner.clone()),
+        ("labels", label_list(job)),
         ("version", job.version.to_string()),
         ("kind", labels::job_kind(job.kind()).to_owned()),
         ("state", long_state(job, now_ms)),

@@ -15,9 +15,10 @@ mod civil;
 mod zone;
 
 mod wall_clock;
+mod business;
 
 mod plan;
 
 pub use diagnostic::{Part, ScheduleDiagnostic, warnings};
 pub use plan::{CompiledSchedule, ScheduleCache, SearchBudget, depends_on_owner};
-pub use zone::{ClockChange, FireTime, day_in, find as time_zone, offsets};
+pub use zone::{ClockChange, FireTime, find as time_zone, format_date, offsets};

@@ -5,8 +5,11 @@ use std::collections::HashMap;
 use berth_types::code::Code;
 use berth_types::encoding::hash;
 use berth_types::job_spec::{Calendar, Pattern, Recurrence, ScheduleOwner};
+use berth_types::time::business::BusinessCalendar;
 use berth_types::time::{Millis, Timestamp};
+use jiff::tz::TimeZone;
 
+use crate::business::Adjustment;
 use crate::pattern::{Source, unix};
 use crate::zone::{self, FireTime, Precision};
 use crate::{Part, ScheduleDiagnostic};
@@ -16,6 +19,7 @@ use crate::{Part, ScheduleDiagnostic};
 pub struct CompiledSchedule {
     patterns: Vec<Source>,
     except: Vec<Source>,
+    business_days: Option<Adjustment>,
     not_before: Timestamp,
     not_after: Timestamp,
     /// The finest precision among the patterns.
@@ -24,7 +28,7 @@ pub struct CompiledSchedule {
 
 /// The maximum number of pattern and exception evaluations in one search for the next fire time. Skipping a
 /// fully excluded day takes a single step, so this is enough to skip centuries.
-const EVALUATIONS_MAX: usize = 200_000;
+pub(crate) const EVALUATIONS_MAX: usize = 200_000;
 
 impl CompiledSchedule {
     /// Compiles a schedule.
@@ -62,6 +66,11 @@ impl CompiledSchedule {
             precision: patterns.iter().map(Source::precision).min().unwrap_or(Precision::Minute),
             patterns,
             except: read(&when.except, Part::Except),
+            business_days: when.business_days.clone().map(|rule| Adjustment {
+                rule,
+                calendar: owner.calendar.cloned().unwrap_or_else(|| BusinessCalendar::default().into()),
+                zone: zone.unwrap_or(TimeZone::UTC),
+            }),
             not_before: when.not_before.unwrap_or(Timestamp(0)),
             not_after: when.not_after.unwrap_or(Timestamp::MAX),
         };
@@ -79,6 +88,15 @@ impl CompiledSchedule {
 
     /// Like [`CompiledSchedule::next_after`], and adds the work that it took to `evaluations`.
     fn search(&self, after: Timestamp, evaluations: &mut u64) -> Option<FireTime> {
+        let Some(adjustment) = &self.business_days else { return self.search_patterns(after, evaluations) };
+        let after = after.max(self.not_before - Millis(1));
+        let next =
+            adjustment.next_after(after, evaluations, |after, spent| self.search_patterns(after, spent));
+        next.filter(|next| next.at <= self.not_after)
+    }
+
+    /// Like [`CompiledSchedule::search`], without regard to business days.
+    fn search_patterns(&self, after: Timestamp, evaluations: &mut u64) -> Option<FireTime> {
         let sources = (self.patterns.len() + self.except.len()).max(1);
         let after = after.max(self.not_before - Millis(1));
         let mut candidates: Vec<Option<FireTime>> =
@@ -111,7 +129,7 @@ impl CompiledSchedule {
             return Err(ScheduleDiagnostic::invalid(message, "use the same dialect for all expressions"));
         }
         let can_fire = self.patterns.iter().any(|pattern| pattern.next_after(Timestamp(0)).is_some());
-        if can_fire && self.search(Timestamp(0), evaluations).is_none() {
+        if can_fire && self.search_patterns(Timestamp(0), evaluations).is_none() {
             let message = "the schedule never fires: its bounds and exceptions exclude every time";
             return Err(ScheduleDiagnostic::new(
                 Code::ScheduleRange,
@@ -153,6 +171,8 @@ impl SearchBudget {
 
 /// The cache is cleared when its schedules have this many patterns and exceptions in total.
 const CACHE_PATTERNS_MAX: usize = 200_000;
+/// This many holidays take about as much memory as a pattern. An entry keeps a replaced calendar alive.
+const HOLIDAYS_PER_PATTERN: usize = 32;
 /// The cache is cleared at this interval, so that a server picks up new time zone data without a restart.
 const CACHE_TTL: Millis = Millis::from_secs(86_400);
 /// The number of results memoized per schedule.
@@ -162,7 +182,7 @@ const MEMO_SIZE: usize = 4;
 /// time is computed only once.
 #[derive(Debug, Default)]
 pub struct ScheduleCache {
-    /// Cache entries, keyed by the hash of the schedule.
+    /// Cache entries, keyed by the hash of the schedule and its business calendar.
     entries: HashMap<u128, CacheEntry>,
     /// The number of patterns and exceptions in `entries`.
     patterns: usize,
@@ -187,8 +207,10 @@ impl ScheduleCache {
         } else {
             hash::of(when)
         };
-        self.entries.entry(key).or_insert_with(|| {
+        self.entries.entry(hash::of(&(key, owner.calendar))).or_insert_with(|| {
             self.patterns += when.patterns.len() + when.except.len();
+            self.patterns +=
+                owner.calendar.map_or(0, |calendar| calendar.holidays().len() / HOLIDAYS_PER_PATTERN);
             CacheEntry {
                 plan: CompiledSchedule::compile(when, owner, &mut self.evaluations).ok(),
                 memo: [(Timestamp::MAX, None); MEMO_SIZE],

@@ -4,6 +4,7 @@ use std::fmt;
 
 use berth_types::code::Code;
 use berth_types::time::Timestamp;
+use berth_types::time::date_math::DateExpression;
 use berth_types::time::window::Offset;
 use jiff::civil::Time;
 use jiff::tz::{self, TimeZone, TimeZoneDatabase};
@@ -29,12 +30,10 @@ pub fn find(name: &str) -> Result<TimeZone, ScheduleDiagnostic> {
     })
 }
 
-/// Returns the date of a timestamp in the named zone, such as `2026-01-31`. Falls back to UTC if the name is
-/// empty or unknown.
-pub fn day_in(name: &str, instant: Timestamp) -> String {
-    let zone = find(name).unwrap_or(TimeZone::UTC);
-    let instant = i64::try_from(instant.0).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    instant.unwrap_or(jiff::Timestamp::MAX).to_zoned(zone).date().to_string()
+/// Evaluates a date expression in the named zone. Falls back to UTC if the name is empty or unknown.
+pub fn format_date(name: &str, logical_date: Timestamp, expression: &DateExpression) -> Option<String> {
+    let zone = if name.is_empty() { None } else { find(name).ok() };
+    expression.render(logical_date, &zone.unwrap_or(TimeZone::UTC))
 }
 
 /// Returns a zone's UTC offsets from 1970 to 2100. The last one applies indefinitely.

@@ -14,7 +14,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use std::collections::BTreeSet;
 
-const OWNER: ScheduleOwner<'_> = ScheduleOwner { tenant: "acme", job: "nightly" };
+const OWNER: ScheduleOwner<'_> = ScheduleOwner { tenant: "acme", job: "nightly", calendar: None };
 const MINUTE: SignedDuration = SignedDuration::from_mins(1);
 const HORIZON: SignedDuration = SignedDuration::from_hours(60);
 

@@ -7,7 +7,7 @@ use berth_types::job_spec::{Pattern, Recurrence, ScheduleOwner};
 use berth_types::time::{Millis, Timestamp};
 use proptest::prelude::*;
 
-const OWNER: ScheduleOwner<'_> = ScheduleOwner { tenant: "acme", job: "nightly" };
+const OWNER: ScheduleOwner<'_> = ScheduleOwner { tenant: "acme", job: "nightly", calendar: None };
 const START: Timestamp = Timestamp(1_735_689_600_000);
 
 fn fire_times(pattern: Pattern, owner: ScheduleOwner<'_>, count: usize) -> Vec<String> {
@@ -90,7 +90,7 @@ fn hash_is_stable_per_job_and_spreads_jobs() {
     let minutes: std::collections::BTreeSet<String> = (0..600)
         .map(|job| {
             let job = format!("job-{job}");
-            let owner = ScheduleOwner { tenant: "acme", job: &job };
+            let owner = ScheduleOwner { tenant: "acme", job: &job, calendar: None };
             let found = fire_times(Pattern::Cron("H * * * *".into()), owner, 1);
             assert_eq!(found, fire_times(Pattern::Cron("H(0-59) * * * *".into()), owner, 1));
             found[0][14..16].to_owned()

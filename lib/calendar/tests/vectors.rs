@@ -8,7 +8,7 @@ use berth_types::job_spec::{Dst, Pattern, Recurrence, ScheduleOwner};
 use berth_types::time::Timestamp;
 use serde_json::Value;
 
-const OWNER: ScheduleOwner<'_> = ScheduleOwner { tenant: "acme", job: "nightly" };
+const OWNER: ScheduleOwner<'_> = ScheduleOwner { tenant: "acme", job: "nightly", calendar: None };
 
 #[test]
 fn fire_times_match_test_vectors() {

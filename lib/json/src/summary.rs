@@ -68,6 +68,7 @@ fn summarize_spec(spec: JobSpec) -> SpecSummary {
         kind: param.kind,
         default_value: param.default_value.clone(),
         description: param.description.clone(),
+        options: param.options.clone(),
     });
     let (tasks, params) = (tasks.collect(), params.collect());
     let yaml = job_spec::from_proto(spec).ok().map(|spec| berth_spec::to_yaml(&spec));

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    CatchUp, Container, Count, EVENTS_PARAM, Events, FailureKind, FakeProgram, GANG_TIMEOUT, JobSpec, Missed,
-    Overlap, Param, PlacementOptions, ProgramSpec, Retry, RuntimeOptions, Schedule, Spread, TaskRole,
-    TaskSpec, UpstreamJobs, Wait,
+    CatchUp, Container, Count, EVENTS_PARAM, Events, FailureKind, FakeProgram, GANG_TIMEOUT, JobSpec,
+    Metadata, Missed, Overlap, Param, PlacementOptions, ProgramSpec, Retry, RuntimeOptions, Schedule, Spread,
+    TaskRole, TaskSpec, UpstreamJobs, Wait,
 };
 use berth_types::resources::{CPU, MEMORY, NamedResources};
 
@@ -56,6 +56,11 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
         kind: fields.kind.value()?.0,
         tenant: fields.tenant.value()?.0.clone(),
         name: fields.name.value()?.0.clone(),
+        metadata: Metadata {
+            description: fields.description.value().map(|text| text.0.clone()).unwrap_or_default(),
+            owner: fields.owner.value().map(|text| text.0.clone()).unwrap_or_default(),
+            labels: fields.labels.value().map(|labels| labels.0.clone()).unwrap_or_default(),
+        },
         priority: u8::try_from(fields.priority.value()?.0).ok()?,
         schedule: match fields.schedule.valid() {
             Some(at) => Some(schedule(&at.value, data.is_some())?),
@@ -86,7 +91,14 @@ fn param(name: &str, fields: &ParamFields) -> Option<Param> {
     Some(Param {
         name: name.to_owned(),
         kind: fields.kind.value()?.0,
-        default: fields.default.value().map(|default| default.0.clone()),
+        default: fields.default.value().map(|default| default.template.clone()),
+        options: fields
+            .options
+            .value()
+            .iter()
+            .flat_map(|list| &list.0)
+            .map(|at| at.value.0.clone())
+            .collect(),
         description: fields.description.value().map(|text| text.0.clone()).unwrap_or_default(),
     })
 }
@@ -124,6 +136,7 @@ fn task(
         None => Count::Single,
         Some(CountShape::Fixed(count)) => Count::Fixed(*count),
         Some(CountShape::Each(values)) => Count::Each(values.clone()),
+        Some(CountShape::Param(name)) => Count::Param(name.clone()),
         Some(CountShape::LengthOf { task, key }) => {
             Count::LengthOf { task: positions[graph.position(task)?], key: key.clone() }
         }

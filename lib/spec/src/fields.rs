@@ -3,6 +3,7 @@
 
 mod transfer;
 mod data;
+mod defaults;
 mod program;
 mod task;
 
@@ -10,18 +11,20 @@ use crate::reader::Spanned;
 use crate::reader::object::{Layout, Object, object};
 use crate::shape::collection::OneOrMore;
 use crate::shape::data::{InputShape, OutputShape, WindowShape};
-use crate::shape::job::{ApiVersion, Kind, NotifyList, Params, TaskList};
+use crate::shape::job::{ApiVersion, Kind, Labels, NotifyList, Params, TaskList};
 use crate::shape::schedule::{
-    AfterShape, CatchUpShape, DateTime, DeadlineShape, Expression, Interval, Upstream,
+    AfterShape, BusinessDaysShape, CatchUpShape, DateTime, DayPosition, DeadlineShape, Expression, Interval,
+    Upstream,
 };
-use crate::shape::template::ValueText;
 use crate::shape::text::{
     DialectWord, DstWord, Flag, FreeText, JoinWord, MissedWord, Name, OccasionWord, OverlapWord, ParamType,
-    StaleWord, UponWord,
+    RollWord, StaleWord, UponWord,
 };
+use crate::shape::value::{Literal, ParamDefault};
 use crate::shape::{integer, millis};
 
 pub(crate) use data::{EventsFields, InputFields, OutputFields, WindowFields};
+pub(crate) use defaults::DefaultsFields;
 pub(crate) use program::{DockerFields, ExecFields, FakeFields, FileFields, RightsFields, VolumeFields};
 pub(crate) use task::{
     BackoffFields, ResourceFields, RetryFields, SecretFields, SpreadFields, StopAfterFields, TaskFields,
@@ -41,7 +44,13 @@ object! {
         /// Job name, unique within the tenant.
         required name: Name, aka "job", aka "id", aka "metadata";
         /// Tenant that owns the job. Runs count against its quota.
-        optional tenant: Name = "default", aka "namespace", aka "project", aka "owner", aka "user";
+        optional tenant: Name = "default", aka "namespace", aka "project", aka "user";
+        /// What the job does. It is shown in the CLI and the web UI.
+        optional description: FreeText, aka "doc", aka "doc_md", aka "summary";
+        /// Person or team to contact about the job. It grants no access.
+        optional owner: FreeText, aka "owners", aka "maintainer", aka "contact";
+        /// Up to 32 labels, such as `{ team: data }`. Commands select jobs and their runs with `-l team=data`.
+        optional labels: Labels, aka "tags", aka "annotations";
         /// Priority from 0 to 100. Within a tenant, higher priorities are scheduled first.
         optional priority: integer!(PRIORITY) = "50", aka "prio", aka "nice";
         /// Starts runs on a schedule. Without a schedule or another trigger, the job runs only on demand.
@@ -85,8 +94,11 @@ object! {
         /// marks the window stale until it is repaired. `rebuild` rebuilds it automatically.
         optional on_stale: StaleWord, aka "stale", aka "rebuild";
         /// Named parameters that can be set when a run is started. Available as `${params.NAME}` in templates
-        /// and as `BERTH_PARAM_NAME` in the task's environment.
+        /// and as `BERTH_PARAM_NAME` in the task's environment. A run that `after` starts inherits the values that
+        /// its upstream runs were given for parameters of the same name.
         optional params: Params, aka "parameters", aka "args", aka "arguments";
+        /// Values for the tasks that do not set a field themselves.
+        optional defaults: DefaultsFields, aka "default_args", aka "templatedefaults", aka "task_defaults";
         /// The tasks that make up a run.
         required tasks: TaskList, aka "steps", aka "task", aka "jobs", aka "taskgroups", aka "spec";
         /// Tasks that run after all of `tasks` have finished, if at least one failed. To start a different
@@ -121,11 +133,14 @@ object! {
 object! {
     /// A job parameter.
     ParamFields, "parameter" {
-        /// Value type: `text`, `integer`, `bool` (`true` or `false`) or `date` (`2026-01-31`).
+        /// Value type: `text`, `integer`, `float`, `bool` (`true` or `false`), `date` (`2026-01-31`), `timestamp`
+        /// (`2026-01-31T02:00:00Z`), `choice` (one of `options`) or `list` (a JSON array).
         optional kind as "type": ParamType = "text", aka "kind";
-        /// Value used when a run does not supply one. May reference run variables. A parameter without a
-        /// default is required.
-        optional default: ValueText, aka "value";
+        /// Value used when a run does not supply one. May reference run variables, except for a choice, a list
+        /// or the `count` of a task. A parameter without a default is required.
+        optional default: ParamDefault, aka "value";
+        /// Allowed values of a `choice`, or of the items of a `list`.
+        optional options: OneOrMore<Literal>, aka "enum", aka "choices", aka "values";
         /// Human-readable description.
         optional description: FreeText, aka "help", aka "doc";
     }
@@ -150,6 +165,9 @@ object! {
         optional calendar: OneOrMore<Expression>, aka "oncalendar", aka "on_calendar", aka "systemd";
         /// Exclusions. A scheduled time is skipped if it also matches one of these patterns.
         optional except: ExceptFields, aka "exclude", aka "exclusions", aka "without";
+        /// Restricts the schedule to business days. Either the name of a calendar from `berth calendar list`, or a
+        /// map that also selects days of the month or moves runs off other days.
+        optional business_days: BusinessDaysShape, aka "holidays", aka "working_days", aka "workdays";
         /// Time zone of the patterns, such as `Europe/Berlin`. By default, patterns use UTC and an ISO 8601
         /// interval uses its own offset.
         optional timezone: FreeText, aka "tz", aka "zone", aka "time_zone";
@@ -199,6 +217,19 @@ object! {
 }
 
 object! {
+    /// Restricts a schedule to business days. Days begin at midnight in the schedule's `timezone`.
+    BusinessDaysFields, "business_days" {
+        /// Name of one of the tenant's calendars. By default, business days are Monday to Friday.
+        optional calendar: Name, aka "name";
+        /// Keeps only these business days of each month. `[1, 4]` is the first and the fourth, and `-1` the last.
+        optional of_month: OneOrMore<DayPosition>, aka "nth", aka "day", aka "days";
+        /// Handling of a scheduled time that is not on a business day. `skip` drops it. `next` and `previous` move
+        /// it to the same time of day on the next or the previous business day.
+        optional roll: RollWord = "skip", aka "on_holiday", aka "move", aka "adjust";
+    }
+}
+
+object! {
     /// Catch-up policy for scheduled times that were missed while the servers were down.
     CatchUpFields, "catch_up" {
         /// Missed times to run: `latest`, `all`, or `skip` for none unless the newest is only slightly late.
@@ -237,8 +268,8 @@ object! {
 }
 
 /// Returns all object layouts, outermost first.
-pub(crate) fn layouts() -> [Layout; 29] {
-    [
+pub(crate) fn layouts() -> Vec<Layout> {
+    vec![
         JobFields::LAYOUT,
         ParamFields::LAYOUT,
         AfterFields::LAYOUT,
@@ -249,6 +280,7 @@ pub(crate) fn layouts() -> [Layout; 29] {
         TaskFields::LAYOUT,
         ScheduleFields::LAYOUT,
         ExceptFields::LAYOUT,
+        BusinessDaysFields::LAYOUT,
         CatchUpFields::LAYOUT,
         NotifyFields::LAYOUT,
         DeadlineFields::LAYOUT,
@@ -268,5 +300,6 @@ pub(crate) fn layouts() -> [Layout; 29] {
         RetryFields::LAYOUT,
         BackoffFields::LAYOUT,
         StopAfterFields::LAYOUT,
+        DefaultsFields::LAYOUT,
     ]
 }

@@ -59,12 +59,15 @@ pub(crate) fn warnings(parsed: &Parsed) -> Vec<Diagnostic> {
 
 /// Returns true if the value comes from outside the spec, and no type restricts it.
 fn is_unchecked(job: &JobSpec, task: &TaskSpec, variable: &Variable) -> bool {
-    match variable {
-        Variable::Param(name) => {
-            job.params.iter().any(|param| param.name == *name && param.kind == ParamKind::Text)
-        }
-        Variable::TaskValue => matches!(task.count, Count::LengthOf { .. }),
-        other => other.is_data(),
+    let is_free = |name| {
+        job.param(name).is_some_and(|param| {
+            matches!(param.kind, ParamKind::Text | ParamKind::List) && param.options.is_empty()
+        })
+    };
+    match &task.count {
+        _ if !variable.is_task_value() => variable.param().map_or(variable.is_data(), is_free),
+        Count::Param(name) => is_free(name),
+        count => matches!(count, Count::LengthOf { .. }),
     }
 }
 

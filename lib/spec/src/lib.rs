@@ -26,7 +26,9 @@ mod fields;
 
 mod build;
 mod check;
+mod defaults;
 mod injection;
+mod jinja;
 
 mod parse;
 mod schema;

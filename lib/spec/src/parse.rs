@@ -13,12 +13,12 @@ use crate::code::Code;
 use crate::diagnostic::wording::{escape, quote};
 use crate::diagnostic::{Diagnostic, Report};
 use crate::fields::JobFields;
-use crate::injection;
 use crate::reader::Reader;
 use crate::shape::{Shape, job};
 use crate::syntax::source::{self, Source, Span};
 use crate::syntax::tree::{Node, Value};
 use crate::syntax::yaml::{self, Documents};
+use crate::{defaults, injection, jinja};
 
 /// A successfully parsed spec.
 #[derive(Debug)]
@@ -45,10 +45,11 @@ pub fn parse(text: &[u8], name: &str) -> Result<Parsed, Report> {
     let failed = reader.has_errors();
     let diagnostics = reader.into_diagnostics();
     let report = Report::new(source, diagnostics);
-    match (job, documents.roots.into_iter().next()) {
-        (Some(job), Some(root)) if !failed => {
+    match job {
+        Some((job, root)) if !failed => {
             let mut parsed = Parsed { job, source: report.source, warnings: report.diagnostics, root };
             parsed.warnings.extend(injection::warnings(&parsed));
+            parsed.warnings.extend(jinja::warnings(&parsed.root, &parsed.source));
             let Report { source, diagnostics: warnings, .. } = Report::new(parsed.source, parsed.warnings);
             let parsed = Parsed { source, warnings, ..parsed };
             let checks = parsed
@@ -76,7 +77,8 @@ pub fn too_long(name: &str, bytes: Option<u64>) -> Report {
     Report::new(Source::new(name, ""), vec![source::too_long(bytes)])
 }
 
-fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<JobSpec> {
+/// Returns the job, and its document with the defaults applied.
+fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<(JobSpec, Arc<Node>)> {
     for problem in &documents.problems {
         reader.report(problem.clone());
     }
@@ -108,14 +110,15 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<JobSpec> {
         reader.inside(job::TODO, |reader| job::report_todo(todo, reader));
         return None;
     }
-    let mut fields = JobFields::read(root, reader)?;
+    let root = defaults::apply(root, reader)?;
+    let mut fields = JobFields::read(&root, reader)?;
     check_expansion(&fields, reader)?;
     merge_handlers(&mut fields);
     let graph = check(&fields, reader)?;
     if reader.has_errors() {
         return None;
     }
-    build::job(&fields, &graph).inspect(|job| data::check(&fields, job, reader))
+    build::job(&fields, &graph).inspect(|job| data::check(&fields, job, reader)).map(|job| (job, root))
 }
 
 fn wrong_document(span: Span, what: &str) -> Diagnostic {

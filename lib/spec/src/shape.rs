@@ -15,6 +15,7 @@ pub(crate) mod standalone;
 pub(crate) mod task;
 pub(crate) mod template;
 pub(crate) mod text;
+pub(crate) mod value;
 
 use berth_types::job_spec::OnDisconnect;
 use serde_json::{Value, json};

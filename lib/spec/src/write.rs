@@ -10,8 +10,8 @@ use std::fmt::Write;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     CatchUp, Container, Count, Deadline, Events, FailureKind, FakeProgram, FileContent, JobKind, JobSpec,
-    Notify, OnDisconnect, Param, Port, ProgramSpec, Retry, SecurityOptions, StopScope, StopSignal, TaskFile,
-    TaskRole, TaskSpec, Trigger, UpstreamJobs, UpstreamResult, VolumeMount,
+    Metadata, Notify, OnDisconnect, Param, Port, ProgramSpec, Retry, SecurityOptions, StopScope, StopSignal,
+    TaskFile, TaskRole, TaskSpec, Trigger, UpstreamJobs, UpstreamResult, VolumeMount,
 };
 use berth_types::resources::{CPU, MEMORY};
 use berth_types::time::Millis;
@@ -38,6 +38,9 @@ pub fn to_yaml(job: &JobSpec) -> String {
     line(0, &format!("kind: {kind}"));
     line(0, &format!("name: {}", double_quote(&job.name)));
     line(0, &format!("tenant: {}", double_quote(&job.tenant)));
+    for (field, text) in metadata_fields(&job.metadata) {
+        text.into_iter().for_each(|text| line(0, &format!("{field}: {text}")));
+    }
     line(0, &format!("priority: {}", job.priority));
     if let Some(schedule) = &job.schedule {
         let mut fields = schedule_fields(schedule);
@@ -76,11 +79,12 @@ pub fn to_yaml(job: &JobSpec) -> String {
     if params().next().is_some() {
         line(0, "params:");
     }
-    for Param { name, kind, default, description } in params() {
+    for Param { name, kind, default, description, options } in params() {
         let default = default.as_ref().map(|value| format!(", default: {}", template(value)));
         let about =
             (!description.is_empty()).then(|| format!(", description: {}", double_quote(description)));
-        let rest = default.unwrap_or_default() + &about.unwrap_or_default();
+        let options = (!options.is_empty()).then(|| format!(", options: {}", literals(options)));
+        let rest = options.unwrap_or_default() + &default.unwrap_or_default() + &about.unwrap_or_default();
         line(2, &format!("{}: {{ type: {}{rest} }}", double_quote(name), kind.as_str()));
     }
     if let Some(notify) = &job.notify {
@@ -105,6 +109,19 @@ pub fn to_yaml(job: &JobSpec) -> String {
     text
 }
 
+/// Returns (spec key, YAML value) pairs. A field that is not set has no value.
+fn metadata_fields(
+    Metadata { description, owner, labels }: &Metadata,
+) -> [(&'static str, Option<String>); 3] {
+    let text = |text: &str| (!text.is_empty()).then(|| double_quote(text));
+    let pairs = labels.iter().map(|(key, value)| format!("{}: {}", double_quote(key), double_quote(value)));
+    [
+        ("description", text(description)),
+        ("owner", text(owner)),
+        ("labels", (!labels.is_empty()).then(|| map(pairs))),
+    ]
+}
+
 /// Returns a task's fields as (spec key, YAML value) pairs, as written by [`to_yaml`].
 pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, String)> {
     let name = |index: u16| job.tasks.get(usize::from(index)).map_or("", |task| task.name.as_str());
@@ -119,9 +136,8 @@ pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, 
         match &task.count {
             Count::Single => None,
             Count::Fixed(count) => some("count", count.to_string()),
-            Count::Each(values) => {
-                some("count", list(values.iter().map(|value| template(&Template::literal(value)))))
-            }
+            Count::Param(name) => some("count", double_quote(&format!("${{params.{name}}}"))),
+            Count::Each(values) => some("count", literals(values)),
             Count::LengthOf { task, key } => {
                 some("count", double_quote(&format!("${{tasks.{}.outputs.{key}}}", name(*task))))
             }
@@ -335,6 +351,10 @@ fn map(fields: impl IntoIterator<Item = String>) -> String {
 
 fn template(template: &Template) -> String {
     double_quote(&template.to_string())
+}
+
+fn literals(values: &[String]) -> String {
+    list(values.iter().map(|value| template(&Template::literal(value))))
 }
 
 fn plain_or_quoted(word: &str) -> String {

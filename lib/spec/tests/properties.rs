@@ -10,10 +10,10 @@ use berth_spec::{Code, Severity, json_schema, parse, to_yaml};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     CatchUp, Condition, ConditionKind, Constraint, Container, Count, Deadline, Dst, FailureKind, FakeProgram,
-    FileContent, JobKind, JobSpec, JoinPolicy, Missed, Network, NotificationTrigger, Notify, OnDisconnect,
-    Overlap, Param, ParamKind, Pattern, Port, ProgramSpec, Recurrence, Remote, Retry, RuntimeOptions,
-    Schedule, SecurityOptions, StopOptions, StopScope, StopSignal, TaskFile, TaskRole, TaskSpec, Transfer,
-    Trigger, UpstreamJobs, UpstreamResult, VolumeMount, Wait,
+    FileContent, JobKind, JobSpec, JoinPolicy, Metadata, Missed, Network, NotificationTrigger, Notify,
+    OnDisconnect, Overlap, Param, ParamKind, Pattern, Port, ProgramSpec, Recurrence, Remote, Retry,
+    RuntimeOptions, Schedule, SecurityOptions, StopOptions, StopScope, StopSignal, TaskFile, TaskRole,
+    TaskSpec, Transfer, Trigger, UpstreamJobs, UpstreamResult, VolumeMount, Wait,
 };
 use berth_types::time::{Millis, Timestamp};
 
@@ -84,6 +84,7 @@ fn random_job(rng: &mut Rng) -> JobSpec {
         data: None,
         events: None,
         kind: JobKind::Job,
+        metadata: Metadata { description: rng.text(), ..Metadata::default() },
         tenant: ["default", "acme", "0", "true", "no"][rng.index(5)].to_owned(),
         name: ["orders", "1", "null", "a_b-c"][rng.index(4)].to_owned(),
         priority: u8::try_from(rng.below(101)).unwrap(),
@@ -107,6 +108,7 @@ fn random_job(rng: &mut Rng) -> JobSpec {
             .map(|index| Param {
                 name: format!("param-{index}"),
                 kind: ParamKind::Text,
+                options: Vec::new(),
                 default: Some(rng.template()),
                 description: rng.text(),
             })
@@ -134,6 +136,7 @@ fn random_schedule(rng: &mut Rng) -> Schedule {
             dst: [Dst::Vixie, Dst::Literal][rng.index(2)],
             not_before: rng.maybe(|rng| Timestamp(rng.below(1_600_000_000_000))),
             not_after: rng.maybe(|rng| Timestamp(5_000_000_000_000 + rng.below(1000))),
+            business_days: None,
         },
         overlap: OVERLAPS[rng.index(5)],
         catch_up: CatchUp {

@@ -19,6 +19,7 @@ use crate::id::{
 use crate::job_spec::upload::{Bytes, UploadPart};
 use crate::job_spec::{JobSpec, Values};
 use crate::model::{AuditEvent, JoinTerms, NodeFacts, PoolSpec, Role, TenantScope, UserIds};
+use crate::time::business::BusinessCalendar;
 use crate::time::{Millis, Timestamp};
 
 pub use data::{BatchAction, Emit, RepairRequest, ResolvedData, WindowSelector};
@@ -191,6 +192,17 @@ pub enum Command {
         tenant: String,
         volume: String,
     },
+    /// Creates or replaces a business calendar, and reschedules the jobs that use it.
+    SetCalendar {
+        tenant: String,
+        name: String,
+        calendar: BusinessCalendar,
+    },
+    /// Deletes a business calendar that no job uses.
+    DeleteCalendar {
+        tenant: String,
+        name: String,
+    },
     /// Stores one part of an uploaded directory.
     Upload(UploadPart),
     /// Creates a bearer token.
@@ -295,6 +307,8 @@ canonical!(enum Command {
     120: Repair(request),
     122: Accept(windows),
     123: Emit(emit),
+    150: SetCalendar { 1: tenant, 2: name, 3: calendar },
+    151: DeleteCalendar { 1: tenant, 2: name },
 });
 
 /// A request to create a token. It contains only the hash of the secret.

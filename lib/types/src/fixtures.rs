@@ -5,9 +5,9 @@ use crate::assignment::{Labels, Launch, Limits, Program};
 use crate::command::Registration;
 use crate::id::{JournalId, RunId};
 use crate::job_spec::{
-    Calendar, Container, Count, ExecutorKind, FakeProgram, JobKind, JobSpec, OnDisconnect, Overlap, Pattern,
-    ProgramSpec, Recurrence, Retry, RuntimeOptions, Schedule, ScheduleOwner, SecurityOptions, TaskSpec,
-    Trigger,
+    Calendar, Container, Count, ExecutorKind, FakeProgram, JobKind, JobSpec, Metadata, OnDisconnect, Overlap,
+    Pattern, ProgramSpec, Recurrence, Retry, RuntimeOptions, Schedule, ScheduleOwner, SecurityOptions,
+    TaskSpec, Trigger,
 };
 use crate::model::{DEFAULT_TENANT, ExecutorStatus, NodeFacts};
 use crate::time::window::{Grid, Offset, Size};
@@ -31,6 +31,7 @@ pub fn test_node(name: &str) -> Registration {
 pub fn test_job(name: &str, tasks: Vec<TaskSpec>) -> JobSpec {
     JobSpec {
         kind: JobKind::Job,
+        metadata: Metadata::default(),
         tenant: DEFAULT_TENANT.to_owned(),
         name: name.to_owned(),
         priority: 50,

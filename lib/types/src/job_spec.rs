@@ -4,7 +4,9 @@ pub mod address;
 mod builtin;
 mod data;
 mod dependency;
+pub mod json;
 pub mod limits;
+mod metadata;
 mod notify;
 mod params;
 mod placement;
@@ -32,6 +34,7 @@ pub use data::{
 pub use dependency::{
     AFTER_MAX, JoinPolicy, ResultCounts, StepResult, Trigger, TriggerDecision, UpstreamJobs, UpstreamResult,
 };
+pub use metadata::{Metadata, ParseSelectorError, Selector};
 pub use notify::{CHANNEL_PREFIX, CHANNELS_MAX, NotificationTrigger, Notify};
 pub use params::{PARAM_BYTES_MAX, PARAMS_MAX, Param, ParamKind, Values, params_error};
 pub use placement::{
@@ -84,6 +87,7 @@ pub struct JobSpec {
     pub tenant: String,
     /// The job's name, unique within the tenant.
     pub name: String,
+    pub metadata: Metadata,
     /// The priority, from 0 to 100. Within a tenant, higher priorities are placed first.
     pub priority: u8,
     pub schedule: Option<Schedule>,
@@ -135,6 +139,7 @@ canonical!(JobSpec {
     41: events,
     50: cleanup_timeout,
     60: upload,
+    61: metadata,
 });
 
 /// The default limit on a task's processes and threads. A JVM with large thread pools needs thousands.
@@ -250,9 +255,11 @@ pub enum Count {
     },
     /// One task for each of these values.
     Each(Vec<String>),
+    /// As many tasks as this integer parameter says, or one per item of this list parameter. Possibly none.
+    Param(String),
 }
 
-canonical!(enum Count { 1: Single, 2: Fixed(count), 3: LengthOf { 1: task, 2: key }, 4: Each(values) });
+canonical!(enum Count { 1: Single, 2: Fixed(count), 3: LengthOf { 1: task, 2: key }, 4: Each(values), 150: Param(name) });
 
 /// The workload of a task, before variable substitution.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -327,6 +334,11 @@ impl JobSpec {
     #[must_use]
     pub fn body(&self) -> JobSpec {
         JobSpec { tenant: String::new(), name: String::new(), ..self.clone() }
+    }
+
+    /// Returns the name of the business calendar that the schedule uses.
+    pub fn calendar(&self) -> Option<&str> {
+        self.schedule.as_ref()?.when.calendar()
     }
 
     /// Returns the task with this name, and its position in [`JobSpec::tasks`].

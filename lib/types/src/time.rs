@@ -1,6 +1,8 @@
 //! Timestamps and durations in whole milliseconds. This crate never reads a clock; the current time comes
 //! with each command.
 
+pub mod business;
+pub mod date_math;
 pub mod window;
 
 use std::fmt;
@@ -37,6 +39,11 @@ impl Timestamp {
         Millis(self.0.saturating_sub(earlier.0))
     }
 
+    /// Returns the time in a zone, or `None` if it is after the year 9999.
+    pub fn in_zone(self, zone: &jiff::tz::TimeZone) -> Option<jiff::Zoned> {
+        Some(jiff::Timestamp::from_millisecond(i64::try_from(self.0).ok()?).ok()?.to_zoned(zone.clone()))
+    }
+
     /// Formats the timestamp as RFC 3339 in UTC, such as `2025-11-02T06:00:00Z`. Milliseconds are omitted if
     /// zero.
     pub fn rfc3339(self) -> String {
@@ -47,6 +54,11 @@ impl Timestamp {
         let fraction = if millis == 0 { String::new() } else { format!(".{millis:03}") };
         format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
     }
+}
+
+/// Parses a date that is written exactly as `YYYY-MM-DD`.
+pub(crate) fn parse_date(text: &str) -> Option<jiff::civil::Date> {
+    text.parse().ok().filter(|date: &jiff::civil::Date| date.year() >= 0 && date.to_string() == text)
 }
 
 /// Converts days since the Unix epoch to a Gregorian `(year, month, day)`. Internally, years start in March

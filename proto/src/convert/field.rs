@@ -117,6 +117,6 @@ choice!(InstanceState: Requested, Starting, Up, Terminating, Off);
 choice!(Missed: Latest, Skip, All);
 choice!(NotificationTrigger: Failed, EveryFailure, Recovered, Resolved, Late, NeverStarted, Succeeded, Stale, Rebuilt, RepairEnded);
 choice!(Overlap: Skip, AllowAll, BufferOne, BufferAll, CancelOther);
-choice!(ParamKind: Text, Integer, Bool, Date);
+choice!(ParamKind: Text, Integer, Bool, Date, Float, List, Choice, Timestamp);
 choice!(Role: Viewer, Submitter, Admin, Operator, Node, Server);
 choice!(SkipReason: Overlap, CatchUp, Full, Superseded, Upstream, Paused, AlreadySucceeded);

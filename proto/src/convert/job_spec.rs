@@ -11,7 +11,7 @@ mod task;
 
 use berth_types::encoding::{level, stored};
 use berth_types::job_spec::template::Template;
-use berth_types::job_spec::{DEFAULT_REQUESTS, Deadline, JobKind, JobSpec, SPEC_BYTES_MAX};
+use berth_types::job_spec::{DEFAULT_REQUESTS, Deadline, JobKind, JobSpec, Metadata, SPEC_BYTES_MAX};
 use berth_types::time::Millis;
 
 use super::field::{convert_each, narrow};
@@ -45,6 +45,7 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
         kind: JobKind::from_proto(spec.kind, "kind")?,
         tenant: spec.tenant,
         name: spec.name,
+        metadata: Metadata { description: spec.description, owner: spec.owner, labels: spec.labels },
         priority: narrow(spec.priority, u8::MAX.into(), "priority")?,
         schedule: spec
             .schedule
@@ -97,6 +98,9 @@ pub fn to_proto(spec: &JobSpec) -> v1::JobSpec {
         kind: spec.kind.to_proto(),
         tenant: spec.tenant.clone(),
         name: spec.name.clone(),
+        description: spec.metadata.description.clone(),
+        owner: spec.metadata.owner.clone(),
+        labels: spec.metadata.labels.clone(),
         priority: u32::from(spec.priority),
         schedule: spec.schedule.as_ref().map(schedule_to_proto),
         tasks: spec.tasks.iter().map(task::to_proto).collect(),

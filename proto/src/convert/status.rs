@@ -84,6 +84,7 @@ pub fn from_rejection(rejection: &Rejection) -> ErrorDetail {
         Rejection::JobBusy { .. } | Rejection::JobHasDownstream(_) | Rejection::InUse(_) => {
             ErrorCode::JobBusy
         }
+        Rejection::UnknownCalendar { .. } => ErrorCode::UnknownCalendar,
         Rejection::UnknownVolume { .. } => ErrorCode::UnknownVolume,
         Rejection::UnknownToken(_) => ErrorCode::UnknownToken,
         Rejection::UnknownPool(_) => ErrorCode::UnknownPool,
@@ -130,6 +131,7 @@ fn codes(error: ErrorCode) -> (Code, Grpc) {
         | ErrorCode::UnknownTask
         | ErrorCode::UnknownMember
         | ErrorCode::UnknownNotification
+        | ErrorCode::UnknownCalendar
         | ErrorCode::UnknownVolume
         | ErrorCode::UnknownFile
         | ErrorCode::UnknownToken

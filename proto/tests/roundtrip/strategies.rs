@@ -9,13 +9,14 @@ use berth_types::id::{AttemptHandle, RunId};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     CatchUp, Condition, ConditionKind, Constraint, Container, Count, Deadline, Dst, ExecutorKind,
-    FailureKind, FakeProgram, FileContent, JobKind, JobSpec, Missed, Network, NotificationTrigger, Notify,
-    OnDisconnect, Overlap, Param, ParamKind, Pattern, Port, ProgramSpec, Recurrence, Remote, Retry,
+    FailureKind, FakeProgram, FileContent, JobKind, JobSpec, Metadata, Missed, Network, NotificationTrigger,
+    Notify, OnDisconnect, Overlap, Param, ParamKind, Pattern, Port, ProgramSpec, Recurrence, Remote, Retry,
     RuntimeOptions, Schedule, SecurityOptions, Sql, TaskFile, TaskSpec, Transfer, Trigger, VolumeMount, Wait,
 };
 use berth_types::model::{ExecutorStatus, Isolation, NodeFacts, Progress, PublishedPort};
 use berth_types::reason::{EndReason, FailureSource, SkipReason};
 use berth_types::resources::NamedResources;
+use berth_types::time::business::{BusinessDays, Roll};
 use berth_types::time::{Millis, Timestamp};
 use proptest::collection::{btree_map, btree_set, vec};
 use proptest::option;
@@ -290,6 +291,9 @@ fn schedule() -> impl Strategy<Value = Schedule> {
             dst,
             not_before,
             not_after,
+            business_days: not_after.map(|_| {
+                BusinessDays { calendar: Some("de".into()), of_month: vec![1, -1], roll: Roll::Next }.into()
+            }),
         });
     let overlap = prop_oneof![
         Just(Overlap::Skip),
@@ -313,9 +317,10 @@ fn schedule() -> impl Strategy<Value = Schedule> {
 }
 
 fn params() -> impl Strategy<Value = Vec<Param>> {
-    let kind = prop_oneof![Just(ParamKind::Text), Just(ParamKind::Integer), Just(ParamKind::Date)];
+    let kind = prop::sample::select(ParamKind::ALL.to_vec());
     let default = option::of(name().prop_map(Template::literal));
     let param = (name(), kind, default, name()).prop_map(|(name, kind, default, description)| Param {
+        options: vec![name.clone()],
         name,
         kind,
         default,
@@ -333,6 +338,11 @@ pub(crate) fn spec() -> impl Strategy<Value = JobSpec> {
         |(kind, tenant, name, priority, schedule, tasks, params, (notify, deadline, max_active_runs))| {
             JobSpec {
                 kind,
+                metadata: Metadata {
+                    description: name.clone(),
+                    owner: tenant.clone(),
+                    labels: [(name.clone(), tenant.clone())].into(),
+                },
                 upload: deadline.map(|_| format!("{tenant}.{:032x}", 7)),
                 tenant,
                 name,

@@ -10,7 +10,8 @@ use berth_types::command::{
     AttemptReport, AttemptUpdate, Command, NodeReport, ResolvedData, Submit, TRANSITIONS_MAX,
 };
 use berth_types::id::{AttemptHandle, RequestId, RunHandle};
-use berth_types::job_spec::JobSpec;
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{JobSpec, Param, ParamKind};
 use berth_types::model::Usage;
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Timestamp;
@@ -33,8 +34,12 @@ pub fn simulate_run(
     now: Timestamp,
 ) -> Result<(State, RunHandle), Rejection> {
     let mut state = state.clone();
-    // Drop the parameters and the upload. They do not affect placement, and a dry run provides neither.
-    let spec = JobSpec { params: Vec::new(), upload: None, ..spec };
+    // A dry run provides no parameters and no upload. An array that a required parameter sizes gets one task.
+    let with_default = |param: &Param| {
+        let one = Template::literal(if param.kind == ParamKind::List { "[1]" } else { "1" });
+        Param { default: param.default.clone().or(Some(one)), ..param.clone() }
+    };
+    let spec = JobSpec { params: spec.params.iter().map(with_default).collect(), upload: None, ..spec };
     let (tenant, job, start) = (spec.tenant.clone(), spec.name.clone(), Some(RequestId(state.hash())));
     let submit = Submit {
         tenant,

@@ -189,7 +189,8 @@ impl Jobs for Api {
     ) -> Result<Response<v1::ListJobsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
-        let (jobs, next_page_token) = list::list(&view.state, admitted.scope(), &request);
+        let selector = list::parse_selector(&request.selector)?;
+        let (jobs, next_page_token) = list::list(&view.state, admitted.scope(), &request, selector.as_ref());
         Ok(Response::new(v1::ListJobsReply { jobs, next_page_token, as_of_index: view.applied.index }))
     }
 }

@@ -296,7 +296,8 @@ fn run_filter<'a>(
         statuses = vec![RunStatus::Waiting, RunStatus::Running];
     }
     let until = if request.until_ms == 0 { Timestamp::MAX } else { Timestamp(request.until_ms) };
-    Ok(RunFilter { scope, job, statuses, since: Timestamp(request.since_ms), until })
+    let selector = super::jobs::list::parse_selector(&request.selector)?;
+    Ok(RunFilter { scope, job, selector, statuses, since: Timestamp(request.since_ms), until })
 }
 
 #[cfg(test)]

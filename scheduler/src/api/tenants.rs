@@ -1,6 +1,7 @@
-//! The `Tenants` service. Its submodules serve the queues, tokens, secrets and audit events of tenants.
+//! The `Tenants` service. Its submodules serve the queues, tokens, secrets, calendars and audit events of tenants.
 
 mod audit;
+mod calendars;
 mod queue;
 mod secrets;
 mod sso;

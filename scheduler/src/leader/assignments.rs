@@ -78,7 +78,7 @@ pub(super) fn assignment_for(state: &State, handle: AttemptHandle) -> Option<age
         return None;
     }
     // Placement has built this assignment before, but its inputs can change, such as the node's run directory.
-    let resolved = assignment::resolve(state, handle, berth_calendar::day_in).unwrap_or_else(|cause| {
+    let resolved = assignment::resolve(state, handle, berth_calendar::format_date).unwrap_or_else(|cause| {
         tracing::warn!(attempt.id = handle.0, %cause, "cannot build the assignment; failing the attempt");
         assignment::failure(state, handle, &cause)
     });

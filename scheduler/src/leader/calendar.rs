@@ -112,7 +112,7 @@ mod tests {
         let every = |seconds| Pattern::Every(Millis::from_secs(seconds));
         let mut supports = |tenant, now, when: &Recurrence| {
             calendar.evaluate(&state, Millis(now), |calendar| {
-                calendar.supports(when, ScheduleOwner { tenant, job: "j" })
+                calendar.supports(when, ScheduleOwner { tenant, job: "j", calendar: None })
             })
         };
         for seconds in 2..5 {

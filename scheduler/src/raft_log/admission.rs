@@ -32,7 +32,7 @@ pub(crate) fn violations(state: &State, spec: &JobSpec) -> (Vec<FieldViolation>,
     let mut violations = queued(state, tenant, spec, &misfits);
     violations.extend(misfits.iter().map(never_fits));
     violations.extend(unknown_names(state, spec));
-    violations.extend(schedule::lint(spec, clock::now().wall));
+    violations.extend(schedule::lint(state, tenant, spec, clock::now().wall));
     violations.extend(upstream::warnings(state, tenant, spec, clock::now().wall));
     if let Some((index, message)) = find_after_error(state, tenant, spec) {
         let path = format!("after.jobs[{index}]");

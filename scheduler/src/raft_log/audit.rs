@@ -125,6 +125,12 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
                 changed("first", before.first, ids.first).chain(changed("count", before.count, ids.count));
             audit_event("", "set user ids", "", lines)
         }
+        Command::SetCalendar { tenant, name, .. } => {
+            as_work_event(audit_event(tenant, "set calendar", name, []))
+        }
+        Command::DeleteCalendar { tenant, name } => {
+            as_work_event(audit_event(tenant, "delete calendar", name, []))
+        }
         Command::DeleteVolume { tenant, volume } => {
             as_work_event(audit_event(tenant, "delete volume", volume, []))
         }

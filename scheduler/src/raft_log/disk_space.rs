@@ -91,6 +91,8 @@ impl DiskSpace {
             | Command::SetStateMemory { .. }
             | Command::SetUserIds(_)
             | Command::ResetClock(_)
+            | Command::SetCalendar { .. }
+            | Command::DeleteCalendar { .. }
             | Command::DeleteVolume { .. }
             | Command::CreateToken(_)
             | Command::RevokeToken { .. }

@@ -9,6 +9,7 @@ use berth_proto::agent::agents_server::AgentsServer;
 use berth_proto::convert::report::MESSAGE_BYTES_MAX;
 use berth_proto::v1::audit_server::AuditServer;
 use berth_proto::v1::batches_server::BatchesServer;
+use berth_proto::v1::calendars_server::CalendarsServer;
 use berth_proto::v1::events_server::EventsServer;
 use berth_proto::v1::history_server::HistoryServer;
 use berth_proto::v1::jobs_server::JobsServer;
@@ -99,6 +100,7 @@ pub(super) fn routes(
             SsoServer::from_arc(Arc::clone(&api)).max_decoding_message_size(PUBLIC_MESSAGE_BYTES_MAX),
         )
         .add_service(AuditServer::from_arc(Arc::clone(&api)))
+        .add_service(CalendarsServer::from_arc(Arc::clone(&api)))
         .add_service(SecretsServer::from_arc(Arc::clone(&api)))
         .add_service(NotificationsServer::from_arc(Arc::clone(&api)))
         .add_service(NodesServer::from_arc(Arc::clone(&api)))

@@ -168,6 +168,8 @@ impl Change<'_> {
             Command::SetMaintenance { duration: span } => self.set_maintenance(span),
             Command::SetStopAfter { seconds } => self.set_stop_after(seconds),
             Command::PauseJob { tenant, job, pause } => self.pause_job(&tenant, &job, pause),
+            Command::SetCalendar { tenant, name, calendar } => self.set_calendar(&tenant, name, calendar),
+            Command::DeleteCalendar { tenant, name } => self.delete_calendar(tenant, name),
             Command::Backfill(request) => self.backfill(request),
             Command::Repair(request) => self.repair(&request),
             Command::ControlBatch { id, action } => self.control_batch(id, action),

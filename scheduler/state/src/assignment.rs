@@ -12,6 +12,7 @@ use berth_types::assignment::{Assignment, Intent, LAUNCH_BYTES_MAX};
 use berth_types::id::AttemptHandle;
 use berth_types::model::AttemptState;
 use berth_types::reason::{EndReason, REASON_TEXT_MAX};
+use berth_types::time::date_math::DateExpression;
 use berth_types::time::{Millis, Timestamp};
 
 use crate::{State, outputs};
@@ -38,6 +39,10 @@ pub enum Error {
     NoParam { name: String },
     #[error("`task.value` is undefined: the `count` of task `{task}` is not a list")]
     NoTaskValue { task: String },
+    #[error("`task.value` is not a JSON object with the field `{path}`")]
+    NoField { path: String },
+    #[error("`{expression}` is outside the years 0 to 9999")]
+    DateRange { expression: String },
     #[error(
         "the run's uploaded directory has been deleted; start a new run with `berth job run FILE \
          --upload`"
@@ -63,12 +68,12 @@ pub enum Error {
     TooMuchWork,
 }
 
-/// Formats the calendar date of a timestamp in the named time zone. An empty name means UTC.
-pub type DateFormatter = fn(&str, Timestamp) -> String;
+/// Evaluates a date expression for a logical date in the named time zone. An empty name means UTC.
+pub type DateFormatter = fn(&str, Timestamp, &DateExpression) -> Option<String>;
 
 /// A [`DateFormatter`] that always uses UTC, because the state machine has no time zone database.
-pub fn date_in_utc(_: &str, time: Timestamp) -> String {
-    time.rfc3339().split('T').next().unwrap_or_default().to_owned()
+pub fn date_in_utc(_: &str, time: Timestamp, expression: &DateExpression) -> Option<String> {
+    expression.render_utc(time)
 }
 
 /// Builds the assignment for an attempt.

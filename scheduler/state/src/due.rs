@@ -65,8 +65,8 @@ fn fires_of(
     let (mut fires, mut left) = (Vec::new(), max);
     for &handle in jobs {
         let job = state.job(handle);
-        let owner = ScheduleOwner { tenant: &state.tenant(job.tenant).name, job: &job.name };
         for schedule in &job.superseded {
+            let owner = state.schedule_owner(job.tenant, &job.name, &schedule.when);
             if left > 0 && !evaluator.is_exhausted() && evaluator.supports(&schedule.when, owner) {
                 fires.push(fire_superseded(evaluator, handle, owner, schedule, now));
                 left -= 1;
@@ -75,7 +75,7 @@ fn fires_of(
         if left == 0 || evaluator.is_exhausted() {
             break;
         }
-        if let Some(fire) = fire(state, evaluator, handle, job, owner, left.min(DECISIONS_MAX)) {
+        if let Some(fire) = fire(state, evaluator, handle, job, left.min(DECISIONS_MAX)) {
             left = left.saturating_sub(fire.decisions.len().max(1));
             fires.push(fire);
         }
@@ -167,11 +167,11 @@ fn fire(
     evaluator: &mut Evaluator<'_>,
     handle: JobHandle,
     job: &Job,
-    owner: ScheduleOwner<'_>,
     max: usize,
 ) -> Option<Fire> {
     let cursor = job.cursor?;
     let schedule = state.spec(job.spec).schedule.as_ref()?;
+    let owner = state.schedule_owner(job.tenant, &job.name, &schedule.when);
     if !evaluator.supports(&schedule.when, owner) {
         return None;
     }

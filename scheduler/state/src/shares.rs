@@ -236,6 +236,8 @@ impl State {
             Command::StopJob { tenant, .. }
             | Command::PauseJob { tenant, .. }
             | Command::DeleteJob { tenant, .. }
+            | Command::SetCalendar { tenant, .. }
+            | Command::DeleteCalendar { tenant, .. }
             | Command::DeleteVolume { tenant, .. }
             | Command::RevokeToken { tenant, .. }
             | Command::SetSecret { tenant, .. }

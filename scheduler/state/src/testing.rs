@@ -212,3 +212,10 @@ impl Cluster {
         matches!(self.state.attempt(attempt).state, AttemptState::Starting | AttemptState::Running)
     }
 }
+
+/// Parses a job from the YAML fields that follow its name.
+#[cfg(test)]
+pub(crate) fn parse_job(name: &str, fields: &str) -> JobSpec {
+    let text = format!("apiVersion: berth/v1\nkind: Job\nname: {name}\n{fields}\n");
+    berth_spec::parse(text.as_bytes(), name).unwrap_or_else(|report| panic!("{}", report.render(false))).job
+}

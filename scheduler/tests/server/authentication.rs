@@ -255,6 +255,8 @@ async fn viewer_cannot_change_work_or_enter_tasks() {
         "Jobs/Delete",
         "Runs/Cancel",
         "Runs/Retry",
+        "Calendars/Set",
+        "Calendars/Delete",
         "Events/Emit",
         "Secrets/Set",
         "Secrets/Delete",

@@ -4,6 +4,7 @@ import "./rest.js";
 import "./pages.js";
 import "./history.js";
 import "./manage.js";
+import "./params.js";
 import "./sso.js";
 import "./lineage.js";
 import "./scale.js";

@@ -131,12 +131,21 @@ def test_typed_fields_match_spec_schema(cluster: Cluster) -> None:
     assert job["tasks"]["items"]["properties"].keys() ^ TaskFields.__optional_keys__ == {"name"}
 
 
+def test_calendars(client: berth.Client) -> None:
+    client.set_calendar("de", ["2027-01-01"], weekdays=["sun"])
+    [calendar] = client.calendars()
+    assert (calendar.name, calendar.weekdays, calendar.holidays[0].year) == ("de", ["sun"], 2027)
+    client.delete_calendar("de")
+    with pytest.raises(berth.NotFound):
+        client.delete_calendar("de")
+
+
 def test_none_parameter_is_omitted(client: berth.Client) -> None:
     job = berth.Job("none", params={"who": {"default": "ann"}})
     job.add("work", fake={})
     assert client.run(job, {"who": None}).params == {}
-    with pytest.raises(berth.Invalid, match="cannot be list"):
-        client.start(job, {"who": ["bo"]})
+    with pytest.raises(berth.Invalid, match="cannot be set"):
+        client.start(job, {"who": {"bo"}})
 
 
 def test_idempotency_keys_are_scoped_per_run(client: berth.Client, cluster: Cluster) -> None:

@@ -3,7 +3,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from datetime import UTC, date, datetime
-from typing import Any
+from typing import Any, Literal
 
 import pytest
 
@@ -40,6 +40,20 @@ def test_values_keep_their_types_and_never_become_code(client: berth.Client) -> 
     progress = client.tasks(run, "show")[0].view.attempts[0].progress
     assert (progress.done, progress.total, progress.note, progress.unit) == (42, 100, "showing", "rows")
     assert list(client.logs(run)) == []
+
+
+def test_typed_parameters_and_map_over_a_list(client: berth.Client) -> None:
+    @berth.task()
+    def scale(number: int, rate: float, since: datetime, mode: str) -> list[object]:
+        return [number * rate, since.hour, mode]
+
+    @berth.job(labels={"team": "typed"}, defaults={"timeout": "5m"})
+    def typed(sizes: list[int], since: datetime, rate: float = 0.5, mode: Literal["a", "b"] = "b") -> None:
+        scale.map(sizes, rate=rate, since=since, mode=mode)
+
+    run = client.run(typed, {"sizes": [1, 3], "since": datetime(2025, 3, 1, 7, tzinfo=UTC)})
+    assert client.result(run, "scale") == [[0.5, 7, "b"], [1.5, 7, "b"]]
+    assert [found.id for found in client.runs(selector="team=typed")] == [run.id]
 
 
 @pytest.mark.parametrize("values", [[], [1], ["a b", [2]]])

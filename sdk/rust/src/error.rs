@@ -115,6 +115,7 @@ pub enum ObjectKind {
     Member,
     /// A notification in the outbox.
     Notification,
+    Calendar,
     Volume,
     Token,
     Secret,

@@ -245,9 +245,20 @@ impl Client {
 
     /// Lists a tenant's jobs, or all visible jobs, ordered by tenant and name.
     pub fn jobs(&self, tenant: Option<&str>) -> Pages<JobView> {
-        Pages::new(self, tenant.unwrap_or_default().to_owned(), |client, tenant, page_token| async move {
-            let request =
-                ListJobsRequest { tenant, page_token, stale_ok: client.stale_ok(), ..Default::default() };
+        self.jobs_matching(tenant, None)
+    }
+
+    /// Like [`Client::jobs`], for the jobs whose labels match a selector such as `team=data,tier in (1,2)`.
+    pub fn jobs_matching(&self, tenant: Option<&str>, selector: Option<&str>) -> Pages<JobView> {
+        let filter = [tenant, selector].map(|text| text.unwrap_or_default().to_owned());
+        Pages::new(self, filter, |client, [tenant, selector], page_token| async move {
+            let request = ListJobsRequest {
+                tenant,
+                selector,
+                page_token,
+                stale_ok: client.stale_ok(),
+                ..Default::default()
+            };
             let reply = client.read(call!(JobsClient::list, request)).await?;
             Ok((reply.jobs, reply.next_page_token))
         })

@@ -43,6 +43,7 @@ mod error;
 pub mod retry;
 
 mod access;
+mod calendars;
 mod jobs;
 mod logs;
 mod nodes;

@@ -25,6 +25,8 @@ pub struct RunFilter {
     pub tenant: Option<String>,
     /// Only runs of this job.
     pub job: Option<String>,
+    /// Only runs of jobs whose current labels match this selector, such as `team=data`.
+    pub selector: Option<String>,
     /// Excludes finished runs.
     pub active_only: bool,
     /// Only runs with one of these statuses. Empty selects all.
@@ -101,6 +103,7 @@ impl Client {
             let request = ListRunsRequest {
                 tenant: filter.tenant.unwrap_or_default(),
                 job: filter.job.unwrap_or_default(),
+                selector: filter.selector.unwrap_or_default(),
                 active_only: filter.active_only,
                 page_size: 0,
                 page_token,

@@ -2,6 +2,7 @@
 
 mod admission;
 mod arrays;
+mod calendars;
 mod lineage;
 mod notifications;
 mod remote;

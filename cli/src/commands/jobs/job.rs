@@ -23,7 +23,7 @@ use clap_complete::engine::ArgValueCandidates;
 use jiff::tz::TimeZone;
 use serde_json::json;
 
-use crate::args::completion;
+use crate::args::{completion, selector};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;
@@ -50,6 +50,9 @@ pub(crate) enum Job {
         /// Only list this tenant's jobs
         #[arg(long, env = "BERTH_TENANT")]
         tenant: Option<String>,
+        /// Only list jobs whose labels match (e.g. team=data,tier!=3)
+        #[arg(short = 'l', long, value_parser = selector::parse)]
+        selector: Option<String>,
     },
     /// Show a job and its recent runs
     Show {
@@ -66,10 +69,7 @@ pub(crate) enum Job {
     /// Pause a job's schedule; active runs continue
     Pause(control::Pause),
     /// Resume a paused job's schedule from now
-    Resume {
-        #[command(flatten)]
-        job: JobArg,
-    },
+    Resume(control::Selection),
     /// Delete a job that has no active runs
     Delete {
         #[command(flatten)]
@@ -117,8 +117,9 @@ impl Job {
             Job::Example(example) => example.run(session),
             Job::Apply(apply) => Box::pin(apply.run(session)).await,
             Job::Run(run) => Box::pin(run.run(session)).await,
-            Job::List { tenant } => {
-                let jobs = session.client()?.jobs(tenant.as_deref()).collect().await?;
+            Job::List { tenant, selector } => {
+                let jobs =
+                    session.client()?.jobs_matching(tenant.as_deref(), selector.as_deref()).collect().await?;
                 let json = || json!({ "jobs": json::render_all(&jobs) });
                 session.output.data(|| view::list(&jobs, units::now_ms()), json)
             }
@@ -126,7 +127,7 @@ impl Job {
             Job::History(history) => Box::pin(control::history(session, history)).await,
             Job::Backfill(backfill) => Box::pin(backfill::run(session, backfill)).await,
             Job::Pause(pause) => Box::pin(control::pause(session, pause)).await,
-            Job::Resume { job } => Box::pin(control::resume(session, &job)).await,
+            Job::Resume(jobs) => Box::pin(control::resume(session, &jobs)).await,
             Job::Delete { job } => Box::pin(control::delete(session, &job)).await,
             Job::Stop { job, key } => {
                 let (tenant, name) = job.parts();

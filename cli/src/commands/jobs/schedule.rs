@@ -1,8 +1,10 @@
 //! `berth schedule preview`
 
 use berth_calendar::{CompiledSchedule, FireTime, ScheduleDiagnostic};
+use berth_types::encoding::canonical::Digested;
 use berth_types::job_spec::{Dst, Pattern, Recurrence, ScheduleOwner};
 use berth_types::time::Timestamp;
+use berth_types::time::business::{BusinessCalendar, BusinessDays, Roll};
 use clap::{Args, Subcommand, ValueEnum};
 use jiff::tz::TimeZone;
 use serde_json::json;
@@ -17,7 +19,7 @@ use crate::session::contexts::{default_tenant, split_qualified};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Schedule {
-    /// Show the next times that a schedule fires (no server required)
+    /// Show the next times that a schedule fires (only --business-calendar requires a server)
     Preview(Preview),
 }
 
@@ -43,6 +45,22 @@ pub(crate) struct Preview {
     /// Job whose name determines the values of `H` (hashed) cron fields (NAME or TENANT/NAME)
     #[arg(long, value_name = "JOB")]
     job: Option<String>,
+    /// Fire only on the business days of this calendar
+    #[arg(long, value_name = "NAME")]
+    business_calendar: Option<String>,
+    /// Fire only on these business days of each month; -1 is the last
+    #[arg(long, value_name = "N", value_delimiter = ',', allow_hyphen_values = true)]
+    of_month: Vec<i32>,
+    /// What happens to a time that is not on a business day: skip, next or previous
+    #[arg(long, value_parser = parse_roll)]
+    roll: Option<Roll>,
+    /// Tenant of the calendar and of an unqualified job name
+    #[arg(long, env = "BERTH_TENANT", default_value = default_tenant())]
+    tenant: String,
+}
+
+fn parse_roll(text: &str) -> Result<Roll, &'static str> {
+    Roll::ALL.into_iter().find(|roll| roll.as_str() == text).ok_or("expected skip, next or previous")
 }
 
 #[derive(Debug, Args)]
@@ -78,10 +96,14 @@ enum DstRule {
 }
 
 impl Schedule {
-    pub(crate) fn run(self, session: &Session) -> Result<Exit, Failure> {
+    pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let Schedule::Preview(preview) = self;
         let when = preview.when();
-        let fire_times = preview.fire_times(&when)?;
+        if let Some(error) = when.business_days.as_ref().and_then(|rule| rule.validation_error()) {
+            return Err(Failure::usage(error));
+        }
+        let calendar = super::calendar::fetch(session, &preview.tenant, &when).await?;
+        let fire_times = preview.fire_times(&when, calendar.as_ref())?;
         let warnings = preview.warnings(&when);
         let name = preview.timezone.as_deref().unwrap_or("UTC");
         let zone =
@@ -118,12 +140,28 @@ impl Preview {
             DstRule::Vixie => Dst::Vixie,
             DstRule::Literal => Dst::Literal,
         };
-        Recurrence { timezone: self.timezone.clone().unwrap_or_default(), dst, ..Recurrence::new(pattern) }
+        let rule = BusinessDays {
+            calendar: self.business_calendar.clone(),
+            of_month: self.of_month.clone(),
+            roll: self.roll.unwrap_or_default(),
+        };
+        let business_days = (self.roll.is_some() || rule != BusinessDays::default()).then(|| rule.into());
+        Recurrence {
+            timezone: self.timezone.clone().unwrap_or_default(),
+            dst,
+            business_days,
+            ..Recurrence::new(pattern)
+        }
     }
 
-    fn fire_times(&self, when: &Recurrence) -> Result<Vec<FireTime>, Failure> {
-        let (tenant, job) = split_qualified(self.job.as_deref().unwrap_or_default(), default_tenant());
-        let plan = CompiledSchedule::new(when, ScheduleOwner { tenant, job }).map_err(invalid_schedule)?;
+    fn fire_times(
+        &self,
+        when: &Recurrence,
+        calendar: Option<&Digested<BusinessCalendar>>,
+    ) -> Result<Vec<FireTime>, Failure> {
+        let (tenant, job) = split_qualified(self.job.as_deref().unwrap_or_default(), &self.tenant);
+        let plan =
+            CompiledSchedule::new(when, ScheduleOwner { tenant, job, calendar }).map_err(invalid_schedule)?;
         let after = self.after.map(|after| after.0);
         let first = plan.next_after(Timestamp(after.unwrap_or_else(units::now_ms)));
         let fire_times = std::iter::successors(first, |fire_time| plan.next_after(fire_time.at));
@@ -198,7 +236,7 @@ mod tests {
                 arguments.extend(["--dst", text("dst")]);
             }
             let preview = preview(&arguments);
-            let found = preview.fire_times(&preview.when());
+            let found = preview.fire_times(&preview.when(), None);
             if vector["reject"] == true {
                 assert_eq!(found.unwrap_err().exit(), Exit::InvalidSpec, "{arguments:?}");
                 continue;
@@ -215,7 +253,7 @@ mod tests {
         let table_of = |cron: &str, after: &str| {
             let zone = "America/New_York";
             let preview = preview(&["--cron", cron, "--timezone", zone, "--after", after, "-n", "2"]);
-            let fire_times = preview.fire_times(&preview.when()).unwrap();
+            let fire_times = preview.fire_times(&preview.when(), None).unwrap();
             table(&fire_times, zone, &berth_calendar::time_zone(zone).unwrap())
         };
         insta::assert_snapshot!(table_of("30 2 * * *", "2025-03-09T00:00:00Z"), @r"
@@ -238,7 +276,7 @@ mod tests {
     #[test]
     fn invalid_schedule_shows_error_and_help() {
         let preview = preview(&["--cron", "0 0 * * FRI-MON"]);
-        let failure = preview.fire_times(&preview.when()).unwrap_err();
+        let failure = preview.fire_times(&preview.when(), None).unwrap_err();
         insta::assert_snapshot!(failure.render(false), @r"
         error[E301]: the range `FRI-MON` is reversed
         help: split it into two ranges: `FRI-SAT,SUN-MON`

@@ -43,6 +43,7 @@ impl ScheduleFields {
             dst: self.dst.value().map(|rule| rule.0).unwrap_or_default(),
             not_before: self.not_before.value().map(|at| at.0),
             not_after: self.not_after.value().map(|at| at.0),
+            business_days: self.business_days.value().map(|rule| rule.0.clone().into()),
         };
         PartialSchedule { patterns, except, has_all_patterns: !fields.has_invalid_field(), when }
     }

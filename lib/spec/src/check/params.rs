@@ -1,7 +1,7 @@
 //! Checks that referenced parameters are defined and that defaults match their parameter's type.
 
-use berth_types::job_spec::EVENTS_PARAM;
 use berth_types::job_spec::template::{Template, Variable};
+use berth_types::job_spec::{EVENTS_PARAM, ParamKind};
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
@@ -29,9 +29,9 @@ pub(super) fn check(job: &JobFields, reader: &mut Reader<'_>) {
             }
             continue;
         };
-        let template = &default.value.0;
+        let template = &default.value.template;
         let unavailable =
-            template.variables().find(|v| matches!(v, Variable::Param(_) | Variable::Output { .. }));
+            template.variables().find(|v| v.param().is_some() || matches!(v, Variable::Output { .. }));
         if let Some(variable) = unavailable {
             let message = format!("a parameter's default value cannot use {}", quote(&variable.to_string()));
             let diagnostic = Diagnostic::new(Code::Variable, default.span, message);
@@ -40,7 +40,10 @@ pub(super) fn check(job: &JobFields, reader: &mut Reader<'_>) {
             );
         }
         let Some(kind) = fields.kind.value() else { continue };
-        if template.variables().next().is_none() && !kind.0.accepts(&template.to_string()) {
+        if default.value.is_list && kind.0 != ParamKind::List {
+            let message = format!("a list is not a valid value of type `{}`", kind.0.as_str());
+            reader.report(default.diagnostic(Code::IllegalValue, message).help("set `type: list`"));
+        } else if template.variables().next().is_none() && !kind.0.accepts(&template.to_string()) {
             let message = format!(
                 "{} is not a valid value of type `{}`",
                 quote(&template.to_string()),
@@ -55,8 +58,8 @@ pub(super) fn check(job: &JobFields, reader: &mut Reader<'_>) {
     for task in &tasks.tasks {
         for (template, span, path) in task.value.templates() {
             for variable in Template::variables(template) {
-                let Variable::Param(name) = variable else { continue };
-                if names.contains(&name.as_str()) {
+                let Some(name) = variable.param() else { continue };
+                if names.contains(&name) {
                     continue;
                 }
                 let text = variable.to_string();

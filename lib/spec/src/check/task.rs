@@ -14,6 +14,7 @@ use crate::syntax::source::Span;
 
 pub(super) fn check(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
     check_executor(task, reader);
+    check_image(&task.value, reader);
     check_when(&task.value, reader);
     if let Some(resources) = task.value.resources.value() {
         check_memory_max(resources, reader);
@@ -67,11 +68,22 @@ pub(super) fn check_partial_success<'a>(
     }
 }
 
+/// Requires an image. The layout cannot, because either the task or the job's `defaults` may omit it.
+fn check_image(task: &TaskFields, reader: &mut Reader<'_>) {
+    if let Some(docker) = task.docker.valid()
+        && matches!(docker.value.image, Slot::Absent)
+        && !docker.value.incomplete
+    {
+        let message = format!("missing field `image` in docker of {}", describe_task(task));
+        reader.report(docker.diagnostic(Code::Missing, message).help("add `image: ...`"));
+    }
+}
+
 fn check_gang(task: &TaskFields, reader: &mut Reader<'_>) {
     let size = match task.count.value() {
         Some(CountShape::Fixed(count)) => *count as usize,
         Some(CountShape::Each(values)) => values.len(),
-        Some(CountShape::LengthOf { .. }) | None => 1,
+        Some(CountShape::LengthOf { .. } | CountShape::Param(_)) | None => 1,
     };
     match (task.gang.valid().filter(|gang| gang.value.0), task.gang_timeout.valid()) {
         (Some(gang), _) if size > GANG_MAX as usize => {
@@ -104,13 +116,13 @@ fn check_max_parallel(task: &TaskFields, reader: &mut Reader<'_>) {
 /// Reports an error if a task uses `${task.value}` but its `count` is not a list of values.
 fn check_task_value(task: &TaskFields, reader: &mut Reader<'_>) {
     let count = task.count.valid().map(|count| &count.value);
-    if matches!(count, Some(CountShape::Each(_) | CountShape::LengthOf { .. }))
+    if matches!(count, Some(CountShape::Each(_) | CountShape::LengthOf { .. } | CountShape::Param(_)))
         || matches!(task.count, Slot::Invalid)
     {
         return;
     }
     for (template, span, path) in task.templates() {
-        if template.variables().any(|variable| *variable == Variable::TaskValue) {
+        if template.variables().any(Variable::is_task_value) {
             let span = variable_span(reader, span, "task.value");
             let diagnostic = Diagnostic::new(
                 Code::Variable,

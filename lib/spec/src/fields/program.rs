@@ -15,7 +15,8 @@ use crate::shape::{integer, millis};
 object! {
     /// Runs a command on the node.
     ExecFields, "exec" {
-        /// Executable and arguments. They are not interpreted by a shell.
+        /// Executable and arguments. They are not interpreted by a shell. An argument that contains
+        /// `${params.NAME[*]}` or `${tasks.NAME.outputs.KEY[*]}` is repeated for each value of the list.
         required command: Command, aka "cmd", aka "args", aka "argv", aka "script", aka "run";
         /// Image to use as the task's root file system instead of the node's. Names a root file system or an
         /// OCI layout in the node's `image_dir`. With `berth dev`, images are in the `images` directory.
@@ -26,8 +27,8 @@ object! {
 object! {
     /// Runs a Docker container.
     DockerFields, "docker" {
-        /// Image name and tag.
-        required image: TemplateText, aka "img", aka "container";
+        /// Image name and tag. Required, unless the job's `defaults` set it.
+        optional image: TemplateText, aka "img", aka "container";
         /// Name of a secret with credentials for the image's registry: `USER:PASSWORD`, or the contents of the
         /// `config.json` that `docker login` writes.
         optional pull_secret: SecretName, aka "image_pull_secret", aka "imagepullsecrets", aka "auth";

@@ -38,8 +38,9 @@ object! {
         /// be met, the task is skipped, or fails if the rule required a success.
         optional when: TriggerWord, aka "trigger_rule", aka "if", aka "on_failure", aka "condition";
         /// Makes the task an array, with an index for each instance. Accepts a number, a list of values
-        /// (`[de, fr]`) or an upstream task's output (`"${tasks.split.outputs.parts}"`). A list creates one
-        /// instance per value, which is available as `${task.value}`.
+        /// (`[de, fr]`), an integer or list parameter (`"${params.n}"`) or an upstream task's output
+        /// (`"${tasks.split.outputs.parts}"`). A list creates one instance per value, which is available as
+        /// `${task.value}`. If the value is a map or a JSON object, `${task.value.NAME}` is one of its fields.
         optional count: CountShape, aka "parallelism", aka "replicas", aka "instances", aka "array", aka "completions",
             aka "for_each", aka "foreach", aka "matrix", aka "with_items", aka "items", aka "expand";
         /// Maximum number of the array's tasks that run at the same time, in each run. A task that is waiting

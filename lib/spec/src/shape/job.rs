@@ -1,5 +1,7 @@
 //! Top-level values of a job: API version, kind, task list, parameters and notifications.
 
+use std::collections::BTreeMap;
+
 use berth_types::job_spec::{CHANNELS_MAX, JobKind, Notify, PARAMS_MAX, TASKS_MAX, TaskRole};
 use serde_json::{Value, json};
 
@@ -10,6 +12,7 @@ use crate::fields::{NotifyFields, ParamFields, TaskFields};
 use crate::reader::{Reader, Spanned};
 use crate::shape::Shape;
 use crate::shape::text::Name;
+use crate::shape::value::Literal;
 use crate::syntax::tree::{self, Node};
 use crate::width::truncate;
 
@@ -204,6 +207,24 @@ impl Shape for Params {
 
     fn schema() -> Value {
         json!({ "type": "object", "additionalProperties": ParamFields::schema(), "maxProperties": PARAMS_MAX })
+    }
+}
+
+/// A job's labels.
+#[derive(Debug)]
+pub(crate) struct Labels(pub(crate) BTreeMap<String, String>);
+
+impl Shape for Labels {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let help = "use { team: data, tier: 1 }";
+        let labels = reader.entries(node, "a map of keys to values", help, |entry, reader| {
+            Literal::read(&entry.value, reader)
+        })?;
+        Some(Labels(labels.into_iter().map(|(key, label)| (key, label.value.0)).collect()))
+    }
+
+    fn schema() -> Value {
+        json!({ "type": "object", "additionalProperties": Literal::schema() })
     }
 }
 

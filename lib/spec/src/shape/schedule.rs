@@ -2,13 +2,14 @@
 
 use berth_types::job_spec::limits::INTERVAL;
 use berth_types::job_spec::{CatchUp, Deadline, JoinPolicy, PATTERN_BYTES_MAX, UpstreamResult};
+use berth_types::time::business::BusinessDays;
 use berth_types::time::{Millis, Timestamp};
 use serde_json::{Value, json};
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::quote;
-use crate::fields::{AfterFields, CatchUpFields, DeadlineFields, Timeout};
+use crate::fields::{AfterFields, BusinessDaysFields, CatchUpFields, DeadlineFields, Timeout};
 use crate::reader::{Reader, Slot, Spanned};
 use crate::shape::Shape;
 use crate::shape::duration::{self, PATTERN};
@@ -96,6 +97,52 @@ impl Shape for Expression {
 
     fn schema() -> Value {
         json!({ "type": "string", "minLength": 1, "maxLength": PATTERN_BYTES_MAX })
+    }
+}
+
+/// The `business_days` field: `de`, or `{ calendar: de, roll: next }`.
+#[derive(Debug)]
+pub(crate) struct BusinessDaysShape(pub(crate) BusinessDays);
+
+impl Shape for BusinessDaysShape {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        if node.scalar().is_some_and(|scalar| scalar.kind() == tree::ScalarKind::String) {
+            let calendar = Some(Name::read(node, reader)?.0);
+            return Some(BusinessDaysShape(BusinessDays { calendar, ..BusinessDays::default() }));
+        }
+        let fields = BusinessDaysFields::read(node, reader)?;
+        Some(BusinessDaysShape(BusinessDays {
+            calendar: fields.calendar.value().map(|name| name.0.clone()),
+            of_month: fields
+                .of_month
+                .value()
+                .iter()
+                .flat_map(|days| &days.0)
+                .map(|day| day.value.0)
+                .collect(),
+            roll: fields.roll.value()?.0,
+        }))
+    }
+
+    fn schema() -> Value {
+        json!({ "oneOf": [Name::schema(), BusinessDaysFields::schema()] })
+    }
+}
+
+/// The position of a business day in its month.
+#[derive(Debug)]
+pub(crate) struct DayPosition(i32);
+
+impl Shape for DayPosition {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let position = node.scalar().and_then(|scalar| scalar.text.parse().ok()).map(DayPosition);
+        position.or_else(|| {
+            reader.reject(reader.type_error(node, "an integer").help("1 is the first day, and -1 the last"))
+        })
+    }
+
+    fn schema() -> Value {
+        json!({ "type": "integer", "minimum": -31, "maximum": 31 })
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use berth_types::job_spec::template::{Element, Template, Variable};
+use berth_types::job_spec::template::{Element, Piece, Template, Variable};
 use berth_types::job_spec::{
     CAUSES_MAX, CONSTRAINT_BYTES_MAX, COUNT_MAX, Constraint, FailureKind, SHARES_MAX, Spread,
 };
@@ -14,7 +14,8 @@ use crate::diagnostic::wording::{quote, with_separators};
 use crate::reader::{Reader, Spanned};
 use crate::shape::collection::OneOrMore;
 use crate::shape::number::read_integer;
-use crate::shape::template::{self, ValueText};
+use crate::shape::template;
+use crate::shape::value::Item;
 use crate::shape::{Shape, integer};
 use crate::syntax::tree::{self, Node, ScalarKind};
 
@@ -27,6 +28,8 @@ pub(crate) enum CountShape {
     LengthOf { task: String, key: String },
     /// One task per listed value.
     Each(Vec<String>),
+    /// The value of an integer parameter, or one task per item of a list parameter.
+    Param(String),
 }
 
 const OUTPUT_SYNTAX: &str = "\"${tasks.NAME.outputs.KEY}\"";
@@ -35,6 +38,9 @@ impl Shape for CountShape {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         if let Some(scalar) = node.scalar().filter(|scalar| scalar.text.contains("${")) {
             let template = template::parse(&scalar.text, node, reader)?;
+            if let [Piece::Variable(Variable::Param(name))] = template.pieces() {
+                return Some(CountShape::Param(name.clone()));
+            }
             return read_output_ref(&template, node, reader);
         }
         if let tree::Value::List(_) = &node.value {
@@ -70,17 +76,18 @@ impl Shape for CountShape {
     fn schema() -> Value {
         json!({ "anyOf": [
             { "type": "integer", "minimum": 1, "maximum": COUNT_MAX },
-            { "type": "array", "items": ValueText::schema(), "minItems": 1, "maxItems": COUNT_MAX },
+            { "type": "array", "items": Item::schema(), "minItems": 1, "maxItems": COUNT_MAX },
             { "type": "string", "pattern": "^\\$\\{tasks\\.[^.]+\\.outputs\\.[^.]+\\}$" },
+            { "type": "string", "pattern": "^\\$\\{params\\.[^.]+\\}$" },
         ] })
     }
 }
 
 fn read_values(node: &Node, reader: &mut Reader<'_>) -> Option<CountShape> {
-    let OneOrMore(values) = OneOrMore::<ValueText>::read(node, reader)?;
+    let OneOrMore(values) = OneOrMore::<Item>::read(node, reader)?;
     let mut strings = Vec::with_capacity(values.len());
-    for Spanned { value: ValueText(value), span, .. } in values {
-        let Ok(text) = value.render(|_| Err(())) else {
+    for Spanned { value: Item(value), span, .. } in values {
+        let Some(text) = value.to_literal() else {
             let message = "the values of `count` cannot contain variables";
             let help = format!(
                 "move the variable to where the value is used, or reference an output: {OUTPUT_SYNTAX}"
@@ -106,8 +113,9 @@ fn read_output_ref(template: &Template, node: &Node, reader: &mut Reader<'_>) ->
             return reader.reject(Diagnostic::new(Code::Variable, node.span, message).help(help));
         }
     }
-    let message =
-        format!("`count` must be a number, a list of values, or exactly one output: {OUTPUT_SYNTAX}");
+    let message = format!(
+        "`count` must be a number, a list of values, a parameter, or exactly one output: {OUTPUT_SYNTAX}"
+    );
     reader.reject(Diagnostic::new(Code::Variable, node.span, message))
 }
 

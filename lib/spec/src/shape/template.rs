@@ -2,6 +2,7 @@
 
 use berth_types::job_spec::CONNECTION_FIELDS;
 use berth_types::job_spec::template::{self, PLAIN_VARIABLES, Template};
+use berth_types::time::date_math::DateExpression;
 use serde_json::{Value, json};
 
 use crate::code::Code;
@@ -46,7 +47,7 @@ impl Shape for ValueText {
     }
 
     fn schema() -> Value {
-        json!({ "type": ["string", "integer", "boolean"], "minLength": 1 })
+        json!({ "type": ["string", "number", "boolean"], "minLength": 1 })
     }
 }
 
@@ -107,6 +108,10 @@ pub(crate) fn variable_span(reader: &Reader<'_>, span: Span, name: &str) -> Span
 }
 
 fn undefined_variable(name: &str, span: Span) -> Diagnostic {
+    if let Some(Err(error)) = DateExpression::parse(name) {
+        return Diagnostic::new(Code::Variable, span, format!("invalid date expression {}", quote(name)))
+            .help(error.to_string());
+    }
     let known = PLAIN_VARIABLES.iter().map(|(name, _)| *name);
     let mut diagnostic = Diagnostic::new(Code::Variable, span, format!("undefined variable {}", quote(name)))
         .why(format!(

@@ -7,6 +7,7 @@ use berth_types::job_spec::{
     Trigger, UpstreamResult,
 };
 use berth_types::name::{NAME_MAX, NameKind};
+use berth_types::time::business::Roll;
 use berth_types::time::window::Size;
 use serde_json::{Value, json};
 
@@ -101,17 +102,14 @@ word!(
 );
 word!(UponWord(UpstreamResult), UpstreamResult::ALL, UpstreamResult::as_str);
 word!(OccasionWord(NotificationTrigger), NotificationTrigger::ALL, NotificationTrigger::as_str);
-word!(
-    ParamType(ParamKind),
-    [ParamKind::Text, ParamKind::Integer, ParamKind::Bool, ParamKind::Date],
-    ParamKind::as_str
-);
+word!(ParamType(ParamKind), ParamKind::ALL, ParamKind::as_str);
 
 word!(SizeWord(Size), Size::ALL, Size::as_str);
 word!(EncodingWord(&'static str), ["text", "base64"], identity);
 word!(StaleWord(&'static str), ["mark", "rebuild"], identity);
 
 word!(DialectWord(&'static str), ["unix", "quartz"], identity);
+word!(RollWord(Roll), Roll::ALL, Roll::as_str);
 word!(DstWord(Dst), [Dst::Vixie, Dst::Literal], Dst::as_str);
 word!(MissedWord(Missed), [Missed::Latest, Missed::Skip, Missed::All], Missed::as_str);
 word!(

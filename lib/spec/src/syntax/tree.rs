@@ -37,7 +37,7 @@ pub(crate) struct Scalar {
 }
 
 /// A map entry.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Entry {
     pub(crate) key: String,
     pub(crate) key_span: Span,

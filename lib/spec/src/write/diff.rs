@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use unicode_segmentation::UnicodeSegmentation;
 
 use crate::width::{cluster_columns, truncate};
-use crate::write::{data_fields, schedule_fields, task_fields};
+use crate::write::{data_fields, metadata_fields, schedule_fields, task_fields};
 
 /// Maximum displayed width of a value, in terminal columns.
 const VALUE_COLUMNS_MAX: usize = 60;
@@ -125,7 +125,8 @@ pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
     .into_iter()
     .flatten()
     .collect();
-    for ((field, old), (_, new)) in data_fields(before).into_iter().zip(data_fields(after)) {
+    let optional = |job: &JobSpec| metadata_fields(&job.metadata).into_iter().chain(data_fields(job));
+    for ((field, old), (_, new)) in optional(before).zip(optional(after)) {
         let text = |text: Option<String>| text.unwrap_or_else(|| "none".to_owned());
         changes.extend(Change::between(field, text(old), text(new)));
     }
@@ -215,9 +216,10 @@ fn upstream_jobs(job: &JobSpec) -> String {
 }
 
 fn params(job: &JobSpec) -> String {
-    let param = |param: &Param| match &param.default {
-        Some(default) => format!("{} {} = {default}", param.name, param.kind.as_str()),
-        None => format!("{} {}", param.name, param.kind.as_str()),
+    let param = |Param { name, kind, default, options, .. }: &Param| {
+        let options = if options.is_empty() { String::new() } else { format!(" ({})", options.join("|")) };
+        let default = default.as_ref().map(|default| format!(" = {default}")).unwrap_or_default();
+        format!("{name} {}{options}{default}", kind.as_str())
     };
     if job.params.is_empty() {
         "none".to_owned()

@@ -1,5 +1,6 @@
 use berth_types::job_spec::{CatchUp, Dst, Pattern, Recurrence, Schedule};
 use berth_types::time::Millis;
+use berth_types::time::business::BusinessDays;
 
 use super::{double_quote, list, map};
 
@@ -10,12 +11,13 @@ const KINDS: [&str; 5] = ["every", "at", "cron", "iso", "calendar"];
 /// their default are omitted, except `overlap`.
 pub fn schedule_fields(schedule: &Schedule) -> Vec<(&'static str, String)> {
     let Schedule { when, overlap, catch_up, jitter, count } = schedule;
-    let Recurrence { patterns: included, except, timezone, dst, not_before, not_after } = when;
+    let Recurrence { patterns: included, except, timezone, dst, not_before, not_after, business_days } = when;
     let is_quartz = included.iter().chain(except).any(|pattern| matches!(pattern, Pattern::Quartz(_)));
     let mut fields = patterns(included);
     let others = [
         is_quartz.then(|| ("dialect", "quartz".to_owned())),
         (!except.is_empty()).then(|| ("except", flow_map(&patterns(except)))),
+        business_days.as_ref().map(|rule| ("business_days", format_business_days(rule))),
         (!timezone.is_empty()).then(|| ("timezone", double_quote(timezone))),
         (*dst != Dst::default()).then(|| ("dst", dst.as_str().to_owned())),
         not_before.map(|at| ("not_before", double_quote(&at.rfc3339()))),
@@ -56,6 +58,13 @@ fn value(pattern: &Pattern) -> String {
             double_quote(text)
         }
     }
+}
+
+fn format_business_days(BusinessDays { calendar, of_month, roll }: &BusinessDays) -> String {
+    let calendar = calendar.iter().map(|name| format!("calendar: {}", double_quote(name)));
+    let days =
+        (!of_month.is_empty()).then(|| format!("of_month: {}", list(of_month.iter().map(i32::to_string))));
+    map(calendar.chain(days).chain([format!("roll: {}", roll.as_str())]))
 }
 
 fn format_catch_up(CatchUp { missed, window, max }: &CatchUp) -> String {

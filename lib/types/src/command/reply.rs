@@ -153,6 +153,8 @@ pub enum Rejection {
     UnknownBatch(u64),
     #[error("volume `{volume}` not found in tenant `{tenant}`")]
     UnknownVolume { tenant: String, volume: String },
+    #[error("calendar `{name}` not found in tenant `{tenant}`")]
+    UnknownCalendar { tenant: String, name: String },
     /// The object to delete is still in use.
     #[error("{0}")]
     InUse(String),
@@ -197,4 +199,5 @@ canonical!(enum Rejection {
     61: InUse(what),
     70: UnknownToken(name),
     71: UnknownSecret(name),
+    150: UnknownCalendar { 1: tenant, 2: name },
 });

@@ -119,7 +119,7 @@ impl Transfer {
         let all = [&self.from, &self.to].into_iter().chain(settings.map(|(_, value)| value));
         let is_per_task = |variable: &Variable| {
             let element = matches!(variable, Variable::Output { element: Element::OwnIndex, .. });
-            element || matches!(variable, Variable::TaskIndex | Variable::TaskValue)
+            element || *variable == Variable::TaskIndex || variable.is_task_value()
         };
         !all.flat_map(Template::variables).any(is_per_task)
     }

@@ -5,8 +5,8 @@ use std::fmt;
 
 use super::builtin::connection_of;
 use super::{
-    Condition, ConditionKind, JobSpec, Overlap, Param, ParamKind, Pattern, ProgramSpec, Recurrence, Schedule,
-    TaskSpec, Transfer, Wait,
+    Condition, ConditionKind, JobSpec, Metadata, Overlap, Param, ParamKind, Pattern, ProgramSpec, Recurrence,
+    Schedule, TaskSpec, Transfer, Wait,
 };
 use crate::encoding::canonical::canonical;
 use crate::job_spec::template::{Template, Variable};
@@ -300,7 +300,7 @@ impl Events {
     /// Returns the implicit `events` parameter, for specs that do not declare it.
     pub fn param() -> Param {
         let (name, default) = (EVENTS_PARAM.to_owned(), Some(Template::default()));
-        Param { name, kind: ParamKind::Text, default, description: String::new() }
+        Param { name, kind: ParamKind::Text, default, ..Param::default() }
     }
 }
 
@@ -361,6 +361,7 @@ impl JobSpec {
         let wait = Wait { every: events.every, ..Wait::until(vec![condition]) };
         Some(JobSpec {
             kind: self.kind,
+            metadata: Metadata::default(),
             tenant: self.tenant.clone(),
             name: format!("{}{suffix}", self.name),
             priority: self.priority,

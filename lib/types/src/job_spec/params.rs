@@ -1,9 +1,11 @@
 //! Job parameters: values that are set when a run starts and substituted into templates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::encoding::canonical::canonical;
 use crate::job_spec::template::Template;
+use crate::job_spec::{COUNT_MAX, Count, JobSpec, json};
+use crate::time::parse_date;
 
 /// The maximum number of parameters per job.
 pub const PARAMS_MAX: usize = 100;
@@ -14,7 +16,7 @@ pub const PARAM_BYTES_MAX: usize = 16 * 1024;
 pub type Values = BTreeMap<String, String>;
 
 /// A parameter of a job.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Param {
     /// The parameter's name, unique within the job.
     pub name: String,
@@ -23,14 +25,68 @@ pub struct Param {
     /// is required and the job cannot have a schedule.
     pub default: Option<Template>,
     pub description: String,
+    /// The allowed values of a choice, or of the items of a list. If empty, a list can have any items.
+    pub options: Vec<String>,
 }
 
-canonical!(Param { 1: name, 2: kind, 3: default, 4: description });
+canonical!(Param { 1: name, 2: kind, 3: default, 4: description, 5: options });
 
 impl Param {
     /// Returns the name of the environment variable that holds the parameter's value.
     pub fn env_name(&self) -> String {
         format!("BERTH_PARAM_{}", self.name.to_uppercase().replace('-', "_"))
+    }
+
+    /// Describes what was expected, if `value` is not valid for this parameter.
+    pub fn mismatch(&self, value: &str) -> Option<String> {
+        if !self.kind.accepts(value) {
+            return Some(self.kind.description().to_owned());
+        }
+        let options: BTreeSet<&str> = self.options.iter().map(String::as_str).collect();
+        let (is_allowed, expected) = match self.kind {
+            _ if options.is_empty() => return None,
+            ParamKind::List => {
+                (json::items(value)?.iter().all(|item| options.contains(&**item)), "items from")
+            }
+            _ => (options.contains(value), "one of"),
+        };
+        (!is_allowed).then(|| format!("{expected} {}", self.options.join(", ")))
+    }
+
+    /// Returns the value in `values`, or else the default if it has no variables.
+    pub fn constant_value(&self, values: Option<&Values>) -> Option<String> {
+        values
+            .and_then(|values| values.get(&self.name).cloned())
+            .or_else(|| self.default.as_ref()?.to_literal())
+    }
+
+    /// Returns the number of tasks of an array whose `count` is this parameter, or an error message.
+    pub fn array_size(&self, values: Option<&Values>) -> Result<u32, String> {
+        let size = self.constant_value(values).and_then(|value| match self.kind {
+            ParamKind::List => u32::try_from(json::items(&value)?.len()).ok(),
+            _ => value.parse().ok(),
+        });
+        size.filter(|size| *size <= COUNT_MAX).ok_or_else(|| {
+            format!(
+                "parameter `{}` is the `count` of a task, so it must be between 0 and {COUNT_MAX}",
+                self.name
+            )
+        })
+    }
+}
+
+impl JobSpec {
+    /// Returns the parameters that are the `count` of a task.
+    pub fn count_params(&self) -> impl Iterator<Item = &Param> {
+        let names = self.tasks.iter().filter_map(|task| match &task.count {
+            Count::Param(name) => Some(name),
+            _ => None,
+        });
+        names.collect::<BTreeSet<_>>().into_iter().filter_map(|name| self.param(name))
+    }
+
+    pub fn param(&self, name: &str) -> Option<&Param> {
+        self.params.iter().find(|param| param.name == name)
     }
 }
 
@@ -45,11 +101,30 @@ pub enum ParamKind {
     Bool,
     /// A date, such as `2026-01-31`.
     Date,
+    /// A finite number, such as `0.5` or `1e-3`.
+    Float,
+    /// A JSON array. See [`json::items`].
+    List,
+    /// One of [`Param::options`].
+    Choice,
+    /// An RFC 3339 timestamp, such as `2026-01-31T02:00:00Z`.
+    Timestamp,
 }
 
-canonical!(enum ParamKind { 0: Text, 1: Integer, 2: Bool, 3: Date });
+canonical!(enum ParamKind { 0: Text, 1: Integer, 2: Bool, 3: Date, 150: Float, 151: List, 152: Choice, 153: Timestamp });
 
 impl ParamKind {
+    pub const ALL: [ParamKind; 8] = [
+        ParamKind::Text,
+        ParamKind::Integer,
+        ParamKind::Float,
+        ParamKind::Bool,
+        ParamKind::Date,
+        ParamKind::Timestamp,
+        ParamKind::Choice,
+        ParamKind::List,
+    ];
+
     /// Returns the name used in specs.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -57,16 +132,23 @@ impl ParamKind {
             ParamKind::Integer => "integer",
             ParamKind::Bool => "bool",
             ParamKind::Date => "date",
+            ParamKind::Float => "float",
+            ParamKind::List => "list",
+            ParamKind::Choice => "choice",
+            ParamKind::Timestamp => "timestamp",
         }
     }
 
     /// Returns whether `value` is valid for this type.
     pub fn accepts(self, value: &str) -> bool {
         match self {
-            ParamKind::Text => !value.contains('\0'),
+            ParamKind::Text | ParamKind::Choice => !value.contains('\0'),
             ParamKind::Integer => value.parse::<i64>().is_ok(),
             ParamKind::Bool => value == "true" || value == "false",
-            ParamKind::Date => is_date(value),
+            ParamKind::Date => parse_date(value).is_some(),
+            ParamKind::Float => value.parse().is_ok_and(f64::is_finite),
+            ParamKind::List => json::items(value).is_some(),
+            ParamKind::Timestamp => is_timestamp(value),
         }
     }
 }
@@ -81,14 +163,11 @@ pub fn params_error(params: &[Param], values: &Values) -> Option<String> {
                 _ => format!("unknown parameter `{name}`; the job's parameters are {}", known.join(", ")),
             });
         };
-        if !param.kind.accepts(value) {
-            return Some(format!(
-                "invalid value `{value}` for parameter `{name}`: expected {}",
-                param.kind.description()
-            ));
-        }
         if value.len() > PARAM_BYTES_MAX {
             return Some(format!("the value of parameter `{name}` exceeds {PARAM_BYTES_MAX} bytes"));
+        }
+        if let Some(expected) = param.mismatch(value) {
+            return Some(format!("invalid value `{value}` for parameter `{name}`: expected {expected}"));
         }
     }
     let missing = params.iter().find(|param| param.default.is_none() && !values.contains_key(&param.name))?;
@@ -98,31 +177,22 @@ pub fn params_error(params: &[Param], values: &Values) -> Option<String> {
 impl ParamKind {
     fn description(self) -> &'static str {
         match self {
-            ParamKind::Text => "a string",
+            ParamKind::Text | ParamKind::Choice => "a string",
             ParamKind::Integer => "an integer",
             ParamKind::Bool => "`true` or `false`",
             ParamKind::Date => "a date such as `2026-01-31`",
+            ParamKind::Float => "a number such as `0.5`",
+            ParamKind::List => r#"a JSON array such as `["de", "fr"]`"#,
+            ParamKind::Timestamp => "a timestamp with a UTC offset, such as `2026-01-31T02:00:00Z`",
         }
     }
 }
 
-fn is_date(text: &str) -> bool {
-    let mut parts = text.splitn(3, '-');
-    let mut number = |digits: usize| {
-        let part = parts.next()?;
-        let plain = part.len() == digits && part.bytes().all(|byte| byte.is_ascii_digit());
-        if plain { part.parse::<u32>().ok() } else { None }
-    };
-    let (Some(year), Some(month), Some(day)) = (number(4), number(2), number(2)) else { return false };
-    let leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    let days = match month {
-        2 if leap => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        1..=12 => 31,
-        _ => 0,
-    };
-    (1..=days).contains(&day)
+/// Accepts only RFC 3339. `jiff` alone also accepts other forms of ISO 8601, and annotations with free text.
+fn is_timestamp(text: &str) -> bool {
+    let shape = text.replace(|c: char| c.is_ascii_digit(), "0");
+    let offset = shape.strip_prefix("0000-00-00T00:00:00").map(|rest| rest.trim_start_matches(['.', '0']));
+    matches!(offset, Some("Z" | "+00:00" | "-00:00")) && text.parse::<jiff::Timestamp>().is_ok()
 }
 
 #[cfg(test)]
@@ -136,6 +206,11 @@ mod tests {
             (ParamKind::Bool, "true", "yes"),
             (ParamKind::Date, "2024-02-29", "2025-02-29"),
             (ParamKind::Date, "2026-01-31", "2026-1-31"),
+            (ParamKind::Float, "-1e-3", "NaN"),
+            (ParamKind::List, r#"["a b", 1, {"c": 2}]"#, "a,b"),
+            (ParamKind::List, "[]", r#"["\u0000"]"#),
+            (ParamKind::Timestamp, "2026-01-31T02:00:00.5+01:00", "2026-01-31T02:00:00"),
+            (ParamKind::Timestamp, "2026-01-31T02:00:00Z", "2026-01-31T02:00:00Z[a=b]"),
             (ParamKind::Text, "", "a\0"),
         ] {
             assert!(kind.accepts(good) && !kind.accepts(bad), "{kind:?}");

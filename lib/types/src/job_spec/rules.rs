@@ -12,18 +12,22 @@ use std::collections::BTreeSet;
 use std::fmt::{self, Display};
 
 use super::limits::{self, Bounds};
+use super::metadata::{LABEL_RULE, is_label};
 use super::template::{Template, Variable};
 use super::upload::is_name_of;
 use super::{
-    AFTER_MAX, CHANNELS_MAX, Data, Events, JobKind, JobSpec, JoinPolicy, NotificationTrigger, Notify,
-    PARAM_BYTES_MAX, PARAMS_MAX, PATTERN_BYTES_MAX, PATTERNS_MAX, Param, Pattern, Schedule, TASKS_MAX,
-    UpstreamJobs, UpstreamResult,
+    AFTER_MAX, CHANNELS_MAX, Data, Events, JobKind, JobSpec, JoinPolicy, Metadata, NotificationTrigger,
+    Notify, PARAM_BYTES_MAX, PARAMS_MAX, PATTERN_BYTES_MAX, PATTERNS_MAX, Param, ParamKind, Pattern,
+    Schedule, TASKS_MAX, UpstreamJobs, UpstreamResult,
 };
 use crate::name::{NAME_MAX, NameKind};
 use crate::time::Millis;
 
 /// The maximum length of a time zone name, in bytes.
 const ZONE_BYTES_MAX: usize = 64;
+const DESCRIPTION_BYTES_MAX: usize = 4_096;
+const OWNER_BYTES_MAX: usize = 256;
+const LABELS_MAX: usize = 32;
 
 /// A rule that a spec breaks.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -69,6 +73,7 @@ impl JobSpec {
             kind,
             tenant,
             name,
+            metadata,
             priority,
             schedule,
             tasks,
@@ -88,6 +93,7 @@ impl JobSpec {
         ensure("kind", *kind == JobKind::Job, "only `Job` is supported")?;
         valid_name("tenant", tenant, NameKind::Object)?;
         valid_name("name", name, NameKind::Object)?;
+        check_metadata(metadata)?;
         in_range("priority", Some(*priority), limits::PRIORITY)?;
         in_range("max_active_runs", *max_active_runs, limits::ACTIVE_RUNS)?;
         duration("timeout", *timeout, limits::TIMEOUT)?;
@@ -137,11 +143,27 @@ pub fn check_channels(channels: &[Notify]) -> Result<(), Violation> {
     distinct("notify", channels.iter().map(|notify| &notify.channel))
 }
 
+fn check_metadata(Metadata { description, owner, labels }: &Metadata) -> Checked {
+    at_most("description", description.len(), DESCRIPTION_BYTES_MAX)?;
+    at_most("owner", owner.len(), OWNER_BYTES_MAX)?;
+    at_most("labels", labels.len(), LABELS_MAX)?;
+    let invalid = labels.iter().flat_map(|(key, value)| [key, value]).find(|text| !is_label(text));
+    no_error(
+        "labels",
+        invalid.map(|text| format!("invalid key or value `{text:.64}`: expected {LABEL_RULE}")),
+    )
+}
+
 fn check_schedule(Schedule { when, overlap: _, catch_up, jitter, count }: &Schedule) -> Checked {
     ensure("schedule", !when.patterns.is_empty(), "does not specify any times")?;
     for (field, patterns) in [("schedule", &when.patterns), ("schedule.except", &when.except)] {
         at_most(field, patterns.len(), PATTERNS_MAX)?;
         patterns.iter().try_for_each(|pattern| check_pattern(field, pattern))?;
+    }
+    if let Some(rule) = &when.business_days {
+        let field = "schedule.business_days";
+        rule.calendar.iter().try_for_each(|name| valid_name(field, name, NameKind::Object))?;
+        no_error(field, rule.validation_error())?;
     }
     at_most("schedule.timezone", when.timezone.len(), ZONE_BYTES_MAX)?;
     in_range("schedule.not_before", when.not_before.map(|at| at.0), limits::TIME)?;
@@ -180,9 +202,10 @@ fn check_upstream_jobs(after: &UpstreamJobs) -> Checked {
 fn check_params(params: &[Param], starts_automatically: bool) -> Checked {
     at_most("params", params.len(), PARAMS_MAX)?;
     for param in params {
-        let Param { name, kind, default, description } = param;
+        let Param { name, kind, default, description, options } = param;
         valid_name("params", name, NameKind::Object)?;
         at_most(format_args!("params.{name}.description"), description.len(), PARAM_BYTES_MAX)?;
+        check_options(&format!("params.{name}.options"), *kind, options)?;
         let field = format!("params.{name}.default");
         let Some(default) = default else {
             ensure(field, !starts_automatically, "is required because the job starts automatically")?;
@@ -192,15 +215,32 @@ fn check_params(params: &[Param], starts_automatically: bool) -> Checked {
         ensure(&field, !text.is_empty() || *param == Events::param(), "must not be empty")?;
         at_most(&field, text.len(), PARAM_BYTES_MAX)?;
         no_nul(&field, default)?;
-        let is_unavailable = |used: &&Variable| matches!(used, Variable::Param(_) | Variable::Output { .. });
+        let is_unavailable =
+            |used: &&Variable| used.param().is_some() || matches!(used, Variable::Output { .. });
         no_error(
             &field,
             default.variables().find(is_unavailable).map(|used| format!("cannot use `{used}`")),
         )?;
-        let has_type = default.variables().next().is_some() || kind.accepts(&text);
-        ensure(&field, has_type, format_args!("is not a valid value of type `{}`", kind.as_str()))?;
+        let error = match default.to_literal() {
+            Some(value) => param.mismatch(&value).map(|expected| format!("expected {expected}")),
+            None => matches!(kind, ParamKind::Choice | ParamKind::List)
+                .then(|| format!("the default of a {} cannot contain variables", kind.as_str())),
+        };
+        no_error(&field, error)?;
     }
     distinct("params", params.iter().map(|param| &param.name))
+}
+
+fn check_options(field: &str, kind: ParamKind, options: &[String]) -> Checked {
+    match kind {
+        ParamKind::Choice => ensure(field, !options.is_empty(), "is required for a choice")?,
+        ParamKind::List => {}
+        _ => ensure(field, options.is_empty(), "requires `type: choice` or `type: list`")?,
+    }
+    at_most(field, options.iter().map(String::len).sum(), PARAM_BYTES_MAX)?;
+    let are_valid = options.iter().all(|option| !option.is_empty() && !option.contains('\0'));
+    ensure(field, are_valid, "values must not be empty or contain a NUL byte")?;
+    distinct(field, options)
 }
 
 fn check_data(data: &Data) -> Checked {

@@ -1,8 +1,10 @@
 //! Schedules, their overlap and catch-up policies, and deadlines.
 
 use std::fmt;
+use std::sync::Arc;
 
-use crate::encoding::canonical::canonical;
+use crate::encoding::canonical::{Digested, canonical};
+use crate::time::business::{BusinessCalendar, BusinessDays};
 use crate::time::{Millis, Timestamp};
 
 /// The maximum number of patterns, and of exceptions, per schedule.
@@ -48,9 +50,19 @@ pub struct Recurrence {
     pub not_before: Option<Timestamp>,
     /// The latest time at which the job may fire, inclusive.
     pub not_after: Option<Timestamp>,
+    /// Applies to the times that remain after `except`.
+    pub business_days: Option<Arc<BusinessDays>>,
 }
 
-canonical!(Recurrence { 1: patterns, 2: except, 3: timezone, 4: dst, 5: not_before, 6: not_after });
+canonical!(Recurrence {
+    1: patterns,
+    2: except,
+    3: timezone,
+    4: dst,
+    5: not_before,
+    6: not_after,
+    7: business_days,
+});
 
 /// An expression that denotes a set of times.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -156,7 +168,13 @@ impl Recurrence {
             dst: Dst::default(),
             not_before: None,
             not_after: None,
+            business_days: None,
         }
+    }
+
+    /// Returns the name of the business calendar that the times depend on.
+    pub fn calendar(&self) -> Option<&str> {
+        self.business_days.as_ref()?.calendar.as_deref()
     }
 }
 
@@ -197,6 +215,9 @@ impl fmt::Display for Recurrence {
         }
         if !self.timezone.is_empty() {
             write!(f, " in {}", self.timezone)?;
+        }
+        if let Some(rule) = &self.business_days {
+            write!(f, ", {rule}")?;
         }
         if let Some(time) = self.not_before {
             write!(f, ", not before {}", time.rfc3339())?;
@@ -266,6 +287,8 @@ pub trait Calendar {
 pub struct ScheduleOwner<'a> {
     pub tenant: &'a str,
     pub job: &'a str,
+    /// The tenant's definition of [`Recurrence::calendar`]. `None` means the default calendar.
+    pub calendar: Option<&'a Digested<BusinessCalendar>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,6 +8,7 @@ use berth_transfer_spec::connection::fields;
 use super::CONNECTION_PREFIX;
 use crate::encoding::canonical::canonical;
 use crate::name::{NameKind, is_secret_name};
+use crate::time::date_math::DateExpression;
 use crate::time::window::format;
 
 /// A parsed template. `$${` escapes a literal `${`.
@@ -41,6 +42,8 @@ pub enum Variable {
     /// `run.date`: the calendar day of the logical date in the schedule's time zone, or in UTC if it has
     /// none.
     RunDate,
+    /// `run.date` or `run.logical_date` with offsets, truncation or a format.
+    Date(DateExpression),
     /// `window.start`: the inclusive start of the run's window, as RFC 3339 in UTC.
     WindowStart,
     /// `window.end`: the exclusive end of the run's window.
@@ -55,12 +58,16 @@ pub enum Variable {
     TaskCount,
     /// `task.value`: the element of `count` at the task's index.
     TaskValue,
+    /// `task.value.PATH`: a field of `task.value`, which must be a JSON object.
+    TaskField(String),
     /// `attempt`: the attempt number, starting at 1.
     Attempt,
     /// `node.name`: the name of the node that runs the attempt.
     NodeName,
     /// `params.NAME`: a job parameter.
     Param(String),
+    /// `params.NAME[*]`: each item of a list parameter. See [`Element::Each`].
+    ParamItems(String),
     /// `secrets.NAME`: a tenant secret. Its value is sent only to the node that runs the task.
     Secret(String),
     /// `connections.NAME.FIELD`: a part of a tenant's connection. It is treated as a secret.
@@ -89,6 +96,9 @@ canonical!(enum Variable {
     40: WindowStart,
     41: WindowEnd,
     42: Window(format),
+    150: Date(expression),
+    151: TaskField(path),
+    152: ParamItems(name),
 });
 
 /// Selects values from an output.
@@ -101,9 +111,11 @@ pub enum Element {
     At(u32),
     /// Like `At`, with the reading task's own index.
     OwnIndex,
+    /// `[*]`: all values, as separate arguments in a command, and as separate lines in `env` or a file.
+    Each,
 }
 
-canonical!(enum Element { 1: All, 2: At(place), 3: OwnIndex });
+canonical!(enum Element { 1: All, 2: At(place), 3: OwnIndex, 150: Each });
 
 /// The variables that take no argument, in the order used in error messages.
 pub const PLAIN_VARIABLES: [(&str, Variable); 14] = [
@@ -174,6 +186,11 @@ impl Template {
         Template(vec![Piece::Text(text.into())])
     }
 
+    /// Returns the text if the template has no variables.
+    pub fn to_literal(&self) -> Option<String> {
+        self.0.iter().map(Piece::text).collect()
+    }
+
     /// Returns the length of the literal text in bytes.
     pub fn plain_len(&self) -> usize {
         let plain = |piece: &Piece| match piece {
@@ -185,6 +202,16 @@ impl Template {
 
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(|piece| piece.text() == Some(""))
+    }
+
+    /// Returns the first `[*]` variable, with the parts before and after it.
+    pub fn split_at_splat(&self) -> Option<(Template, &Variable, Template)> {
+        self.0.iter().enumerate().find_map(|(at, piece)| match piece {
+            Piece::Variable(list) if list.is_splat() => {
+                Some((Template(self.0[..at].to_vec()), list, Template(self.0[at + 1..].to_vec())))
+            }
+            Piece::Variable(_) | Piece::Text(_) => None,
+        })
     }
 
     pub fn has_secret(&self) -> bool {
@@ -238,7 +265,25 @@ impl Variable {
 
     /// Returns whether the value is supplied by a user or a task, and can therefore be any text.
     pub fn is_data(&self) -> bool {
-        matches!(self, Variable::Param(_) | Variable::Output { .. } | Variable::TaskValue)
+        self.param().is_some() || self.is_task_value() || matches!(self, Variable::Output { .. })
+    }
+
+    /// Returns the name of the parameter that the value comes from.
+    pub fn param(&self) -> Option<&str> {
+        match self {
+            Variable::Param(name) | Variable::ParamItems(name) => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Returns whether this is `task.value` or one of its fields.
+    pub fn is_task_value(&self) -> bool {
+        matches!(self, Variable::TaskValue | Variable::TaskField(_))
+    }
+
+    /// Returns whether the variable ends in `[*]`.
+    pub fn is_splat(&self) -> bool {
+        matches!(self, Variable::ParamItems(_) | Variable::Output { element: Element::Each, .. })
     }
 
     /// Returns the name of the tenant's secret that the value comes from.
@@ -266,6 +311,12 @@ impl Variable {
         let word = |text: &str| {
             !text.is_empty() && text.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-')
         };
+        if let Some(expression) = DateExpression::parse(name) {
+            return expression.ok().map(Variable::Date);
+        }
+        if let Some(path) = name.strip_prefix("task.value.") {
+            return path.split('.').all(word).then(|| Variable::TaskField(path.to_owned()));
+        }
         if let Some(text) = name.strip_prefix("window:") {
             return format::is_valid(text).then(|| Variable::Window(text.to_owned()));
         }
@@ -278,11 +329,15 @@ impl Variable {
             return is_valid.then(|| Variable::Connection { name: name.to_owned(), field: field.to_owned() });
         }
         if let Some(param) = name.strip_prefix("params.") {
-            return word(param).then(|| Variable::Param(param.to_owned()));
+            return match param.strip_suffix("[*]") {
+                Some(list) => word(list).then(|| Variable::ParamItems(list.to_owned())),
+                None => word(param).then(|| Variable::Param(param.to_owned())),
+            };
         }
         let (task, key) = name.strip_prefix("tasks.")?.split_once(".outputs.")?;
         let (key, element) = match key.strip_suffix(']').and_then(|key| key.split_once('[')) {
             Some((key, "index")) => (key, Element::OwnIndex),
+            Some((key, "*")) => (key, Element::Each),
             Some((key, index)) => (key, Element::At(index.parse().ok()?)),
             None => (key, Element::All),
         };
@@ -314,9 +369,15 @@ impl fmt::Display for Variable {
             Variable::Output { task, key, element: Element::At(index) } => {
                 write!(f, "tasks.{task}.outputs.{key}[{index}]")
             }
+            Variable::Output { task, key, element: Element::Each } => {
+                write!(f, "tasks.{task}.outputs.{key}[*]")
+            }
             Variable::Output { task, key, .. } => write!(f, "tasks.{task}.outputs.{key}[index]"),
             Variable::Window(format) => write!(f, "window:{format}"),
             Variable::Param(name) => write!(f, "params.{name}"),
+            Variable::ParamItems(name) => write!(f, "params.{name}[*]"),
+            Variable::TaskField(path) => write!(f, "task.value.{path}"),
+            Variable::Date(expression) => expression.fmt(f),
             Variable::Secret(name) => write!(f, "secrets.{name}"),
             Variable::Connection { name, field } => write!(f, "connections.{name}.{field}"),
             plain => {
@@ -341,6 +402,8 @@ mod tests {
             "${tasks.a.outputs.b[3]}",
             "x${secrets.db/password}",
             "${connections.crm.url}",
+            "${params.a[*]}${tasks.a.outputs.b[*]}${task.value.a.b}",
+            "${run.date-1M/M+2d:%Y/%m}${run.logical_date/h}",
         ] {
             assert_eq!(Template::parse(text).unwrap().to_string(), text);
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::encoding::canonical::canonical;
-use crate::id::{DatasetHandle, JobHandle, RunHandle, RunId, StepHandle};
+use crate::id::{DatasetHandle, JobHandle, RunHandle, RunId, StepHandle, TenantHandle};
 use crate::model::{RevisionId, RootCause, Window};
 use crate::time::Timestamp;
 
@@ -24,6 +24,8 @@ pub enum WorkItem {
     Request(Arc<DownstreamRequest>),
     /// Retries a finished run because its upstream run was retried.
     Retry(RunHandle),
+    /// Discards the next scheduled times of the jobs that use a changed calendar, beginning with the job `from`.
+    Reschedule { tenant: TenantHandle, calendar: Arc<String>, from: JobHandle },
     /// Creates a run for a job's due trigger events.
     EventQueue(JobHandle),
     /// Links a dataset's inputs to their current producers.
@@ -71,6 +73,7 @@ canonical!(enum WorkItem {
     15: Link(dataset),
     16: Recheck { 1: from, 2: until },
     17: WakeRuns { 1: job, 2: date, 3: from, 4: until },
+    150: Reschedule { 1: tenant, 2: calendar, 3: from },
 });
 
 impl WorkItem {

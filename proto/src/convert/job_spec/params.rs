@@ -13,6 +13,7 @@ pub(super) fn from_proto(param: v1::Param) -> Result<Param, Error> {
         kind: ParamKind::from_proto(param.kind, "kind")?,
         default: param.default_value.map(|text| parse_template(&text, "default_value")).transpose()?,
         description: param.description,
+        options: param.options,
     })
 }
 
@@ -22,5 +23,6 @@ pub(super) fn to_proto(param: &Param) -> v1::Param {
         kind: param.kind.to_proto(),
         default_value: param.default.as_ref().map(Template::to_string),
         description: param.description.clone(),
+        options: param.options.clone(),
     }
 }

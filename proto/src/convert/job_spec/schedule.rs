@@ -1,9 +1,12 @@
 //! Conversions of schedules.
 
+use std::sync::Arc;
+
 use berth_types::job_spec::{CatchUp, Dst, Missed, Overlap, Pattern, Recurrence, Schedule};
+use berth_types::time::business::{BusinessDays, Roll};
 use berth_types::time::{Millis, Timestamp};
 
-use crate::convert::field::{convert_each, required};
+use crate::convert::field::{convert_each, parse_keyword, required};
 use crate::convert::{Error, ProtoEnum};
 use crate::v1;
 
@@ -34,7 +37,13 @@ fn when(when: v1::When) -> Result<Recurrence, Error> {
         dst: Dst::from_proto(when.dst, "dst")?,
         not_before: when.not_before_ms.map(Timestamp),
         not_after: when.not_after_ms.map(Timestamp),
+        business_days: when.business_days.map(business_days).transpose()?.map(Arc::new),
     })
+}
+
+fn business_days(rule: v1::BusinessDays) -> Result<BusinessDays, Error> {
+    let roll = parse_keyword(&rule.roll, &Roll::ALL, Roll::as_str, "business_days.roll")?.unwrap_or_default();
+    Ok(BusinessDays { calendar: rule.calendar, of_month: rule.of_month, roll })
 }
 
 fn pattern(pattern: v1::Pattern) -> Result<Pattern, Error> {
@@ -50,7 +59,7 @@ fn pattern(pattern: v1::Pattern) -> Result<Pattern, Error> {
 }
 
 pub fn to_proto(schedule: &Schedule) -> v1::Schedule {
-    let Recurrence { patterns, except, timezone, dst, not_before, not_after } = &schedule.when;
+    let Recurrence { patterns, except, timezone, dst, not_before, not_after, business_days } = &schedule.when;
     v1::Schedule {
         overlap: schedule.overlap.to_proto(),
         when: Some(v1::When {
@@ -60,6 +69,11 @@ pub fn to_proto(schedule: &Schedule) -> v1::Schedule {
             dst: dst.to_proto(),
             not_before_ms: not_before.map(|at| at.0),
             not_after_ms: not_after.map(|at| at.0),
+            business_days: business_days.as_ref().map(|rule| v1::BusinessDays {
+                calendar: rule.calendar.clone(),
+                of_month: rule.of_month.clone(),
+                roll: rule.roll.as_str().to_owned(),
+            }),
         }),
         catch_up: Some(v1::CatchUp {
             missed: schedule.catch_up.missed.to_proto(),

@@ -88,6 +88,7 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         count: Some(match &task.count {
             Count::Single => v1::task_spec::Count::Single(v1::Single {}),
             Count::Fixed(count) => v1::task_spec::Count::Fixed(*count),
+            Count::Param(name) => v1::task_spec::Count::CountParam(name.clone()),
             Count::Each(values) => v1::task_spec::Count::Each(v1::Values { values: values.clone() }),
             Count::LengthOf { task, key } => {
                 v1::task_spec::Count::LengthOf(v1::LengthOf { task: u32::from(*task), key: key.clone() })
@@ -161,6 +162,7 @@ fn count_from_proto(count: v1::task_spec::Count) -> Result<Count, Error> {
     Ok(match count {
         v1::task_spec::Count::Single(v1::Single {}) => Count::Single,
         v1::task_spec::Count::Fixed(count) => Count::Fixed(count),
+        v1::task_spec::Count::CountParam(name) => Count::Param(name),
         v1::task_spec::Count::Each(v1::Values { values }) => Count::Each(values),
         v1::task_spec::Count::LengthOf(v1::LengthOf { task, key }) => {
             Count::LengthOf { task: narrow(task, u16::MAX.into(), "length_of.task")?, key }

@@ -10,7 +10,7 @@ use berth_state::apply::backfill::LOGICAL_DATES_MAX;
 use berth_state::outcomes::DateStatus;
 use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, RequestId};
-use berth_types::job_spec::{ScheduleOwner, UpstreamResult};
+use berth_types::job_spec::UpstreamResult;
 use berth_types::name::pluralize;
 use berth_types::time::{Millis, Timestamp};
 use tonic::Status;
@@ -97,8 +97,8 @@ fn dates_in_range(
     let (mut schedules, mut budget) = (Vec::new(), SearchBudget::default());
     for source in state.scheduled_sources(job) {
         let source = state.job(source);
-        let owner = ScheduleOwner { tenant: &state.tenant(source.tenant).name, job: &source.name };
         if let Some(schedule) = &state.spec(source.spec).schedule {
+            let owner = state.schedule_owner(source.tenant, &source.name, &schedule.when);
             let compiled = budget.compile(&schedule.when, owner);
             schedules.push(
                 compiled.ok_or_else(|| invalid("job", "a schedule is invalid or has too many exceptions"))?,
@@ -153,7 +153,7 @@ fn too_many_dates() -> Status {
 
 #[cfg(test)]
 mod tests {
-    use berth_types::job_spec::{Pattern, Recurrence};
+    use berth_types::job_spec::{Pattern, Recurrence, ScheduleOwner};
 
     use super::*;
 
@@ -163,7 +163,8 @@ mod tests {
     fn common_hours(periods: &[u64]) -> Vec<u64> {
         let compile = |period| {
             let when = Recurrence::new(Pattern::Cron(format!("0 */{period} * * *")));
-            CompiledSchedule::new(&when, ScheduleOwner { tenant: "acme", job: "load" }).unwrap()
+            CompiledSchedule::new(&when, ScheduleOwner { tenant: "acme", job: "load", calendar: None })
+                .unwrap()
         };
         let schedules: Vec<_> = periods.iter().map(compile).collect();
         let times = common_times(

@@ -5,8 +5,10 @@ use std::collections::BinaryHeap;
 use berth_proto::v1;
 use berth_state::State;
 use berth_types::id::{JobHandle, TenantHandle};
+use berth_types::job_spec::{ParseSelectorError, Selector};
+use tonic::Status;
 
-use crate::api::{pagination, render};
+use crate::api::{error_status, pagination, render};
 use crate::auth::Scope;
 
 /// Maximum number of runs returned with each job.
@@ -17,6 +19,7 @@ pub(in crate::api) fn list(
     state: &State,
     scope: &Scope,
     request: &v1::ListJobsRequest,
+    selector: Option<&Selector>,
 ) -> (Vec<v1::JobView>, String) {
     let (tenant, job) = request.page_token.split_once('/').unwrap_or_default();
     let tenants =
@@ -25,7 +28,9 @@ pub(in crate::api) fn list(
         tenants.flat_map(|(name, owner)| jobs_of(state, *owner, if name == tenant { job } else { "" }));
     let jobs = jobs.filter(|handle| {
         let job = state.job(*handle);
-        job.name.contains(&request.name_contains) && (!request.failing_only || job.failing.is_some())
+        job.name.contains(&request.name_contains)
+            && (!request.failing_only || job.failing.is_some())
+            && is_selected(state, selector, *handle)
     });
     let size = pagination::size(request.page_size);
     let view = |job: &JobHandle| render::job(state, *job, request.runs.clamp(1, RUNS_MAX) as usize, false);
@@ -39,6 +44,22 @@ pub(in crate::api) fn list(
         let job = state.job(*handle);
         format!("{}/{}", state.tenant(job.tenant).name, job.name)
     })
+}
+
+/// Parses the `selector` field of a request, if it is set.
+pub(in crate::api) fn parse_selector(text: &str) -> Result<Option<Selector>, Status> {
+    let selector = (!text.is_empty()).then(|| text.parse()).transpose();
+    selector.map_err(|error: ParseSelectorError| {
+        error_status(v1::ErrorCode::Invalid, format!("invalid selector: {error}"))
+    })
+}
+
+/// Returns whether a job's current labels match the selector, if there is one.
+pub(in crate::api) fn is_selected(state: &State, selector: Option<&Selector>, job: JobHandle) -> bool {
+    let Some(selector) = selector else { return true };
+    let spec = state.spec(state.job(job).spec);
+    // A poller has no labels, so a negated requirement would select it without the job that it belongs to.
+    selector.matches(&spec.metadata.labels) && !(spec.tasks.len() == 1 && spec.is_poller())
 }
 
 /// Returns a tenant's jobs in name order, starting at `first`.

@@ -4,7 +4,7 @@ use berth_proto::convert::job_spec;
 use berth_proto::v1;
 use berth_state::State;
 use berth_types::id::{JobHandle, RunId};
-use berth_types::job_spec::{ScheduleOwner, UpstreamJobs};
+use berth_types::job_spec::UpstreamJobs;
 use berth_types::model::{OutcomeKind, RunState};
 use berth_types::time::Timestamp;
 
@@ -23,6 +23,9 @@ pub(in crate::api) fn job(state: &State, handle: JobHandle, runs: usize, with_sp
     v1::JobView {
         tenant: state.tenant(job.tenant).name.clone(),
         name: job.name.clone(),
+        description: spec.metadata.description.clone(),
+        owner: spec.metadata.owner.clone(),
+        labels: spec.metadata.labels.clone(),
         version: job.version,
         enabled: job.enabled,
         kind: spec.kind.to_proto(),
@@ -54,10 +57,10 @@ pub(in crate::api) fn job(state: &State, handle: JobHandle, runs: usize, with_sp
 /// Returns a job's next scheduled times, or none if it is paused or stopped.
 pub(in crate::api) fn next_scheduled_times(state: &State, handle: JobHandle) -> Vec<u64> {
     let job = state.job(handle);
-    let owner = ScheduleOwner { tenant: &state.tenant(job.tenant).name, job: &job.name };
     let (Some(cursor), Some(schedule)) = (job.cursor, &state.spec(job.spec).schedule) else {
         return Vec::new();
     };
+    let owner = state.schedule_owner(job.tenant, &job.name, &schedule.when);
     let Ok(plan) = CompiledSchedule::new(&schedule.when, owner) else { return Vec::new() };
     let next = |after| plan.next_after(after).map(|next| next.at);
     let left = cursor.remaining.map_or(NEXT_SHOWN, |left| NEXT_SHOWN.min(left as usize));
@@ -68,6 +71,7 @@ fn latest_runs(state: &State, job: JobHandle, limit: usize) -> Vec<v1::RunView> 
     let filter = RunFilter {
         scope: &Scope::Everything,
         job: Some(job),
+        selector: None,
         statuses: Vec::new(),
         since: Timestamp(0),
         until: Timestamp::MAX,

@@ -196,7 +196,7 @@ fn known_size(step: &Step, count: &Count) -> Option<u32> {
         Count::Single => Some(1),
         Count::Fixed(size) => Some(*size),
         Count::Each(values) => u32::try_from(values.len()).ok(),
-        Count::LengthOf { .. } => None,
+        Count::LengthOf { .. } | Count::Param(_) => None,
     }
 }
 

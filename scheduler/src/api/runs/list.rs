@@ -9,11 +9,13 @@ use std::fmt;
 use berth_proto::v1::{ErrorCode, RunStatus};
 use berth_state::State;
 use berth_types::id::{IdPrefix, JobHandle, RunHandle, RunId};
+use berth_types::job_spec::Selector;
 use berth_types::model::RunState;
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 use tonic::Status;
 
+use crate::api::jobs::list::is_selected;
 use crate::api::{can_see_job, error_status, invalid};
 use crate::auth::Scope;
 
@@ -38,6 +40,7 @@ impl FoundRun {
 pub(in crate::api) struct RunFilter<'a> {
     pub(in crate::api) scope: &'a Scope,
     pub(in crate::api) job: Option<JobHandle>,
+    pub(in crate::api) selector: Option<Selector>,
     /// An empty list matches all statuses.
     pub(in crate::api) statuses: Vec<RunStatus>,
     /// Excludes runs that finished before this time.
@@ -47,6 +50,10 @@ pub(in crate::api) struct RunFilter<'a> {
 }
 
 impl RunFilter<'_> {
+    fn includes_job(&self, state: &State, job: JobHandle) -> bool {
+        can_see_job(self.scope, state, job) && is_selected(state, self.selector.as_ref(), job)
+    }
+
     fn matches(&self, status: RunStatus, ended: Option<Timestamp>) -> bool {
         ended.is_none_or(|ended| ended >= self.since)
             && (self.statuses.is_empty() || self.statuses.contains(&status))
@@ -143,7 +150,7 @@ fn detailed<'a>(
             RunState::Active | RunState::Cancelling { .. } => (RunStatus::Running, None),
             RunState::Ended { reason, at } => (status_of_result(reason), Some(*at)),
         };
-        filter.matches(status, ended) && can_see_job(filter.scope, state, run.job)
+        filter.matches(status, ended) && filter.includes_job(state, run.job)
     });
     runs.map(|(handle, run)| (handle, run.created)).filter(|(_, created)| *created <= filter.until)
 }
@@ -166,7 +173,7 @@ fn summaries<'a>(
     all.filter(|(created, _)| *created <= filter.until).filter(|(_, id)| {
         let summary = state.tables().summaries.get(id).expect("an indexed summary exists");
         filter.matches(status_of_result(&summary.reason), Some(summary.ended))
-            && can_see_job(filter.scope, state, summary.job)
+            && filter.includes_job(state, summary.job)
     })
 }
 

@@ -8,7 +8,7 @@ use berth_types::code::Code;
 use berth_types::command::ResolvedData;
 use berth_types::command::reply::Rejection;
 use berth_types::id::DatasetHandle;
-use berth_types::job_spec::{Input, JobSpec, ScheduleOwner};
+use berth_types::job_spec::{Input, JobSpec};
 
 use super::violation;
 
@@ -124,9 +124,9 @@ fn events_with_windows(spec: &JobSpec) -> Option<FieldViolation> {
 /// twice.
 fn schedule_mismatch(state: &State, spec: &JobSpec) -> Option<FieldViolation> {
     const SAMPLES: usize = 40;
-    let (mut budget, owner) =
-        (SearchBudget::default(), ScheduleOwner { tenant: &spec.tenant, job: &spec.name });
-    let plan = budget.compile(&spec.schedule.as_ref()?.when, owner)?;
+    let (mut budget, when) = (SearchBudget::default(), &spec.schedule.as_ref()?.when);
+    let plan =
+        budget.compile(when, state.schedule_owner(state.tenant_named(&spec.tenant)?, &spec.name, when))?;
     let (grid, first) = (state.grid(dataset_of(state, spec)?), budget.next_after(&plan, state.time()));
     let times = std::iter::successors(first, |at| budget.next_after(&plan, *at)).take(SAMPLES);
     let numbers: Vec<u32> = times.map(|at| grid.before(at)).collect();

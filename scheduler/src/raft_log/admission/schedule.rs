@@ -3,27 +3,58 @@
 
 use berth_calendar::{CompiledSchedule, Part, ScheduleDiagnostic, warnings};
 use berth_proto::v1::{FieldViolation, Severity};
+use berth_state::State;
 use berth_types::code::Code;
+use berth_types::id::TenantHandle;
 use berth_types::job_spec::{JobSpec, Pattern, Recurrence, ScheduleOwner};
 use berth_types::time::Timestamp;
 
 use super::violation;
 
+const BUSINESS_DAYS: &str = "schedule.business_days";
+
 /// Returns the errors that make the schedule invalid.
 pub(super) fn errors(spec: &JobSpec) -> Vec<FieldViolation> {
-    spec.schedule.as_ref().and_then(|schedule| plan(spec, &schedule.when).err()).unwrap_or_default()
+    // Whether a schedule is valid does not depend on its business calendar.
+    let owner = ScheduleOwner { tenant: &spec.tenant, job: &spec.name, calendar: None };
+    spec.schedule.as_ref().and_then(|schedule| plan(owner, &schedule.when).err()).unwrap_or_default()
 }
 
 /// Returns the errors of an invalid schedule, or warnings about a valid one that is probably unintended.
-pub(super) fn lint(spec: &JobSpec, now: Timestamp) -> Vec<FieldViolation> {
+pub(super) fn lint(
+    state: &State,
+    tenant: TenantHandle,
+    spec: &JobSpec,
+    now: Timestamp,
+) -> Vec<FieldViolation> {
     let Some(schedule) = &spec.schedule else { return Vec::new() };
-    let plan = match plan(spec, &schedule.when) {
+    if let Err(error) = state.check_calendar(tenant, spec) {
+        let help = "create it with `berth calendar set`";
+        return vec![violation(
+            BUSINESS_DAYS.into(),
+            Code::NotVisible,
+            error.to_string(),
+            help,
+            Severity::Error,
+        )];
+    }
+    let plan = match plan(state.schedule_owner(tenant, &spec.name, &schedule.when), &schedule.when) {
         Ok(plan) => plan,
         Err(errors) => return errors,
     };
     let warn = |diagnostic| to_violation(&schedule.when, diagnostic, Severity::Warning);
     let mut violations: Vec<FieldViolation> = warnings(&schedule.when).into_iter().map(warn).collect();
-    if plan.next_after(Timestamp(0)).is_some() && plan.next_after(now).is_none() {
+    if schedule.when.business_days.is_some() && plan.next_after(now).is_none() {
+        let message = "no future scheduled time is on a selected business day".to_owned();
+        let help = "schedule the job for every day, or set `roll` to move its runs";
+        violations.push(violation(
+            BUSINESS_DAYS.into(),
+            Code::ScheduleRange,
+            message,
+            help,
+            Severity::Warning,
+        ));
+    } else if plan.next_after(Timestamp(0)).is_some() && plan.next_after(now).is_none() {
         let message =
             "all scheduled times are in the past, so the job will not start automatically".to_owned();
         let help = "specify a later time";
@@ -32,10 +63,9 @@ pub(super) fn lint(spec: &JobSpec, now: Timestamp) -> Vec<FieldViolation> {
     violations
 }
 
-fn plan(spec: &JobSpec, when: &Recurrence) -> Result<CompiledSchedule, Vec<FieldViolation>> {
+fn plan(owner: ScheduleOwner<'_>, when: &Recurrence) -> Result<CompiledSchedule, Vec<FieldViolation>> {
     let error = |diagnostic| to_violation(when, diagnostic, Severity::Error);
-    CompiledSchedule::new(when, ScheduleOwner { tenant: &spec.tenant, job: &spec.name })
-        .map_err(|diagnostics| diagnostics.into_iter().map(error).collect())
+    CompiledSchedule::new(when, owner).map_err(|diagnostics| diagnostics.into_iter().map(error).collect())
 }
 
 fn to_violation(

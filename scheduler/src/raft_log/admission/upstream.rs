@@ -5,7 +5,7 @@ use berth_proto::v1::{FieldViolation, Severity};
 use berth_state::State;
 use berth_types::code::Code;
 use berth_types::id::TenantHandle;
-use berth_types::job_spec::{JobSpec, JoinPolicy, ScheduleOwner, UpstreamResult};
+use berth_types::job_spec::{JobSpec, JoinPolicy, UpstreamResult};
 use berth_types::time::{Millis, Timestamp};
 
 use super::violation;
@@ -27,8 +27,8 @@ pub(super) fn warnings(
     let (mut plans, mut budget) = (Vec::new(), SearchBudget::default());
     for name in &after.jobs {
         let upstream = state.spec(state.job(state.job_named(tenant, name)?).spec);
-        let owner = ScheduleOwner { tenant: &spec.tenant, job: name };
-        plans.push(budget.compile(&upstream.schedule.as_ref()?.when, owner)?);
+        let when = &upstream.schedule.as_ref()?.when;
+        plans.push(budget.compile(when, state.schedule_owner(tenant, name, when))?);
     }
     if share_scheduled_time(&plans, now, &mut budget)? {
         return None;

@@ -52,6 +52,7 @@ impl Change<'_> {
             self.check_room_for_spec(tenant, spec)?;
             self.check_after(tenant, spec)?;
             self.check_upload(spec)?;
+            self.state.check_calendar(tenant, spec)?;
             self.check_volume_limit(tenant, spec)?;
             if (spec.schedule.is_some() || spec.after.is_some())
                 && let Some(error) = job_spec::params_error(&spec.params, &Values::new())
@@ -75,10 +76,10 @@ impl Change<'_> {
                 .as_ref()
                 .or_else(registered)
                 .expect("a request without a spec was checked to name an existing job");
-            self.check_queue_limit(tenant, spec)?;
             if let Some(error) = job_spec::params_error(&spec.params, &submit.params) {
                 return Err(Rejection::Invalid(error));
             }
+            self.check_queue_limit(tenant, spec, &submit.params)?;
         }
         if existing.is_some_and(|job| self.state.job(job).superseded.len() >= SUPERSEDED_MAX) {
             let message = "replaced schedules that still have pending runs".into();

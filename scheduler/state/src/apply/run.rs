@@ -6,6 +6,7 @@
 mod admit;
 mod kill;
 mod outcome;
+mod params;
 mod retry;
 mod step;
 mod stop;

@@ -2,11 +2,13 @@
 
 mod checks;
 
+use std::collections::BTreeMap;
+
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{TenantInTree, TenantSpec};
 use berth_types::id::TenantHandle;
-use berth_types::job_spec::{Count, JobSpec};
+use berth_types::job_spec::{Count, JobSpec, Values};
 use berth_types::model::{DEFAULT_TENANT, Tenant, TenantPolicy};
 
 use super::Change;
@@ -113,8 +115,16 @@ impl Change<'_> {
         Ok(Reply::Done)
     }
 
-    /// Rejects a run whose initial tasks would exceed the queue limit of its tenant or of an ancestor.
-    pub(super) fn check_queue_limit(&self, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
+    /// Rejects a run whose initial tasks would exceed the queue limit of its tenant or of an ancestor, or whose
+    /// parameters give an array an invalid size.
+    pub(super) fn check_queue_limit(
+        &self,
+        tenant: TenantHandle,
+        spec: &JobSpec,
+        params: &Values,
+    ) -> Result<(), Rejection> {
+        let sizes = spec.count_params().map(|param| Ok((&param.name, param.array_size(Some(params))?)));
+        let sizes: BTreeMap<_, _> = sizes.collect::<Result<_, _>>().map_err(Rejection::Invalid)?;
         for (owner, _) in self.state.index.quotas.path(tenant) {
             let Tenant { name, policy: terms, .. } = self.state.tenant(owner);
             let Some(limit) = terms.queued_max.map(u64::from) else { continue };
@@ -123,6 +133,7 @@ impl Change<'_> {
                     Count::Single | Count::LengthOf { .. } => 1,
                     Count::Fixed(count) => u64::from(*count),
                     Count::Each(values) => values.len() as u64,
+                    Count::Param(name) => sizes.get(name).map_or(0, |size| u64::from(*size)),
                 });
             let (queued, more) = (self.state.queued_in_subtree(owner), first.sum::<u64>());
             if queued + more > limit {

@@ -2,6 +2,7 @@
 
 pub mod backfill;
 mod batch;
+mod calendar;
 mod downstream;
 mod event_queue;
 mod schedule;

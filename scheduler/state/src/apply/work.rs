@@ -64,6 +64,7 @@ impl Change<'_> {
             | WorkItem::Check(window) => self.serving.or_else(|| Some(state.dataset(window.dataset).tenant)),
             WorkItem::Start(window) => Some(state.dataset(window.dataset).tenant),
             WorkItem::Link(dataset) | WorkItem::StartQueued(dataset) => Some(state.dataset(dataset).tenant),
+            WorkItem::Reschedule { tenant, .. } => Some(tenant),
             WorkItem::Batch(id) => state.tables.batches.get(&id).map(|batch| batch.tenant),
         }
     }
@@ -118,6 +119,7 @@ impl Change<'_> {
             | WorkItem::SkipDownstream { .. }
             | WorkItem::Request(_)
             | WorkItem::Retry(_)
+            | WorkItem::Reschedule { .. }
             | WorkItem::EventQueue(_)
             | WorkItem::Link(_)
             | WorkItem::MarkReaders { .. } => false,
@@ -145,6 +147,7 @@ impl Change<'_> {
             WorkItem::SkipDownstream { logical_date, job } => self.skip_downstream_jobs(job, logical_date),
             WorkItem::Request(request) => self.create_downstream_run(&request),
             WorkItem::Retry(run) => self.retry_downstream(run),
+            WorkItem::Reschedule { tenant, calendar, from } => self.reschedule(tenant, calendar, from),
             WorkItem::EventQueue(job) => self.start_event_run(job),
             WorkItem::Link(dataset) => self.link(dataset),
             WorkItem::MarkReaders { window, from } => self.mark_readers(window, from),

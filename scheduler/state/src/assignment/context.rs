@@ -17,6 +17,8 @@ use crate::State;
 
 /// The work of looking up one variable, in the units of [`Budget::add_work`].
 const PIECE_WORK: usize = 16;
+/// The memory of an argument apart from its text.
+const ARGUMENT_BYTES: usize = 24;
 
 /// The records that supply an attempt's template variables.
 pub(super) struct LaunchContext<'a> {
@@ -287,8 +289,25 @@ impl<'a> LaunchContext<'a> {
         }
     }
 
+    /// Renders a command. An argument with a `[*]` variable is repeated for each of its values.
     fn render_all(&self, templates: &[Template]) -> Result<Vec<String>, Error> {
-        templates.iter().map(|template| self.render(template)).collect()
+        let mut arguments = Vec::new();
+        for template in templates {
+            let Some((prefix, list, suffix)) = template.split_at_splat() else {
+                arguments.push(self.render(template)?);
+                continue;
+            };
+            let (prefix, suffix) = (self.render(&prefix)?, self.render(&suffix)?);
+            for item in self.default_if_running(self.items(list))? {
+                let argument = format!("{prefix}{item}{suffix}");
+                if argument.len() > TEXT_BYTES_MAX {
+                    return Err(Error::TextTooLong);
+                }
+                self.budget.add_bytes(argument.len() + ARGUMENT_BYTES)?;
+                arguments.push(argument);
+            }
+        }
+        Ok(arguments)
     }
 
     pub(super) fn render(&self, template: &Template) -> Result<String, Error> {

@@ -357,7 +357,7 @@ fn rejects_oversized_argument() {
 fn job_with_param(default: &str, env: &[String]) -> JobSpec {
     let env = env.iter().enumerate().map(|(n, text)| (format!("X{n}"), Template::parse(text).unwrap()));
     let default = Some(Template::parse(default).unwrap());
-    let param = Param { name: "p".into(), kind: ParamKind::Text, default, description: String::new() };
+    let param = Param { name: "p".into(), kind: ParamKind::Text, default, ..Param::default() };
     let task = TaskSpec { env: env.collect(), ..test_task("a", &[]) };
     JobSpec { params: vec![param], ..test_job("big", vec![task]) }
 }
@@ -483,7 +483,7 @@ fn parameter_uses_run_value_or_default() {
         name: name.into(),
         kind: ParamKind::Text,
         default: Some(Template::parse(default).unwrap()),
-        description: String::new(),
+        ..Param::default()
     };
     let params = vec![param("table", "orders"), param("at", "t-${run.logical_date}")];
     let task = exec("a", &[], &["load", "${params.table}", "${params.at}"]);
@@ -548,7 +548,7 @@ fn attempts_share_remote_job_until_it_fails_or_is_cancelled() {
 /// Returns a run of `task` in which `${params.p}` is `value`.
 fn with_param(task: TaskSpec, value: &str) -> Scenario {
     let default = Some(Template::literal(value));
-    let params = vec![Param { name: "p".into(), kind: ParamKind::Text, default, description: String::new() }];
+    let params = vec![Param { name: "p".into(), kind: ParamKind::Text, default, ..Param::default() }];
     Scenario::of_job(JobSpec { params, ..test_job("j", vec![task]) })
 }
 

@@ -90,13 +90,12 @@ impl Calendar for LimitedCalendar<'_> {
 /// Returns `None` if this release cannot evaluate one of the schedules.
 fn interval_of(state: &State, calendar: &mut dyn Calendar, run: &Run) -> Option<Interval> {
     let (job, spec, until) = (state.job(run.job), state.spec(run.spec), run.logical_date);
-    let tenant = &state.tenant(job.tenant).name;
     // Use the schedule that the run was created under, so that editing it does not move the interval.
     let past =
         job.past_schedules.iter().find(|past| past.until > run.created).and_then(|past| past.when.as_ref());
     // The first interval is as long as any other, so ignore when the schedule begins.
     let own = Recurrence { not_before: None, ..past.unwrap_or(&spec.schedule.as_ref()?.when).clone() };
-    let owner = ScheduleOwner { tenant, job: &job.name };
+    let owner = state.schedule_owner(job.tenant, &job.name, &own);
     if !calendar.supports(&own, owner) {
         return None;
     }
@@ -146,13 +145,13 @@ fn scheduled_times(
     until: Timestamp,
     max: usize,
 ) -> Option<Vec<Timestamp>> {
-    let owner = ScheduleOwner { tenant: &state.tenant(job.tenant).name, job: &job.name };
     let current = state.spec(job.spec).schedule.as_ref().map(|schedule| &schedule.when);
     let past = job.past_schedules.iter().map(|past| (past.when.as_ref().or(current), past.until));
     let periods = [(current, job.created)].into_iter().chain(past).chain([(current, Timestamp::MAX)]);
     let (mut times, mut start) = (Vec::new(), from);
     for (when, end) in periods {
         if let Some(when) = when.filter(|_| start < end.min(until)) {
+            let owner = state.schedule_owner(job.tenant, &job.name, when);
             if !calendar.supports(when, owner) {
                 return None;
             }

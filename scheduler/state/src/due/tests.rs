@@ -18,7 +18,7 @@ fn interval_schedule(interval: u64) -> Schedule {
 }
 
 fn decide(schedule: &Schedule, last: u64, now: u64, max: usize) -> (Vec<FireDecision>, Option<Timestamp>) {
-    let owner = ScheduleOwner { tenant: "default", job: "job" };
+    let owner = ScheduleOwner { tenant: "default", job: "job", calendar: None };
     Evaluator::new(&mut SimpleCalendar, Timestamp(now), EVALUATIONS_MAX).decide(
         schedule,
         owner,
@@ -55,7 +55,7 @@ fn catch_up_policy_holds_after_a_short_outage() {
     assert_eq!(runs(Missed::All, None), [4, 8, 12, 16, 20, 24]);
     assert_eq!(runs(Missed::All, Some(7000)), [20, 24]);
     for missed in [Missed::Latest, Missed::Skip, Missed::All] {
-        assert_eq!(runs(missed, Some(1000)), [], "{missed:?}");
+        assert!(runs(missed, Some(1000)).is_empty(), "{missed:?}");
     }
 }
 
@@ -101,7 +101,7 @@ fn catch_up_policy_selects_missed_runs() {
 
 #[test]
 fn counted_schedule_ends_after_last_time() {
-    let owner = ScheduleOwner { tenant: "default", job: "job" };
+    let owner = ScheduleOwner { tenant: "default", job: "job", calendar: None };
     let mut calendar = SimpleCalendar;
     let mut evaluator = Evaluator::new(&mut calendar, Timestamp(10 * MINUTE), EVALUATIONS_MAX);
     let cursor = Cursor { remaining: Some(2), ..cursor(7 * MINUTE) };
@@ -123,7 +123,7 @@ proptest! {
     ) {
         let catch_up = CatchUp { missed, window: None, max: None };
         let schedule = Schedule { catch_up, ..interval_schedule(interval) };
-        let owner = ScheduleOwner { tenant: "default", job: "job" };
+        let owner = ScheduleOwner { tenant: "default", job: "job", calendar: None };
         let now = last + gap;
         let mut cursor = cursor(last);
         let mut count = 0;

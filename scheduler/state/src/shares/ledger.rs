@@ -8,7 +8,7 @@ use berth_types::id::{
 };
 use berth_types::model::{AuditEventKind, Job, NotificationState, Run, Volume};
 use berth_types::time::Timestamp;
-use imbl::OrdMap;
+use imbl::{OrdMap, OrdSet};
 
 use super::recovery::RecoveryTally;
 use super::{FairCache, Holder, Memory, Tally, checkpoint_memory, store_memory};
@@ -39,6 +39,8 @@ pub(crate) struct Ledger {
     pub(crate) pages: FairCache<(DatasetHandle, u32)>,
     /// Every tenant that ever existed, by name. Uploads and notifications can outlive their tenant.
     pub(crate) names: OrdMap<String, TenantHandle>,
+    /// The jobs whose current spec names each business calendar.
+    pub(crate) calendar_users: OrdSet<(TenantHandle, String, JobHandle)>,
     specs: OrdMap<(TenantHandle, SpecHandle), SpecUsers>,
     /// The number of a tenant's active specs that have a class.
     active_classes: OrdMap<(TenantHandle, ClassHandle), u64>,
@@ -107,6 +109,7 @@ impl Index {
     pub(crate) fn charge_job(&mut self, tables: &Tables, handle: JobHandle) {
         let job = job(tables, handle);
         self.charge(job.tenant, job.memory());
+        self.ledger.calendar_users.extend(calendar_user(tables, handle));
         self.count_spec(tables, job.tenant, job.spec, |users| users.active += 1);
     }
 
@@ -114,6 +117,9 @@ impl Index {
     pub(crate) fn refund_job(&mut self, tables: &Tables, handle: JobHandle) {
         let job = job(tables, handle);
         self.refund(job.tenant, job.memory());
+        if let Some(user) = calendar_user(tables, handle) {
+            self.ledger.calendar_users.remove(&user);
+        }
         self.count_spec(tables, job.tenant, job.spec, |users| users.active -= 1);
     }
 
@@ -211,6 +217,7 @@ impl Index {
             )
             .chain(tables.secrets.iter().map(|((tenant, _), secret)| (*tenant, secret.memory())))
             .chain(tables.stores.iter().map(|((tenant, _), store)| (*tenant, store_memory(store))))
+            .chain(tables.calendars.iter().map(|((tenant, _), calendar)| (*tenant, calendar.memory())))
             .chain(tables.datasets.iter().map(|(_, dataset)| (dataset.tenant, dataset.memory())))
             .chain(
                 tables
@@ -269,6 +276,11 @@ impl State {
             self.index.ledger.volumes.sub(&self.index.quotas, Some(key.0), 1);
         }
     }
+}
+
+fn calendar_user(tables: &Tables, handle: JobHandle) -> Option<(TenantHandle, String, JobHandle)> {
+    let job = job(tables, handle);
+    Some((job.tenant, tables.specs.get(job.spec)?.spec.calendar()?.to_owned(), handle))
 }
 
 fn job(tables: &Tables, handle: JobHandle) -> &Job {

@@ -8,6 +8,7 @@ use berth_types::model::{
     AuditRecord, Dataset, DatasetRevision, Interval, Job, Materialization, NodeFacts, Outcome, Secret,
     TriggerEvent, Upload,
 };
+use berth_types::time::business::BusinessCalendar;
 
 /// A record that counts toward a share by its size.
 pub(crate) trait Memory {
@@ -19,6 +20,12 @@ pub(crate) trait Memory {
 impl Memory for Job {
     fn memory(&self) -> u64 {
         1024 + footprint(&self.past_schedules)
+    }
+}
+
+impl Memory for BusinessCalendar {
+    fn memory(&self) -> u64 {
+        512 + 16 * self.holidays().len() as u64
     }
 }
 

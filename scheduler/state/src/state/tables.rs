@@ -1,6 +1,7 @@
 use std::sync::Arc;
 
 use berth_types::command::RecoveredAttempt;
+use berth_types::encoding::canonical::Digested;
 use berth_types::encoding::hash;
 use berth_types::encoding::stored::{Error, Reader, Stored, Writer};
 use berth_types::id::{
@@ -17,6 +18,7 @@ use berth_types::model::{
     TriggerEvent, Upload, Usage, Volume, Window, WorkItem,
 };
 use berth_types::time::Timestamp;
+use berth_types::time::business::BusinessCalendar;
 use berth_types::time::window::Offset;
 
 use crate::table::{ColdTable, HotTable};
@@ -211,6 +213,7 @@ tables! {
     132: known_files: ColdTable<JobHandle, Arc<Vec<u64>>>,
     /// What a job's queue poller reported together with its latest events. Only the poller interprets it.
     133: poller_checkpoints: ColdTable<JobHandle, Arc<String>>,
+    150: calendars: ColdTable<(TenantHandle, String), Digested<BusinessCalendar>>,
 }
 
 impl Default for Tables {

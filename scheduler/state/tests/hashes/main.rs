@@ -2,10 +2,12 @@
 //! earlier releases, so a hash in the golden file must never change. Each example sets every field, so that
 //! all fields are covered.
 
+mod calendars;
 mod commands;
 mod data;
 mod identities;
 mod notifications;
+mod params;
 mod pools;
 mod shares;
 mod records;
@@ -27,6 +29,8 @@ impl Hashes {
     fn of_all() -> Hashes {
         let mut hashes = Hashes::default();
         specs::add(&mut hashes);
+        calendars::add(&mut hashes);
+        params::add(&mut hashes);
         records::add(&mut hashes);
         commands::add(&mut hashes);
         restore::add(&mut hashes);

@@ -1,8 +1,8 @@
 use berth_types::job_spec::template::{PLAIN_VARIABLES, Template};
 use berth_types::job_spec::{
     CatchUp, Container, Count, Deadline, Dst, ExecutorKind, FailureKind, FakeProgram, JobKind, JobSpec,
-    JoinPolicy, Missed, NotificationTrigger, Notify, OnDisconnect, Overlap, Param, ParamKind, Pattern,
-    ProgramSpec, Recurrence, Retry, RuntimeOptions, Schedule, SecurityOptions, TaskSpec, Trigger,
+    JoinPolicy, Metadata, Missed, NotificationTrigger, Notify, OnDisconnect, Overlap, Param, ParamKind,
+    Pattern, ProgramSpec, Recurrence, Retry, RuntimeOptions, Schedule, SecurityOptions, TaskSpec, Trigger,
     UpstreamJobs, UpstreamResult,
 };
 use berth_types::time::{Millis, Timestamp};
@@ -79,6 +79,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
 pub(crate) fn a_job() -> JobSpec {
     JobSpec {
         kind: JobKind::Service,
+        metadata: Metadata::default(),
         tenant: "acme".into(),
         name: "orders-nightly".into(),
         priority: 50,
@@ -109,6 +110,7 @@ fn a_param() -> Param {
     Param {
         name: "day".into(),
         kind: ParamKind::Date,
+        options: Vec::new(),
         default: Some(template("${run.logical_date}")),
         description: "which day".into(),
     }
@@ -133,6 +135,7 @@ fn a_schedule() -> Schedule {
             dst: Dst::Literal,
             not_before: Some(Timestamp(6)),
             not_after: Some(Timestamp(7)),
+            business_days: None,
         },
         overlap: Overlap::AllowAll,
         catch_up: CatchUp { missed: Missed::All, window: Some(Millis(8)), max: Some(9) },

@@ -9,8 +9,7 @@ use super::*;
 fn expanding_job(variables: usize, uses: usize) -> JobSpec {
     let mut spec = JobSpec { name: "big".into(), ..test_job(&["a"]) };
     let default = Some(Template::literal("x".repeat(16_000)));
-    spec.params =
-        vec![Param { name: "p".into(), kind: ParamKind::Text, default, description: String::new() }];
+    spec.params = vec![Param { name: "p".into(), kind: ParamKind::Text, default, ..Param::default() }];
     let value = Template::parse(&"${params.p}".repeat(uses)).unwrap();
     spec.tasks[0].env = (0..variables).map(|number| (format!("X{number}"), value.clone())).collect();
     spec

@@ -2,6 +2,7 @@ import { api, path } from "../api.js";
 import { Card, Heading, Loaded, Tabs, Time } from "../components/basics.js";
 import { Calendar, useHistory } from "../components/calendar.js";
 import { Graph } from "../components/graph.js";
+import { About } from "../components/labels.js";
 import { LineageLink } from "../components/lineage.js";
 import { RUN_ACTIONS, RUN_COLUMNS, StateFilter } from "../components/runs.js";
 import { PagedTable, Table } from "../components/table.js";
@@ -47,6 +48,7 @@ function Details({ job, grid, parts, query }) {
       ${(schedule || withSpec.data?.spec.after) && html`<${Backfill} job=${job} /><${Pause} job=${job} />`}
       ${withSpec.data && html`<${Start} job=${job} params=${withSpec.data.spec.params} />`}
     <//>
+    <${About} job=${job} />
     ${
       pause &&
       html`<p class="note wait">

@@ -1,5 +1,6 @@
 import { Card, Heading, SegmentedControl, State, Time } from "../components/basics.js";
 import { TenantFilter, TextFilter } from "../components/filters.js";
+import { Labels, SelectorFilter } from "../components/labels.js";
 import { JobName, RunStrip } from "../components/runs.js";
 import { PagedTable } from "../components/table.js";
 import { runLink } from "../router.js";
@@ -19,6 +20,7 @@ function nextRun(job) {
 
 const COLUMNS = [
   { name: "Job", cell: (job) => html`<${JobName} tenant=${job.tenant} job=${job.name} />` },
+  { name: "Owner and labels", cell: (job) => html`<bdi>${job.owner}</bdi> <${Labels} of=${job.labels} />` },
   { name: "Last run", width: "13rem", cell: lastRun },
   { name: "History", width: "13.5rem", cell: (job) => html`<${RunStrip} runs=${job.runs} />` },
   { name: "Schedule", cell: (job) => job.schedule_text ?? "–" },
@@ -27,14 +29,15 @@ const COLUMNS = [
 
 const NO_JOBS = "No jobs yet. Run `berth job example` for templates, and `berth job apply FILE` to add one.";
 
-export const Jobs = ({ query: { tenant, q, only } }) => html`
+export const Jobs = ({ query: { tenant, q, only, selector } }) => html`
   <${Heading} title="Jobs">
     <${SegmentedControl} name="only" value=${only} choices=${{ "": "All", failing: "Failing" }} />
     <${TextFilter} label="Filter by name" value=${q} />
+    <${SelectorFilter} value=${selector} />
     <${TenantFilter} value=${tenant} />
   <//>
   <${Card}>
-    <${PagedTable} label="Jobs" columns=${COLUMNS} parts=${["jobs"]} empty=${q || only ? "No matching jobs." : NO_JOBS}
-      bulk=${JOB_ACTIONS}
-      query=${{ tenant, name_contains: q?.toLowerCase(), failing_only: only === "failing", runs: 20 }} />
+    <${PagedTable} label="Jobs" columns=${COLUMNS} parts=${["jobs"]}
+      bulk=${JOB_ACTIONS} empty=${q || only || selector ? "No matching jobs." : NO_JOBS}
+      query=${{ tenant, selector, name_contains: q?.toLowerCase(), failing_only: only === "failing", runs: 20 }} />
   <//>`;

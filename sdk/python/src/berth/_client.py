@@ -6,9 +6,9 @@ import json
 import os
 import secrets
 import warnings
-from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from datetime import datetime
+from datetime import date, datetime
 from typing import Any, Self
 
 from . import _config, _runs, _upload
@@ -17,13 +17,16 @@ from ._logs import LogLine, LogReader
 from ._passing import RESULT
 from ._pool import Pool, Reply
 from ._spec import Job, Spec, as_text, resolved_text
-from ._views import Applied, Run, Task
-from .v1 import jobs_pb2, runs_pb2, tokens_pb2
+from ._views import Applied, Calendar, Run, Task
+from .v1 import calendars_pb2, jobs_pb2, runs_pb2, tokens_pb2
 from .v1.errors_pb2 import SEVERITY_ERROR
 from .v1.job_spec_pb2 import JobSpec
 from .v1.types_pb2 import SKIP_REASON_ALREADY_SUCCEEDED
 
-_WriteRequest = jobs_pb2.SubmitRequest | runs_pb2.CancelRunRequest | runs_pb2.RetryRunRequest
+_TenantRequest = (
+    jobs_pb2.SubmitRequest | calendars_pb2.SetCalendarRequest | calendars_pb2.DeleteCalendarRequest
+)
+_WriteRequest = _TenantRequest | runs_pb2.CancelRunRequest | runs_pb2.RetryRunRequest
 
 
 class AsyncClient:
@@ -70,6 +73,41 @@ class AsyncClient:
             request = await self._prepare_submit(spec)
             reply = await self._write("Jobs/Submit", request, jobs_pb2.SubmitReply, idempotency_key)
         return Applied(f"{request.tenant}/{request.job}", reply.version, reply.changed)
+
+    async def set_calendar(
+        self,
+        name: str,
+        holidays: Iterable[date | str],
+        *,
+        weekdays: Sequence[str] = ("mon", "tue", "wed", "thu", "fri"),
+        idempotency_key: str | None = None,
+    ) -> None:
+        """Creates or replaces a business calendar, and reschedules the jobs that use it."""
+        with _maybe_repeated(idempotency_key):
+            tenant, name = await self._split_name(name)
+            request = calendars_pb2.SetCalendarRequest(
+                tenant=tenant, name=name, weekdays=weekdays, holidays=map(as_text, holidays)
+            )
+            await self._write("Calendars/Set", request, calendars_pb2.SetCalendarReply, idempotency_key)
+
+    async def calendars(self) -> AsyncGenerator[Calendar, None]:
+        """Yields the tenant's business calendars."""
+        request = calendars_pb2.ListCalendarsRequest(tenant=await self._default_tenant())
+        while True:
+            page = await self._pool.call("Calendars/List", request, calendars_pb2.ListCalendarsReply)
+            for view in page.calendars:
+                holidays = [date.fromisoformat(day) for day in view.holidays]
+                yield Calendar(view.tenant, view.name, list(view.weekdays), holidays)
+            if not page.next_page_token:
+                return
+            request.page_token = page.next_page_token
+
+    async def delete_calendar(self, name: str, *, idempotency_key: str | None = None) -> None:
+        """Deletes a business calendar that no job uses."""
+        with _maybe_repeated(idempotency_key):
+            tenant, name = await self._split_name(name)
+            request = calendars_pb2.DeleteCalendarRequest(tenant=tenant, name=name)
+            await self._write("Calendars/Delete", request, calendars_pb2.DeleteCalendarReply, idempotency_key)
 
     async def start(
         self,
@@ -133,10 +171,15 @@ class AsyncClient:
         """Returns the current state of a run."""
         return await _runs.get(self._pool, _id(run))
 
-    async def runs(self, job: str | None = None, *, active: bool = False) -> AsyncGenerator[Run, None]:
-        """Yields the runs of a job or of the tenant, newest first. With `active`, omits finished runs."""
+    async def runs(
+        self, job: str | None = None, *, active: bool = False, selector: str | None = None
+    ) -> AsyncGenerator[Run, None]:
+        """Yields the runs of a job or of the tenant, newest first. With `active`, omits finished runs.
+
+        `selector` keeps the runs of jobs whose labels match, such as `team=data,tier!=3`.
+        """
         tenant, name = await self._split_name(job or "")
-        request = runs_pb2.ListRunsRequest(tenant=tenant, job=name, active_only=active)
+        request = runs_pb2.ListRunsRequest(tenant=tenant, job=name, active_only=active, selector=selector)
         while True:
             page = await self._pool.call("Runs/List", request, runs_pb2.ListRunsReply)
             for view in page.runs:
@@ -225,7 +268,7 @@ class AsyncClient:
     ) -> Reply:
         key = idempotency_key or secrets.token_hex(16)
         # Users choose keys such as "nightly", so scope them to avoid collisions between tenants or runs.
-        scope = request.tenant if isinstance(request, jobs_pb2.SubmitRequest) else f"{method}/{request.run}"
+        scope = request.tenant if isinstance(request, _TenantRequest) else f"{method}/{request.run}"
         request.idempotency_key = hashlib.sha256(f"{scope}/{key}".encode()).digest()[:16]
         return await self._pool.call(method, request, reply, key)
 

@@ -47,6 +47,14 @@ class Deferred:
     __eq__ = __lt__ = __le__ = __gt__ = __ge__ = __add__ = __radd__ = __sub__ = __mul__ = _reject
 
 
+class ListParam(Deferred):
+    """A list parameter. `item_reader` parses one of its items."""
+
+    def __init__(self, name: str, item_reader: str) -> None:
+        super().__init__(f"params.{name}", "value")
+        self._item = Deferred("task.value", item_reader)
+
+
 class Result(Deferred):
     """The return value of a task function or, for an array, the list of return values."""
 

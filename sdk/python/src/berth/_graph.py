@@ -8,10 +8,10 @@ import inspect
 from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from datetime import date
-from typing import Any, Generic, ParamSpec, TypeVar, Unpack, cast
+from datetime import date, datetime
+from typing import Any, Generic, Literal, ParamSpec, TypeVar, Unpack, cast, get_args, get_origin
 
-from ._deferred import Deferred, Result, Step
+from ._deferred import Deferred, ListParam, Result, Step
 from ._errors import GraphError
 from ._passing import ITEM, RESULT
 from ._script import COMMAND, Expression, Script
@@ -25,6 +25,8 @@ _PARAM_TYPES = {
     int: ("integer", "integer"),
     bool: ("bool", "value"),
     date: ("date", "date"),
+    float: ("float", "number"),
+    datetime: ("timestamp", "timestamp"),
 }
 """Maps a Python type to its spec type and to the `_passing` function that parses it."""
 _RUNTIME_FIELDS = {"exec", "docker", "constraints"}
@@ -107,6 +109,8 @@ class TaskFunction(Generic[P, R]):
         if isinstance(values, Result):
             script.dependencies.append(values._task)
             element, count = Deferred("task.value", "value"), graph.elements(values)
+        elif isinstance(values, ListParam):
+            element, count = values._item, values._template
         else:
             element, count = (
                 Expression(f"{script.expression(list(values))}[berth_passing.index()]"),
@@ -177,14 +181,23 @@ def _no_values() -> list[object]:
     return []
 
 
-def _declare_param(param: inspect.Parameter) -> tuple[dict[str, str], Deferred]:
-    if param.annotation not in _PARAM_TYPES:
-        raise GraphError(f"the parameter `{param.name}` must be annotated as str, int, bool or date")
+def _declare_param(param: inspect.Parameter) -> tuple[dict[str, object], Deferred]:
     if param.default is None:
         raise GraphError(f"the parameter `{param.name}` cannot be None; change or remove its default")
-    kind, reader = _PARAM_TYPES[param.annotation]
     default = {} if param.default is param.empty else {"default": as_text(param.default)}
-    return {"type": kind, **default}, Deferred(f"params.{param.name}", reader)
+    origin, arguments = get_origin(param.annotation), get_args(param.annotation)
+    variable = f"params.{param.name}"
+    if origin is list and (get_origin(arguments[0]) or arguments[0]) in (str, int, float, dict):
+        return {"type": "list", **default}, ListParam(param.name, "text" if arguments[0] is str else "value")
+    if origin is Literal and all(isinstance(option, str) for option in arguments):
+        return {"type": "choice", "options": arguments, **default}, Deferred(variable, "text")
+    if param.annotation not in _PARAM_TYPES:
+        raise GraphError(
+            f"the parameter `{param.name}` must be annotated as str, int, float, bool, date, datetime, "
+            "a Literal of strings, or a list of str, int, float or dict"
+        )
+    kind, reader = _PARAM_TYPES[param.annotation]
+    return {"type": kind, **default}, Deferred(variable, reader)
 
 
 def _expect_name(name: object, decorator: str) -> None:

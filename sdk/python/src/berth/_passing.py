@@ -25,6 +25,14 @@ def integer(path: str) -> int:
     return int(text(path))
 
 
+def number(path: str) -> float:
+    return float(text(path))
+
+
+def timestamp(path: str) -> datetime.datetime:
+    return datetime.datetime.fromisoformat(text(path).replace("Z", "+00:00"))
+
+
 def date(path: str) -> datetime.date:
     return datetime.date.fromisoformat(text(path))
 

@@ -22,12 +22,13 @@ from ._graph import TaskFunction, job, step, task
 from ._logs import LogLine
 from ._spec import Job, Spec
 from ._sync import Client
-from ._views import Applied, Run, Task
+from ._views import Applied, Calendar, Run, Task
 
 __all__ = [
     "RUN_DATE",
     "Applied",
     "AsyncClient",
+    "Calendar",
     "Client",
     "ConfigError",
     "Conflict",

@@ -21,6 +21,9 @@ _SPEC_DIR = re.compile(r"(?<!\$)\$\{spec\.dir\}")
 
 class JobFields(TypedDict, total=False):
     tenant: str
+    description: str
+    owner: str
+    labels: Mapping[str, str]
     priority: int
     schedule: Table
     max_active_runs: int
@@ -37,6 +40,7 @@ class JobFields(TypedDict, total=False):
     window: str | Table
     on_stale: str
     params: Table
+    defaults: Table
 
 
 class SharedFields(TypedDict, total=False):
@@ -72,7 +76,7 @@ class SharedFields(TypedDict, total=False):
 
 
 class TaskFields(SharedFields, total=False):
-    count: int | str | Sequence[str]
+    count: int | str | Sequence[str | Table]
     transfer: Table
     wait: str | Table | Sequence[str | Table]
     remote: Table
@@ -144,9 +148,11 @@ def as_text(value: object) -> str:
             return f"{value // timedelta(milliseconds=1)}ms"
         case date():
             return value.isoformat()
-        case None | list() | tuple() | set() | Mapping() | bytes():
+        case list() | tuple():
+            return json.dumps(value, ensure_ascii=False, default=_to_json)
+        case None | set() | Mapping() | bytes():
             raise Invalid(
-                f"a parameter cannot be {type(value).__name__}; use a string, a number, a bool or a date"
+                f"a parameter cannot be {type(value).__name__}; use a string, a number, a bool, a date or a list"
             )
         case _:
             return str(value)

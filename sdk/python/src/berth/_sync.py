@@ -60,6 +60,9 @@ class Client:
 
     validate = _wrap_coroutine(AsyncClient.validate)
     apply = _wrap_coroutine(AsyncClient.apply)
+    set_calendar = _wrap_coroutine(AsyncClient.set_calendar)
+    calendars = _wrap_generator(AsyncClient.calendars)
+    delete_calendar = _wrap_coroutine(AsyncClient.delete_calendar)
     start = _wrap_coroutine(AsyncClient.start)
     wait = _wrap_coroutine(AsyncClient.wait)
     run = _wrap_coroutine(AsyncClient.run)

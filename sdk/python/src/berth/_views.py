@@ -1,7 +1,7 @@
 """Jobs, runs and tasks as returned by the servers."""
 
 from dataclasses import dataclass, field
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from typing import Literal, Self
 
 from .v1 import runs_pb2 as runs
@@ -23,6 +23,16 @@ class Applied:
     job: str
     version: int
     changed: bool
+
+
+@dataclass(frozen=True)
+class Calendar:
+    """A business calendar. `weekdays` are its working days, such as `mon`."""
+
+    tenant: str
+    name: str
+    weekdays: list[str]
+    holidays: list[date]
 
 
 @dataclass(frozen=True)

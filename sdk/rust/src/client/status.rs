@@ -102,6 +102,7 @@ fn classify_detail(status: &Status, detail: ErrorDetail) -> Verdict {
         ErrorCode::UnknownTask => not_found(ObjectKind::Task, rejection),
         ErrorCode::UnknownMember => not_found(ObjectKind::Member, rejection),
         ErrorCode::UnknownNotification => not_found(ObjectKind::Notification, rejection),
+        ErrorCode::UnknownCalendar => not_found(ObjectKind::Calendar, rejection),
         ErrorCode::UnknownVolume => not_found(ObjectKind::Volume, rejection),
         ErrorCode::UnknownFile => not_found(ObjectKind::File, rejection),
         ErrorCode::UnknownToken => not_found(ObjectKind::Token, rejection),

@@ -62,7 +62,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
         timezone: "Europe/Berlin".to_owned(),
         ..Recurrence::new(Pattern::Cron("0 2 * * *".to_owned()))
     };
-    let owner = ScheduleOwner { tenant: "default", job: "job" };
+    let owner = ScheduleOwner { tenant: "default", job: "job", calendar: None };
     let mut after = Timestamp(1_700_000_000_000);
     for _ in 0..10_000 {
         let started = Instant::now();

@@ -92,7 +92,7 @@ async fn work(client: &Client, monitor: &Client, duration: Duration) -> Result<V
             let node = monitor.node("n1").await?;
             ensure!(node.unhealthy.is_none() && node.epoch == epoch, "{node:?}");
         }
-        timed(&mut latencies, client.validate(&spec)).await?;
+        timed(&mut latencies, Box::pin(client.validate(&spec))).await?;
         timed(&mut latencies, client.set_secret("good", "new", "battery-staple")).await?;
         timed(&mut latencies, client.delete_secret("good", "new", false)).await?;
         let run = submitted.run.context("no run was started")?;

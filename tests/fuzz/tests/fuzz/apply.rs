@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use berth_calendar::{ScheduleCache, day_in};
+use berth_calendar::{ScheduleCache, format_date};
 use berth_fuzz::{Fuzzer, cases};
 use berth_planner::explain;
 use berth_planner::placement::Planner;
@@ -169,7 +169,8 @@ impl World {
     }
 
     fn recovered(&mut self, attempt: AttemptHandle) -> Option<RecoveredAttempt> {
-        let Intent::Start(launch) = assignment::resolve(&self.cluster.state, attempt, day_in).ok()?.intent
+        let Intent::Start(launch) =
+            assignment::resolve(&self.cluster.state, attempt, format_date).ok()?.intent
         else {
             return None;
         };

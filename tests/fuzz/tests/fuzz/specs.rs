@@ -31,7 +31,7 @@ pub(crate) fn accepted_mutant(fuzzer: &mut Fuzzer) -> Option<JobSpec> {
     message::mutate(fuzzer, &mut message);
     let spec = from_client(message.transcode_to::<v1::JobSpec>().unwrap()).ok()?;
     // The server's admission checks cover what needs the time zone database.
-    let owner = ScheduleOwner { tenant: &spec.tenant, job: &spec.name };
+    let owner = ScheduleOwner { tenant: &spec.tenant, job: &spec.name, calendar: None };
     let is_valid = spec.schedule.iter().all(|schedule| CompiledSchedule::new(&schedule.when, owner).is_ok())
         && spec.data.iter().all(|data| data.timezone.is_empty() || time_zone(&data.timezone).is_ok());
     is_valid.then_some(spec)

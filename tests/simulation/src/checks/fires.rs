@@ -69,6 +69,7 @@ impl Fires {
     fn check_order(&mut self, after: &State, handle: JobHandle, was: &Superseded) -> Result<(), String> {
         let when = &was.when;
         let owner = ScheduleOwner {
+            calendar: None,
             tenant: &after.tenant(after.job(handle).tenant).name,
             job: &after.job(handle).name,
         };

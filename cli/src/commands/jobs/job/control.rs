@@ -1,20 +1,83 @@
 //! `berth job pause | resume | delete | history`
 
-use serde_json::json;
+use berth_client::api::JobView;
+use berth_client::{Client, Error};
+use clap_complete::engine::ArgValueCandidates;
+use serde_json::{Value, json};
 
 use super::JobArg;
 use crate::args::timestamp::TimestampArg;
+use crate::args::{completion, selector};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;
 use crate::output::units;
 use crate::session::Session;
+use crate::session::contexts::{default_tenant, split_qualified};
 use crate::view::job as view;
+
+/// One job, or the jobs that match a label selector.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Selection {
+    /// Job (NAME or TENANT/NAME)
+    #[arg(value_name = "JOB", required_unless_present = "selector", add = ArgValueCandidates::new(completion::jobs))]
+    name: Option<String>,
+    /// Select the tenant's jobs whose labels match (e.g. team=data), except stopped jobs
+    #[arg(short = 'l', long, value_parser = selector::parse, conflicts_with = "name")]
+    selector: Option<String>,
+    /// Tenant of an unqualified job name, or of the selected jobs
+    #[arg(long, env = "BERTH_TENANT", default_value = default_tenant())]
+    tenant: String,
+}
+
+impl Selection {
+    /// Returns the tenant and the name of each job.
+    async fn find(&self, client: &Client) -> Result<Vec<(String, String)>, Failure> {
+        if let Some(name) = &self.name {
+            let (tenant, name) = split_qualified(name, &self.tenant);
+            return Ok(vec![(tenant.to_owned(), name.to_owned())]);
+        }
+        let mut jobs: Vec<JobView> =
+            client.jobs_matching(Some(&self.tenant), self.selector.as_deref()).collect().await?;
+        jobs.retain(|job| job.enabled);
+        if jobs.is_empty() {
+            let message = format!("no job of tenant {} matches the selector", self.tenant);
+            return Err(Failure::new(Exit::NotFound, None, message).help("`berth job list` shows the labels"));
+        }
+        Ok(jobs.into_iter().map(|job| (job.tenant, job.name)).collect())
+    }
+
+    /// Prints the text or the JSON of each change, and fails if any of them has failed.
+    fn report(
+        &self,
+        session: &Session,
+        results: Vec<Result<(String, Value), Error>>,
+    ) -> Result<Exit, Failure> {
+        let (total, mut text, mut documents, mut failures) =
+            (results.len(), String::new(), Vec::new(), Vec::new());
+        for result in results {
+            match result {
+                Ok((line, document)) => {
+                    text.push_str(&line);
+                    documents.push(document);
+                }
+                Err(error) => failures.push(Failure::from(error)),
+            }
+        }
+        if !failures.is_empty() {
+            text.lines().for_each(|line| session.output.info(line));
+            let message = format!("cannot change {} of {total} jobs", failures.len());
+            return Err(Failure::several(failures, total, message));
+        }
+        let json = if self.name.is_some() { documents.remove(0) } else { json!({ "jobs": documents }) };
+        session.output.data(|| text, || json)
+    }
+}
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Pause {
     #[command(flatten)]
-    job: JobArg,
+    jobs: Selection,
     /// Reason for pausing, shown with the job
     #[arg(long, default_value = "", hide_default_value = true)]
     note: String,
@@ -32,24 +95,28 @@ pub(crate) struct History {
     lines: u32,
 }
 
-pub(crate) async fn pause(session: &Session, Pause { job, note, until }: Pause) -> Result<Exit, Failure> {
-    let (tenant, name) = job.parts();
-    session.client()?.pause_job(tenant, name, &note, until.map(|until| until.0)).await?;
-    let until_ms = until.map(|until| until.0);
-    let end = match until_ms {
-        Some(until) => format!("until {}", units::timestamp(until)),
-        None => format!("until `berth job resume {tenant}/{name}`"),
-    };
-    let text = format!("{tenant}/{name}: paused {end}; active runs continue\n");
-    let json = || json!({ "tenant": tenant, "job": name, "paused": true, "until_ms": until_ms });
-    session.output.data(|| text, json)
+pub(crate) async fn pause(session: &Session, Pause { jobs, note, until }: Pause) -> Result<Exit, Failure> {
+    let (client, until_ms, mut results) = (session.client()?, until.map(|until| until.0), Vec::new());
+    for (tenant, name) in jobs.find(&client).await? {
+        let end = match until_ms {
+            Some(until) => format!("until {}", units::timestamp(until)),
+            None => format!("until `berth job resume {tenant}/{name}`"),
+        };
+        let text = format!("{tenant}/{name}: paused {end}; active runs continue\n");
+        let json = json!({ "tenant": tenant, "job": name, "paused": true, "until_ms": until_ms });
+        results.push(client.pause_job(&tenant, &name, &note, until_ms).await.map(|()| (text, json)));
+    }
+    jobs.report(session, results)
 }
 
-pub(crate) async fn resume(session: &Session, job: &JobArg) -> Result<Exit, Failure> {
-    let (tenant, name) = job.parts();
-    session.client()?.resume_job(tenant, name).await?;
-    let text = format!("{tenant}/{name}: resumed\n");
-    session.output.data(|| text, || json!({ "tenant": tenant, "job": name, "paused": false }))
+pub(crate) async fn resume(session: &Session, jobs: &Selection) -> Result<Exit, Failure> {
+    let (client, mut results) = (session.client()?, Vec::new());
+    for (tenant, name) in jobs.find(&client).await? {
+        let text = format!("{tenant}/{name}: resumed\n");
+        let json = json!({ "tenant": tenant, "job": name, "paused": false });
+        results.push(client.resume_job(&tenant, &name).await.map(|()| (text, json)));
+    }
+    jobs.report(session, results)
 }
 
 pub(crate) async fn delete(session: &Session, job: &JobArg) -> Result<Exit, Failure> {

@@ -4,8 +4,10 @@ use berth_calendar::CompiledSchedule;
 use berth_client::api::{JobView, wait_reason};
 use berth_client::{Client, Error, IdempotencyKey, Submit, Submitted};
 use berth_proto::convert::job_spec::schedule_from_proto;
+use berth_types::encoding::canonical::Digested;
 use berth_types::job_spec::ScheduleOwner;
 use berth_types::time::Timestamp;
+use berth_types::time::business::BusinessCalendar;
 use clap::{Args, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::{Value, json};
@@ -15,6 +17,7 @@ use super::specs;
 use crate::args::completion;
 use crate::args::duration::DurationArg;
 use crate::args::timestamp::PastTimestampArg;
+use crate::commands::jobs::calendar;
 use crate::commands::runs::run::{report_waiting, wait};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -33,7 +36,7 @@ pub(crate) struct Run {
     /// Idempotency key, to safely retry a request whose outcome is unknown (error E504)
     #[arg(long = "idempotency-key", value_name = "KEY")]
     key: Option<IdempotencyKey>,
-    /// Set a job parameter (repeatable)
+    /// Set a job parameter (repeatable); a list is a JSON array
     #[arg(short = 'p', long = "param", value_name = "NAME=VALUE", value_parser = parse_param)]
     params: Vec<(String, String)>,
     /// Logical date of the run: a timestamp, or a duration ago (e.g. 1d); tasks read it from BERTH_LOGICAL_DATE.
@@ -88,7 +91,7 @@ impl Run {
                  RUN --spec"
             ));
         }
-        if has_date && let Some(message) = Box::pin(date_warning(&client, &run, has_params)).await {
+        if has_date && let Some(message) = Box::pin(date_warning(session, &client, &run, has_params)).await {
             session.output.warn(&message);
             warnings.push(json!({ "severity": "warning", "message": message }));
         }
@@ -125,7 +128,7 @@ impl Run {
 
 /// Explains why a run does not count for the date that the user probably meant. Request errors are ignored,
 /// because the run has already started.
-async fn date_warning(client: &Client, run: &str, has_params: bool) -> Option<String> {
+async fn date_warning(session: &Session, client: &Client, run: &str, has_params: bool) -> Option<String> {
     let run = client.run(run).await.ok()?;
     let job = client.job(&run.tenant, &run.job, 0).await.ok()?;
     let has_upstream = job.spec.as_ref().is_some_and(|spec| spec.after.is_some());
@@ -134,13 +137,19 @@ async fn date_warning(client: &Client, run: &str, has_params: bool) -> Option<St
             satisfy backfills or downstream jobs, and does not change the job's health";
         return Some(message.to_owned());
     }
-    unscheduled_date_warning(&job, Timestamp(run.logical_date_ms))
+    let when = schedule_from_proto(job.schedule.clone()?).ok()?.when;
+    let calendar = calendar::fetch(session, &job.tenant, &when).await.ok()?;
+    unscheduled_date_warning(&job, calendar.as_ref(), Timestamp(run.logical_date_ms))
 }
 
 /// Returns a warning if the job has a schedule and `date` is not one of its times.
-fn unscheduled_date_warning(job: &JobView, date: Timestamp) -> Option<String> {
+fn unscheduled_date_warning(
+    job: &JobView,
+    calendar: Option<&Digested<BusinessCalendar>>,
+    date: Timestamp,
+) -> Option<String> {
     let schedule = schedule_from_proto(job.schedule.clone()?).ok()?;
-    let owner = ScheduleOwner { tenant: &job.tenant, job: &job.name };
+    let owner = ScheduleOwner { tenant: &job.tenant, job: &job.name, calendar };
     let schedule = CompiledSchedule::new(&schedule.when, owner).ok()?;
     let problem = format!("{} is not a scheduled time of {}/{}", date.rfc3339(), job.tenant, job.name);
     match schedule.next_after(Timestamp(date.0.saturating_sub(1))).map(|next| next.at) {
@@ -208,9 +217,9 @@ mod tests {
         let spec = berth_spec::parse(text.as_bytes(), "job.yaml").unwrap().job;
         let job = JobView { schedule: spec.schedule.as_ref().map(schedule_to_proto), ..JobView::default() };
         let hour = |hours: u64| Timestamp(hours * 3_600_000);
-        assert_eq!(unscheduled_date_warning(&job, hour(27)), None);
-        let warning = unscheduled_date_warning(&job, hour(24)).unwrap();
+        assert_eq!(unscheduled_date_warning(&job, None, hour(27)), None);
+        let warning = unscheduled_date_warning(&job, None, hour(24)).unwrap();
         assert!(warning.ends_with("--as-of 1970-01-02T03:00:00Z"), "{warning}");
-        assert_eq!(unscheduled_date_warning(&JobView::default(), hour(24)), None);
+        assert_eq!(unscheduled_date_warning(&JobView::default(), None, hour(24)), None);
     }
 }

@@ -3,21 +3,26 @@
 use std::time::Instant;
 
 use berth_client::api::RunView;
-use berth_client::{Client, IdempotencyKey};
+use berth_client::{Client, IdempotencyKey, RunFilter};
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
 use super::{RunArg, RunArgs, is_finished, report_waiting, wait};
 use crate::args::duration::DurationArg;
+use crate::args::selector;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::output::labels;
 use crate::session::Session;
 
 #[derive(Debug, Args)]
+#[command(mut_arg("runs", |runs| runs.required(false).required_unless_present("selector")))]
 pub(crate) struct Cancel {
     #[command(flatten)]
     runs: RunArgs,
+    /// Cancel all unfinished runs of the tenant's jobs whose labels match (e.g. team=data)
+    #[arg(short = 'l', long, value_parser = selector::parse, conflicts_with_all = ["runs", "key"])]
+    selector: Option<String>,
     /// Do not run the `finally` tasks, and stop them if they have started
     #[arg(long)]
     skip_finally: bool,
@@ -31,7 +36,21 @@ pub(crate) struct Cancel {
 
 impl Cancel {
     pub(crate) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
-        let runs = self.runs.find(client).await?;
+        let runs = if self.selector.is_some() {
+            let (tenant, selector) = (Some(self.runs.tenant().to_owned()), self.selector.clone());
+            // The newest come first, so a queued run is cancelled before an older one makes room for it.
+            client
+                .runs(RunFilter { tenant, selector, active_only: true, ..RunFilter::default() })
+                .collect()
+                .await?
+        } else {
+            self.runs.find(client).await?
+        };
+        if runs.is_empty() {
+            session
+                .output
+                .info(&format!("no unfinished run of tenant {} matches the selector", self.runs.tenant()));
+        }
         let options = berth_client::Cancel { skip_finally: self.skip_finally, force: self.force };
         let mut results = Vec::new();
         super::check_key(&runs, self.key)?;
@@ -39,7 +58,9 @@ impl Cancel {
             results.push(cancel(session, client, run, options, self.key, runs.len() > 1).await?);
         }
         let text = || runs.iter().map(|run| format!("{}\n", run.id)).collect();
-        session.output.data(text, || super::document(results))
+        let json =
+            || if self.selector.is_some() { json!({ "runs": results }) } else { super::document(results) };
+        session.output.data(text, json)
     }
 }
 

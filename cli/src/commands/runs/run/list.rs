@@ -9,6 +9,7 @@ use clap::ValueEnum;
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::json;
 
+use crate::args::selector;
 use crate::args::timestamp::PastTimestampArg;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -26,6 +27,9 @@ pub(crate) struct List {
     /// Only list this job's runs (NAME or TENANT/NAME)
     #[arg(long)]
     job: Option<String>,
+    /// Only list the runs of jobs whose labels match (e.g. team=data,tier!=3)
+    #[arg(short = 'l', long, value_parser = selector::parse)]
+    selector: Option<String>,
     /// Only list runs in these states (repeatable or comma-separated)
     #[arg(long, value_name = "STATE", value_delimiter = ',')]
     state: Vec<State>,
@@ -117,6 +121,7 @@ impl List {
         RunFilter {
             tenant,
             job,
+            selector: self.selector.clone(),
             statuses: self.state.iter().map(|state| state.status()).collect(),
             since_ms: self.since.map_or(0, |since| since.0),
             until_ms: self.until.map(|until| until.0),
@@ -138,7 +143,8 @@ impl List {
             self.since.map(|since| format!(" since {}", units::timestamp(since.0))).unwrap_or_default();
         let until =
             self.until.map(|until| format!(" until {}", units::timestamp(until.0))).unwrap_or_default();
-        format!("no{states} runs found{owner}{since}{until}")
+        let labels = self.selector.as_ref().map(|labels| format!(" matching {labels}")).unwrap_or_default();
+        format!("no{states} runs found{owner}{labels}{since}{until}")
     }
 }
 

@@ -46,6 +46,10 @@ impl RunArg {
 }
 
 impl RunArgs {
+    pub(crate) fn tenant(&self) -> &str {
+        &self.owner.tenant
+    }
+
     /// Resolves all runs up front, so that nothing changes if one does not exist.
     pub(crate) async fn find(&self, client: &Client) -> Result<Vec<RunView>, Failure> {
         let mut found: Vec<RunView> = Vec::new();

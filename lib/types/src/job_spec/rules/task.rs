@@ -1,17 +1,21 @@
 //! Rules for a single task.
 
+use std::collections::BTreeSet;
+
 use super::{Checked, at_most, distinct, duration, ensure, in_range, no_error, no_nul, program, valid_name};
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{
-    CAUSES_MAX, CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, Count, FILES_MAX, FailureKind, FileContent, GANG_MAX,
-    OnDisconnect, Param, PlacementOptions, Retry, RuntimeOptions, SHARES_MAX, Spread, TEXT_BYTES_MAX,
-    TaskFile, TaskSpec, VolumeMount, limits,
+    CAUSES_MAX, CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, COUNT_MAX, Count, FILES_MAX, FailureKind, FileContent,
+    GANG_MAX, OnDisconnect, Param, ParamKind, PlacementOptions, ProgramSpec, Retry, RuntimeOptions,
+    SHARES_MAX, Spread, TEXT_BYTES_MAX, TaskFile, TaskSpec, VolumeMount, json, limits,
 };
 use crate::name::{NameKind, RESERVED_ENV_PREFIX, is_env_name, is_output_key};
 use crate::resources::{CPU, MEMORY, RESOURCES_MAX};
 
 /// The maximum length of an environment variable name, in bytes.
 const ENV_NAME_MAX: usize = 256;
+/// The maximum number of fields of `task.value` that a task uses. Each lookup parses the value.
+const ITEM_FIELDS_MAX: usize = 64;
 
 pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     // Has no `..`, so that a new field does not compile until someone has decided on its rules.
@@ -44,7 +48,9 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     let kind = task.executor();
     valid_name("name", name, NameKind::Object)?;
     check_templates(task, params)?;
-    check_count(count)?;
+    check_count(count, params)?;
+    check_splats(task)?;
+    check_item_fields(task)?;
     program::check(program, container)?;
     check_resources(task)?;
     in_range("resources.cpu_max", *cpu_max, limits::CPU_MILLI)?;
@@ -76,7 +82,12 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
 }
 
 fn check_templates(task: &TaskSpec, params: &[Param]) -> Checked {
-    let has_values = matches!(task.count, Count::LengthOf { .. } | Count::Each(_));
+    let is_list = |name: &str| params.iter().any(|param| param.name == name && param.kind == ParamKind::List);
+    let has_values = match &task.count {
+        Count::Single | Count::Fixed(_) => false,
+        Count::LengthOf { .. } | Count::Each(_) => true,
+        Count::Param(name) => is_list(name),
+    };
     for template in task.templates() {
         let too_long = format_args!("has an argument, variable or file of more than {TEXT_BYTES_MAX} bytes");
         ensure("", template.plain_len() <= TEXT_BYTES_MAX, too_long)?;
@@ -84,7 +95,8 @@ fn check_templates(task: &TaskSpec, params: &[Param]) -> Checked {
         for variable in template.variables() {
             let is_defined = match variable {
                 Variable::Param(name) => params.iter().any(|param| param.name == *name),
-                Variable::TaskValue => has_values,
+                Variable::ParamItems(name) => is_list(name),
+                Variable::TaskValue | Variable::TaskField(_) => has_values,
                 _ => true,
             };
             ensure("", is_defined, format_args!("uses the undefined variable `{variable}`"))?;
@@ -93,7 +105,51 @@ fn check_templates(task: &TaskSpec, params: &[Param]) -> Checked {
     Ok(())
 }
 
-fn check_count(count: &Count) -> Checked {
+/// Checks that `[*]` is used only where a list has a meaning.
+fn check_splats(task: &TaskSpec) -> Checked {
+    let splats = |template: &Template| template.variables().filter(|variable| variable.is_splat()).count();
+    let arguments = match &task.program {
+        ProgramSpec::Exec { command, .. } => command.get(1..).unwrap_or_default(),
+        ProgramSpec::Docker { command, .. } => command,
+        _ => &[],
+    };
+    ensure(
+        "",
+        arguments.iter().all(|argument| splats(argument) <= 1),
+        "can use `[*]` only once per argument",
+    )?;
+    let files = task.files.iter().filter(|file| matches!(file.content, FileContent::Text(_)));
+    let allowed =
+        arguments.iter().chain(task.env.iter().map(|(_, value)| value)).chain(files.map(TaskFile::template));
+    let are_allowed = allowed.map(splats).sum::<usize>() == task.templates().map(splats).sum::<usize>();
+    ensure(
+        "",
+        are_allowed,
+        "can use `[*]` only in the arguments of a command, in `env` and in the text of a file",
+    )
+}
+
+/// Checks that the values listed in `count` have the fields that the task uses.
+fn check_item_fields(task: &TaskSpec) -> Checked {
+    let paths = task.templates().flat_map(Template::variables).filter_map(|variable| match variable {
+        Variable::TaskField(path) => Some(path),
+        _ => None,
+    });
+    let paths: BTreeSet<&String> = paths.collect();
+    let lookups: usize = paths.iter().map(|path| path.split('.').count()).sum();
+    ensure(
+        "",
+        lookups <= ITEM_FIELDS_MAX,
+        format_args!("uses more than {ITEM_FIELDS_MAX} fields of `task.value`"),
+    )?;
+    let Count::Each(values) = &task.count else { return Ok(()) };
+    paths.into_iter().try_for_each(|path| {
+        let missing = values.iter().position(|value| json::field(value, path).is_none());
+        no_error("count", missing.map(|index| format!("the value at index {index} has no field `{path}`")))
+    })
+}
+
+fn check_count(count: &Count, params: &[Param]) -> Checked {
     in_range("count", fixed_size(count), limits::ARRAY_SIZE)?;
     match count {
         Count::Single | Count::Fixed(_) => Ok(()),
@@ -102,6 +158,23 @@ fn check_count(count: &Count) -> Checked {
             ensure("count", are_valid, "values must not be empty or contain a NUL byte")
         }
         Count::LengthOf { key, .. } => ensure("count", is_output_key(key), "invalid output key"),
+        Count::Param(name) => {
+            let is_countable = |param: &&Param| matches!(param.kind, ParamKind::Integer | ParamKind::List);
+            let param = params.iter().filter(is_countable).find(|param| param.name == *name);
+            ensure(
+                "count",
+                param.is_some(),
+                format_args!("`{name:.64}` is not a parameter of type `integer` or `list`"),
+            )?;
+            // The default of a list always has a valid size.
+            let integer = param.filter(|param| param.kind == ParamKind::Integer && param.default.is_some());
+            let is_valid = integer.is_none_or(|param| param.array_size(None).is_ok());
+            ensure(
+                "count",
+                is_valid,
+                format_args!("the default of `{name}` must be a number from 0 to {COUNT_MAX}"),
+            )
+        }
     }
 }
 
@@ -110,7 +183,7 @@ fn fixed_size(count: &Count) -> Option<u64> {
     match count {
         Count::Fixed(size) => Some(u64::from(*size)),
         Count::Each(values) => Some(values.len() as u64),
-        Count::Single | Count::LengthOf { .. } => None,
+        Count::Single | Count::LengthOf { .. } | Count::Param(_) => None,
     }
 }
 

@@ -6,7 +6,7 @@ use berth_types::command::PauseRequest;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::JobHandle;
-use berth_types::job_spec::JobSpec;
+use berth_types::job_spec::{JobSpec, Metadata};
 use berth_types::model::{Pause, Timer};
 use berth_types::time::Timestamp;
 
@@ -142,6 +142,7 @@ impl Change<'_> {
         }
         let before = self.state.job(handle).spec;
         let empty = JobSpec {
+            metadata: Metadata::default(),
             tasks: Vec::new(),
             params: Vec::new(),
             schedule: None,

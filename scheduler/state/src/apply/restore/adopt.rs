@@ -232,7 +232,7 @@ impl Change<'_> {
             return;
         }
         match (&self.state.task_spec(step).count, &recovered.origin) {
-            (Count::LengthOf { .. }, Some(origin)) => {
+            (Count::LengthOf { .. } | Count::Param(_), Some(origin)) => {
                 self.open_with_size(handle, origin.step_size.min(self.state.limits.array));
             }
             _ => self.open_step(handle),

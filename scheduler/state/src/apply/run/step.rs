@@ -55,7 +55,9 @@ impl Change<'_> {
         self.arm_cleanup_timeout(handle);
         let step = self.state.step(handle);
         let size = self.size_of(step).and_then(|size| self.check_gang_size(step, size));
-        self.spend_on_reads(STEP_CHANGE_READS + self.state.outputs_counted(step));
+        self.spend_on_reads(
+            STEP_CHANGE_READS + self.state.outputs_counted(step) + self.state.param_reads(step),
+        );
         match size {
             Ok(size) => self.open_with_size(handle, size),
             Err(reason) => self.fail_waiting_step(handle, reason),
@@ -82,10 +84,12 @@ impl Change<'_> {
     }
 
     fn size_of(&self, step: &Step) -> Result<u32, EndReason> {
+        self.state.check_inherited_params(step)?;
         match &self.state.task_spec(step).count {
             Count::Single if self.is_wait_satisfied(step) => Ok(0),
             Count::Single => Ok(1),
             Count::Fixed(count) => Ok(*count),
+            Count::Param(name) => self.state.size_from_param(step, name),
             Count::Each(values) => Ok(u32::try_from(values.len()).unwrap_or(u32::MAX)),
             Count::LengthOf { task, key } => {
                 let source = self.state.step(self.state.run(step.run).step(*task));

@@ -147,6 +147,7 @@ pub(super) fn owns_nothing(state: &State, tenant: TenantHandle) -> Result<(), Re
             index.quotas.children(tenant).next().map(|child| &state.tenant(child).name),
         ),
         ("job", "job delete", index.jobs.range(first()).next().map(|((_, name), _)| name)),
+        ("calendar", "calendar delete", tables.calendars.range(first()).next().map(|((_, name), _)| name)),
         ("volume", "volume delete", tables.volumes.range(first()).next().map(|((_, name), _)| name)),
         ("secret", "secret delete", tables.secrets.range(first()).next().map(|((_, name), _)| name)),
         ("token", "token revoke", token.map(|(_, token)| &token.name)),

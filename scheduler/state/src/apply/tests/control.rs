@@ -104,7 +104,7 @@ fn deleted_job_frees_name_immediately_and_record_after_last_run() {
 #[test]
 fn manual_run_validates_params_and_sets_logical_date() {
     let mut cluster = Cluster::new();
-    let day = Param { name: "day".into(), kind: ParamKind::Date, default: None, description: String::new() };
+    let day = Param { name: "day".into(), kind: ParamKind::Date, default: None, ..Param::default() };
     let spec = JobSpec { params: vec![day], ..test_job("s", vec![test_task("a", &[])]) };
     cluster.execute(submit(spec, None));
     let mut start = |params: &[(&str, &str)], key| {

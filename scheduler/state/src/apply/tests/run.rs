@@ -2,6 +2,7 @@
 
 mod admission;
 mod arrays;
+mod params;
 mod queue;
 mod retries;
 mod stopping;

@@ -232,7 +232,8 @@ impl Change<'_> {
         } else {
             Timezone::OfSource
         };
-        let request = RunRequest::new(RunCause::After(root), logical_date);
+        let params = self.inherited_params(request);
+        let request = RunRequest { params, ..RunRequest::new(RunCause::After(root), logical_date) };
         self.request_run_with_id(id, job, RunRequest { upstream: Some(upstream), timezone, ..request });
     }
 

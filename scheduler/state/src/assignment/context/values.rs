@@ -1,12 +1,16 @@
 //! Resolves template variables for one attempt.
 
-use berth_types::job_spec::Count;
 use berth_types::job_spec::template::{Element, Variable};
+use berth_types::job_spec::{Count, json};
+use berth_types::time::date_math::DateExpression;
 use berth_types::time::window::Grid;
 
-use super::{LaunchContext, PIECE_WORK};
+use super::{LaunchContext, PIECE_WORK, Syntax};
 use crate::assignment::{Error, TEXT_BYTES_MAX};
 use crate::outputs::{self, StepOutput};
+
+/// The work of evaluating a date expression.
+const DATE_WORK: usize = 256;
 
 impl LaunchContext<'_> {
     pub(super) fn value(&self, variable: &Variable) -> Result<String, Error> {
@@ -16,8 +20,10 @@ impl LaunchContext<'_> {
             Variable::RunId => self.run.id.to_string(),
             Variable::RunDir => self.run_dir(),
             Variable::RunLogicalDate => self.run.logical_date.rfc3339(),
-            Variable::RunDate => {
-                (self.format_date)(self.run.timezone.as_ref().map_or("", |zone| zone), self.run.logical_date)
+            Variable::RunDate => self.date(&DateExpression::default())?,
+            Variable::Date(expression) => {
+                self.budget.add_work(DATE_WORK)?;
+                self.date(expression)?
             }
             Variable::WindowStart => self.format_window(|grid, number| grid.start(number).rfc3339())?,
             Variable::WindowEnd => self.format_window(|grid, number| grid.start(number + 1).rfc3339())?,
@@ -26,14 +32,56 @@ impl LaunchContext<'_> {
             Variable::TaskIndex => self.task.index.to_string(),
             Variable::TaskCount => self.step.size.to_string(),
             Variable::TaskValue => self.own_value()?,
+            Variable::TaskField(path) => {
+                let value = self.own_value()?;
+                self.budget.add_work(value.len() * path.split('.').count())?;
+                json::field(&value, path).ok_or_else(|| Error::NoField { path: path.clone() })?
+            }
             Variable::Attempt => self.attempt.number.to_string(),
             Variable::NodeName => self.node_name(),
             Variable::Param(name) => self.param(name)?,
+            Variable::ParamItems(_) | Variable::Output { element: Element::Each, .. } => {
+                self.lines(variable)?
+            }
             Variable::Secret(_) | Variable::Connection { .. } => {
                 return Err(Error::MisplacedSecret { name: variable.stored_secret().unwrap_or_default() });
             }
             Variable::Output { task, key, element } => self.output(task, key, *element)?,
         })
+    }
+
+    /// Returns the values of a `[*]` variable. Any other variable has one value.
+    pub(super) fn items(&self, variable: &Variable) -> Result<Vec<String>, Error> {
+        match variable {
+            Variable::ParamItems(name) => self.param_items(name),
+            Variable::Output { task, key, element: Element::Each } => {
+                let values = self.searched_output(self.source(task, key)?, key)?.values_for_text()?;
+                values
+                    .map(|value| self.budget.add_work(PIECE_WORK + value.len()).map(|()| value.clone()))
+                    .collect()
+            }
+            single => Ok(vec![self.value(single)?]),
+        }
+    }
+
+    fn param_items(&self, name: &str) -> Result<Vec<String>, Error> {
+        let list = self.param(name)?;
+        let items = json::items(&list).ok_or_else(|| Error::NoParam { name: name.to_owned() })?;
+        self.budget.add_work(list.len() + items.len() * PIECE_WORK)?;
+        Ok(items)
+    }
+
+    /// Renders a `[*]` variable with a newline after each value.
+    fn lines(&self, variable: &Variable) -> Result<String, Error> {
+        let to_error = |problem| Error::Unsafe { variable: variable.to_string(), problem };
+        let line = |item| Ok(Syntax::Lines.escape("", item).map_err(to_error)? + "\n");
+        self.items(variable)?.into_iter().map(line).collect()
+    }
+
+    fn date(&self, expression: &DateExpression) -> Result<String, Error> {
+        let zone = self.run.timezone.as_ref().map_or("", |zone| zone);
+        (self.format_date)(zone, self.run.logical_date, expression)
+            .ok_or_else(|| Error::DateRange { expression: expression.to_string() })
     }
 
     fn format_window(&self, text: impl FnOnce(Grid<'_>, u32) -> String) -> Result<String, Error> {
@@ -53,6 +101,9 @@ impl LaunchContext<'_> {
                 let output = self.searched_output(*task, key)?;
                 Ok(output.value_at(output.position(self.task.index)?)?.clone())
             }
+            Count::Param(name) => {
+                self.param_items(name)?.into_iter().nth(self.task.index as usize).ok_or_else(missing)
+            }
             Count::Single | Count::Fixed(_) => Err(missing()),
         }
     }
@@ -69,7 +120,15 @@ impl LaunchContext<'_> {
         default.ok_or_else(missing)?.render(|variable| {
             let value = match variable {
                 // A default cannot reference another parameter, so the recursion terminates.
-                Variable::Param(_) | Variable::Secret(_) | Variable::Output { .. } => Err(missing()),
+                Variable::Param(_)
+                | Variable::ParamItems(_)
+                | Variable::Secret(_)
+                | Variable::Output { .. } => Err(missing()),
+                own if own.is_task_value()
+                    && matches!(&self.spec.count, Count::Param(list) if list == name) =>
+                {
+                    Err(missing())
+                }
                 plain => self.value(plain),
             }?;
             len += value.len();
@@ -78,14 +137,20 @@ impl LaunchContext<'_> {
         })
     }
 
-    /// Resolves an output of an upstream task.
-    fn output(&self, task: &str, key: &str, element: Element) -> Result<String, Error> {
+    /// Returns the position of the task whose output `key` is read.
+    fn source(&self, task: &str, key: &str) -> Result<u16, Error> {
         let missing = || outputs::Error::NotWritten { task: task.to_owned(), key: key.to_owned() };
         let (source, _) = self.state.spec(self.run.spec).task(task).ok_or_else(missing)?;
         self.budget.add_work(usize::from(source))?;
+        Ok(source)
+    }
+
+    /// Resolves an output of an upstream task.
+    fn output(&self, task: &str, key: &str, element: Element) -> Result<String, Error> {
+        let source = self.source(task, key)?;
         let output = self.step_output(source, key);
         match (element, &self.spec.count) {
-            (Element::All, _) => join(self.searched_output(source, key)?.values_for_text()?),
+            (Element::All | Element::Each, _) => join(self.searched_output(source, key)?.values_for_text()?),
             (Element::At(index), _) => join(output.select(index)?),
             // This task stands for one of the source's values, so `[index]` refers to the task that wrote that
             // value, and to the same position in its list.

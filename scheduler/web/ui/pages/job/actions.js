@@ -5,22 +5,40 @@ import { capitalize, plural, timestamp } from "../../format.js";
 import { batchLink, navigate, runLink } from "../../router.js";
 import { html, useRef, useState } from "../../ui.js";
 
-const INPUT_TYPES = { integer: "number", date: "date" };
+const INPUTS = {
+  integer: { type: "number" },
+  float: { type: "number", step: "any" },
+  date: { type: "date" },
+  timestamp: { type: "datetime-local", step: 1 },
+  list: { as: "textarea", rows: 3, placeholder: "One item per line, or a JSON array" },
+};
+/** Converts the text of a form field to the value of a parameter, where the two differ. */
+const ENCODERS = {
+  timestamp: (text) => new Date(text).toISOString().replace(".000Z", "Z"),
+  list: (text) => (text.startsWith("[") ? text : JSON.stringify(text.split(/\r?\n/).filter(Boolean))),
+};
 /** The name of the form field that forces a run. No parameter can have this name. */
 const FORCE = ":force";
 
 const target = (job, ...rest) => api(["jobs", job.tenant, job.name, ...rest]);
 
-function Param({ param: { name, kind, description, default: defaultValue } }) {
-  const hint = [description, defaultValue !== null && `Default: ${defaultValue}`].filter(Boolean).join(" · ");
-  const field = { label: name, name, hint, required: defaultValue === null };
-  if (kind !== "bool") return html`<${Field} ...${field} type=${INPUT_TYPES[kind] ?? "text"} />`;
-  return html`<${Field} ...${field}><option /><option>true</option><option>false</option><//>`;
+function Param({ param: { name, kind, description, options, default: defaultValue } }) {
+  const hints = [
+    description,
+    kind === "timestamp" && "In your time zone",
+    kind === "list" && options.length > 0 && `Options: ${options.join(", ")}`,
+    defaultValue !== null && `Default: ${defaultValue}`,
+  ];
+  const field = { label: name, name, hint: hints.filter(Boolean).join(" · "), required: defaultValue === null };
+  const choices = { bool: ["true", "false"], choice: options }[kind];
+  if (!choices) return html`<${Field} ...${field} ...${INPUTS[kind] ?? { type: "text" }} />`;
+  return html`<${Field} ...${field}>${["", ...choices].map((text) => html`<option value=${text}>${text}</option>`)}<//>`;
 }
 
 export function Start({ job, params }) {
   const start = async ({ [FORCE]: force, ...values }) => {
-    const overrides = Object.fromEntries(Object.entries(values).filter(([, value]) => value !== ""));
+    const encode = ({ name, kind }) => [name, (ENCODERS[kind] ?? String)(values[name])];
+    const overrides = Object.fromEntries(params.filter(({ name }) => values[name] !== "").map(encode));
     const reply = await request("POST", target(job), { start: true, params: overrides, force: Boolean(force) });
     navigate(runLink(reply.run));
   };

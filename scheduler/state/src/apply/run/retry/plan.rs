@@ -203,10 +203,23 @@ fn latest_version(state: &State, run: &Run) -> Result<(SpecHandle, u64), Rejecti
     let job = state.job(run.job);
     let (old, new) = (state.spec(run.spec), state.spec(job.spec));
     let params = run.params.as_deref().cloned().unwrap_or_default();
-    match difference(old, new).or_else(|| job_spec::params_error(&new.params, &params)) {
+    match difference(old, new)
+        .or_else(|| resized(old, new, &params))
+        .or_else(|| job_spec::params_error(&new.params, &params))
+    {
         None => Ok((job.spec, job.version)),
         Some(what) => Err(Rejection::SpecDiffers { version: job.version, what }),
     }
+}
+
+/// Describes a changed default that would give an array other tasks than those whose results the run has.
+fn resized(old: &JobSpec, new: &JobSpec, values: &job_spec::Values) -> Option<String> {
+    let is_changed = |param: &&job_spec::Param| {
+        !values.contains_key(&param.name)
+            && old.param(&param.name).is_some_and(|old| old.default != param.default)
+    };
+    let param = new.count_params().find(is_changed)?;
+    Some(format!("parameter `{}`, which is the `count` of a task, has a different default", param.name))
 }
 
 /// Describes the first difference in task names, order or dependencies between two specs, if there is one.

@@ -215,7 +215,7 @@ fn max_active_runs_holds_for_every_cause() {
         jobs.cluster.restore();
         jobs.end_next("a", OK);
     }
-    assert_eq!(jobs.running("a"), []);
+    assert!(jobs.running("a").is_empty());
 }
 
 #[test]
@@ -495,7 +495,7 @@ fn every_cause_of_the_report_checks_the_interval() {
     assert_eq!(jobs.date_of(run), 4);
     jobs.start("part", Some(2), false);
     jobs.retry(run, &[]);
-    assert_eq!(jobs.running("report"), [], "a retry waits for the rerun of its input");
+    assert!(jobs.running("report").is_empty(), "a retry waits for the rerun of its input");
     jobs.drain("part");
     assert_eq!(jobs.running("report"), [4]);
 }
@@ -512,7 +512,7 @@ fn skipped_and_paused_times_block_the_report_unless_it_allows_gaps() {
         jobs.minutes(1);
         jobs.pause("part", false);
         jobs.minutes(1);
-        assert_eq!(jobs.running("report"), [], "the last part is still running");
+        assert!(jobs.running("report").is_empty(), "the last part is still running");
         jobs.drain("part");
         if !allow_gaps {
             assert!(jobs.why("report").contains("2 of 4 scheduled times"), "{}", jobs.why("report"));
@@ -573,7 +573,7 @@ fn date_that_succeeded_in_the_meantime_does_not_run_again() {
     jobs.start("a", Some(START + 1), false);
     jobs.drain("a");
     jobs.minutes(1);
-    assert_eq!(jobs.running("a"), [], "a manual run covered the scheduled time");
+    assert!(jobs.running("a").is_empty(), "a manual run covered the scheduled time");
     jobs.backfill("a", 1..=2, 1, true);
     assert_eq!(jobs.drain("a"), [1, 2], "a rerun was asked for");
 }

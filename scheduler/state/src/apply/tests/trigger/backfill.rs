@@ -69,7 +69,7 @@ fn cancelled_backfill_stops_starting_runs() {
     let cancel = |id| Command::ControlBatch { id, action: BatchAction::Cancel };
     assert!(matches!(cluster.execute(cancel(9)), Reply::Rejected(Rejection::UnknownBatch(9))));
     assert_eq!(cluster.execute(cancel(id)), Reply::Done);
-    assert_eq!(active(&cluster, job), []);
+    assert!(active(&cluster, job).is_empty());
     assert!(cluster.state.tables().batches.get(&id).unwrap().ended.is_some());
 }
 
@@ -96,5 +96,5 @@ fn backfill_does_not_block_schedule_and_ends_on_job_stop() {
     cluster.fire_all();
     assert_eq!(active(&cluster, job).len(), 2, "one backfill run and one scheduled run");
     cluster.execute(Command::StopJob { tenant: "default".into(), job: "s".into() });
-    assert_eq!(active(&cluster, job), []);
+    assert!(active(&cluster, job).is_empty());
 }

@@ -95,7 +95,7 @@ fn starts_once_per_logical_date_after_all_upstreams_succeed() {
     jobs.run("a", 100, OK);
     jobs.run("a", 200, OK);
     jobs.run("b", 200, BAD);
-    assert_eq!(jobs.logical_dates_of(child), []);
+    assert!(jobs.logical_dates_of(child).is_empty());
     let outcome = jobs.cluster.state.tables().outcomes.get(&(child, Timestamp(200))).unwrap();
     assert_eq!(outcome.kind, OutcomeKind::Skipped(SkipReason::Upstream));
     jobs.cluster.restore();
@@ -215,7 +215,7 @@ fn success_is_revoked_while_run_is_retried() {
     let first = jobs.run_of("a");
     jobs.retry(first, &["t"], false);
     jobs.run("b", 100, OK);
-    assert_eq!(jobs.logical_dates_of(child), []);
+    assert!(jobs.logical_dates_of(child).is_empty());
     jobs.end(first, OK);
     assert_eq!(jobs.logical_dates_of(child), [100]);
 }

@@ -1,0 +1,123 @@
+//! Copies a job's `defaults` into its tasks before they are read. Every rule then sees complete tasks, and a
+//! diagnostic about a copied value points into `defaults`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use berth_types::job_spec::TaskRole;
+
+use crate::code::{Code, Severity};
+use crate::diagnostic::Diagnostic;
+use crate::diagnostic::wording::{list, quote};
+use crate::fields::DefaultsFields;
+use crate::limits::{EXPANDED_BYTES_MAX, NODES_MAX};
+use crate::reader::Reader;
+use crate::shape::Shape;
+use crate::syntax::tree::{Entry, Node, Value};
+
+/// The maps whose keys a task inherits one by one.
+const MERGED: [&str; 4] = ["env", "resources", "docker", "files"];
+
+/// Returns the executors whose tasks inherit a field.
+fn executors(field: &str) -> &'static [&'static str] {
+    match field {
+        "docker" => &["docker"],
+        "files" | "security" | "stop_signal" | "stop_scope" => &["exec", "docker"],
+        // The other executors only poll, and request very little.
+        "resources" | "connections" => &["exec", "docker", "transfer", "fake"],
+        // A wait has a timeout of its own, and is retried for as long as that lasts.
+        "retry" | "timeout" => &["exec", "docker", "transfer", "remote", "sql", "fake"],
+        _ => &["exec", "docker", "transfer", "remote", "sql", "wait", "fake"],
+    }
+}
+
+/// Returns the document with its defaults applied, or `None` after reporting that it would be too large.
+pub(crate) fn apply(root: &Arc<Node>, reader: &mut Reader<'_>) -> Option<Arc<Node>> {
+    // Errors in the defaults are reported when the job is read, and not again for each task.
+    let mut trial = Reader::new(reader.source);
+    let valid = root
+        .get("defaults")
+        .filter(|node| DefaultsFields::read(node, &mut trial).is_some() && !trial.has_errors());
+    let Some(defaults) = valid else { return Some(Arc::clone(root)) };
+    let mut merger =
+        Merger { defaults: entries(defaults), used: BTreeSet::new(), nodes: root.nodes, bytes: root.bytes };
+    let Some(merged) = merger.apply_to_lists(root) else {
+        let diagnostic = Diagnostic::new(
+            Code::TooLarge,
+            defaults.span,
+            "the job is too large with these defaults in every task",
+        );
+        return reader.reject(
+            diagnostic.at_path("defaults").help("set large values only in the tasks that need them"),
+        );
+    };
+    for Entry { key, key_span, .. } in
+        merger.defaults.iter().filter(|entry| !merger.used.contains(&*entry.key))
+    {
+        let message = format!("the default for {} applies to none of the job's tasks", quote(key));
+        let diagnostic = Diagnostic::new(Code::IllegalValue, *key_span, message)
+            .why(format!("it applies to these executors: {}", list(executors(key).iter().copied())))
+            .help("remove it")
+            .at_path(format!("defaults.{key}"));
+        reader.report(Diagnostic { severity: Severity::Warning, ..diagnostic });
+    }
+    Some(rebuild(root, Value::Map(merged)))
+}
+
+struct Merger<'a> {
+    defaults: &'a [Entry],
+    used: BTreeSet<&'a str>,
+    /// The size of the document so far, as in [`Node`].
+    nodes: u64,
+    bytes: u64,
+}
+
+impl Merger<'_> {
+    /// Returns the entries of a map, with the defaults applied to its lists of tasks.
+    fn apply_to_lists(&mut self, map: &Node) -> Option<Vec<Entry>> {
+        let mut fields = entries(map).to_vec();
+        for field in &mut fields {
+            if let Value::List(tasks) = &field.value.value
+                && TaskRole::ALL.iter().any(|role| role.as_str() == field.key)
+            {
+                let tasks = tasks.iter().map(|task| self.apply_to_task(task)).collect::<Option<_>>()?;
+                field.value = rebuild(&field.value, Value::List(tasks));
+            }
+        }
+        Some(fields)
+    }
+
+    fn apply_to_task(&mut self, task: &Arc<Node>) -> Option<Arc<Node>> {
+        let Value::Map(_) = task.value else { return Some(Arc::clone(task)) };
+        let mut fields = self.apply_to_lists(task)?;
+        let applies =
+            |default: &&Entry| executors(&default.key).iter().any(|executor| task.get(executor).is_some());
+        for default in self.defaults.iter().filter(applies) {
+            self.used.insert(&default.key);
+            self.nodes += default.value.nodes;
+            self.bytes += default.value.bytes;
+            match fields.iter_mut().find(|own| own.key == default.key) {
+                None => fields.push(default.clone()),
+                Some(own) if MERGED.contains(&&*own.key) => own.value = merge(&default.value, &own.value),
+                Some(_) => {}
+            }
+        }
+        (self.nodes <= NODES_MAX && self.bytes <= EXPANDED_BYTES_MAX)
+            .then(|| rebuild(task, Value::Map(fields)))
+    }
+}
+
+fn merge(default: &Node, own: &Arc<Node>) -> Arc<Node> {
+    let Value::Map(fields) = &own.value else { return Arc::clone(own) };
+    let keys: BTreeSet<&String> = fields.iter().map(|field| &field.key).collect();
+    let inherited = entries(default).iter().filter(|field| !keys.contains(&field.key));
+    rebuild(own, Value::Map(inherited.chain(fields).cloned().collect()))
+}
+
+fn entries(node: &Node) -> &[Entry] {
+    if let Value::Map(entries) = &node.value { entries } else { &[] }
+}
+
+fn rebuild(original: &Node, value: Value) -> Arc<Node> {
+    Arc::new(Node { truncated: original.truncated, ..Node::new(original.span, value) })
+}

@@ -1,0 +1,48 @@
+//! Field definitions for a job's `defaults`. `crate::defaults` copies them into the tasks.
+
+use super::task::Grace;
+use super::{DockerFields, ResourceFields, RetryFields, RightsFields, Timeout};
+use crate::reader::object::object;
+use crate::shape::OnDisconnectShape;
+use crate::shape::collection::OneOrMore;
+use crate::shape::connections::Connections;
+use crate::shape::program::{Env, FileMap, VolumeList};
+use crate::shape::task::ConstraintText;
+use crate::shape::text::{NetworkWord, StopScopeWord, StopSignalWord};
+
+object! {
+    /// Default values of task fields, for the tasks that run on a node. A task's own value replaces the default,
+    /// except where the two are merged key by key.
+    DefaultsFields, "defaults" {
+        /// Environment variables. Merged.
+        optional env: Env;
+        /// Connections to pass as environment variables, for `exec`, `docker` and `transfer` tasks.
+        optional connections: Connections;
+        /// Resource requests and limits, for `exec`, `docker` and `transfer` tasks. Merged.
+        optional resources: ResourceFields;
+        /// Retry policy, except for `wait` tasks.
+        optional retry: RetryFields, aka "retries";
+        /// Maximum duration of each attempt, except for `wait` tasks.
+        optional timeout: Timeout, aka "execution_timeout";
+        /// Container settings, such as `image`, for `docker` tasks. Merged.
+        optional docker: DockerFields, aka "image", aka "container";
+        /// Files to create, for `exec` and `docker` tasks. Merged.
+        optional files: FileMap;
+        /// Additional privileges, for `exec` and `docker` tasks.
+        optional security: RightsFields;
+        /// Grace period between the stop signal and SIGKILL.
+        optional stop_grace: Grace;
+        /// Stop signal, for `exec` and `docker` tasks.
+        optional stop_signal: StopSignalWord;
+        /// Processes that receive the stop signal, for `exec` and `docker` tasks.
+        optional stop_scope: StopScopeWord;
+        /// Network access.
+        optional network: NetworkWord;
+        /// Behavior while the node is disconnected from the servers.
+        optional on_disconnect: OnDisconnectShape;
+        /// Placement constraints.
+        optional constraints: OneOrMore<ConstraintText>;
+        /// Persistent volumes to mount.
+        optional volumes: VolumeList;
+    }
+}

@@ -1,0 +1,92 @@
+//! The parameters of a run: those that it inherits from upstream runs, and those that size its arrays.
+
+use berth_types::id::JobHandle;
+use berth_types::job_spec::{self, Count, EVENTS_PARAM, JoinPolicy, UpstreamResult, Values};
+use berth_types::model::{DownstreamRequest, OutcomeKind, Run, Step};
+use berth_types::reason::{EndReason, REASON_TEXT_MAX};
+use berth_types::time::Timestamp;
+
+use crate::State;
+use crate::apply::Change;
+
+/// Copying or parsing this many bytes of a value costs about as much as reading one record.
+const BYTES_PER_READ: usize = 32;
+
+impl Change<'_> {
+    /// Returns the values that upstream runs were given for the parameters that the requested job also declares.
+    pub(in crate::apply) fn inherited_params(&mut self, request: &DownstreamRequest) -> Values {
+        let state = &*self.state;
+        let job = state.job(request.job);
+        let spec = state.spec(job.spec);
+        let Some(after) = spec.after.as_ref().filter(|_| !spec.params.is_empty()) else {
+            return Values::new();
+        };
+        let sources: Vec<&Run> = if (after.on, after.join) == (UpstreamResult::Succeeded, JoinPolicy::SameRun)
+        {
+            // The values must not depend on which upstream job finished last.
+            let jobs = after.jobs.iter().filter_map(|name| state.job_named(job.tenant, name));
+            jobs.filter_map(|job| state.run_of_date(job, request.logical_date)).collect()
+        } else {
+            state.tables.runs.get(request.upstream).into_iter().collect()
+        };
+        // Each trigger event belongs to exactly one run.
+        let names = spec.params.iter().map(|param| &param.name).filter(|name| *name != EVENTS_PARAM);
+        let inherited =
+            names.filter_map(|name| sources.iter().find_map(|run| run.params.as_ref()?.get_key_value(name)));
+        let values = inherited.map(|(name, value)| (name.clone(), value.clone())).collect();
+        self.spend_on_reads(sources.len() * spec.params.len() + bytes_of(&values) / BYTES_PER_READ);
+        values
+    }
+}
+
+impl State {
+    fn run_of_date(&self, job: JobHandle, date: Timestamp) -> Option<&Run> {
+        let OutcomeKind::Run(id) = self.tables.outcomes.get(&(job, date))?.kind else { return None };
+        Some(self.run(self.run_with_id(id)?))
+    }
+
+    /// Fails a step if its run has inherited a value that its own job does not accept. There was no request to reject.
+    pub(super) fn check_inherited_params(&self, step: &Step) -> Result<(), EndReason> {
+        let run = self.run(step.run);
+        let error =
+            inherited(run).and_then(|values| job_spec::params_error(&self.spec(run.spec).params, values));
+        error.map_or(Ok(()), |error| {
+            Err(start_failed(format!("cannot use the upstream run's parameters: {error}")))
+        })
+    }
+
+    /// Returns the size of a step whose `count` is the parameter `name`.
+    pub(super) fn size_from_param(&self, step: &Step, name: &str) -> Result<u32, EndReason> {
+        let (run, limit) = (self.run(step.run), self.limits.array);
+        let param = self.spec(run.spec).param(name).ok_or_else(|| format!("parameter `{name}` has no value"));
+        let size = param.and_then(|param| param.array_size(run.params.as_deref())).map_err(start_failed)?;
+        if size > limit {
+            return Err(start_failed(format!(
+                "`{name}` asks for {size} tasks, but an array is limited to {limit}"
+            )));
+        }
+        Ok(size)
+    }
+
+    /// Returns the cost in reads of the parameters that are parsed when a step opens.
+    pub(super) fn param_reads(&self, step: &Step) -> usize {
+        let run = self.run(step.run);
+        let options = self.spec(run.spec).params.iter().map(|param| param.options.len());
+        let checked =
+            inherited(run).map_or(0, |values| bytes_of(values) / BYTES_PER_READ + options.sum::<usize>());
+        let is_counted = matches!(self.task_spec(step).count, Count::Param(_));
+        checked + if is_counted { job_spec::PARAM_BYTES_MAX / BYTES_PER_READ } else { 0 }
+    }
+}
+
+fn inherited(run: &Run) -> Option<&Values> {
+    run.upstream.and(run.params.as_deref())
+}
+
+fn bytes_of(values: &Values) -> usize {
+    values.values().map(String::len).sum()
+}
+
+fn start_failed(message: String) -> EndReason {
+    EndReason::StartFailed(message.into()).truncate_text(REASON_TEXT_MAX)
+}
