@@ -30,5 +30,6 @@ tasks:
 
   - name: index
     after: [clean]
+    when: none_failed   # an empty array is skipped, but a night without pages should fail the postcondition
     transfer: { from: "${run.dir}/clean/", to: "es://search/pages", id: path }
     postconditions: { exists: "${run.dir}/clean/", min_count: 1 }

@@ -32,6 +32,7 @@ pub fn wait_kind(wait: &WaitReason) -> &'static str {
     match wait.kind() {
         Kind::Unspecified => "unknown",
         Kind::Dependency => "dependency",
+        Kind::Condition => "condition",
         Kind::Window => "window",
         Kind::Quota => "quota",
         Kind::MaxParallel => "max_parallel",

@@ -11,6 +11,7 @@
 
 mod assignments;
 mod calendar;
+mod conditions;
 mod delayed_reports;
 mod lease;
 mod node_load;

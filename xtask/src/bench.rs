@@ -11,9 +11,10 @@ use crate::host::Host;
 use crate::setup::{Environment, Lifetime, Prerequisite};
 use crate::{connect, workspace};
 
-const BENCHMARKS: [&str; 13] = [
+const BENCHMARKS: [&str; 14] = [
     "all",
     "array",
+    "group",
     "cluster",
     "transfers",
     "fires",

@@ -221,8 +221,10 @@ impl LineReporter {
 }
 
 fn line(step: &StepView, now_ms: u64) -> String {
-    if view::step_state(step) == "not run" {
-        return berth_spec::escape(&format!("{}: not run ({})", step.name, view::why(step, now_ms)));
+    if let state @ ("not run" | "skipped") = view::step_state(step)
+        && !view::why(step, now_ms).is_empty()
+    {
+        return berth_spec::escape(&format!("{}: {state} ({})", step.name, view::why(step, now_ms)));
     }
     let mut counts = vec![format!("{} done", view::done(step))];
     for (n, word) in

@@ -1,6 +1,7 @@
 //! Renders runs and their steps.
 
 use berth_client::api::{RunRetries, RunState, RunView, StepState, StepView, WaitReason, wait_reason};
+use berth_types::name::pluralize;
 
 use crate::output::table::{Table, key_values};
 use crate::output::{labels, units};
@@ -13,7 +14,10 @@ pub(crate) fn list(runs: &[RunView], now_ms: u64) -> String {
             labels::short_id(&run.id).to_owned(),
             format!("{}/{}", run.tenant, run.job),
             labels::run_status(run).to_owned(),
-            format!("{}/{}", run.tasks_succeeded, run.tasks),
+            match run.tasks_tolerated {
+                0 => format!("{}/{}", run.tasks_succeeded, run.tasks),
+                tolerated => format!("{}/{}, {tolerated} tolerated", run.tasks_succeeded, run.tasks),
+            },
             units::relative(now_ms, run.created_ms),
             elapsed(run, now_ms),
         ]);
@@ -42,6 +46,7 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
         ("run", run.id.clone()),
         ("job", format!("{}/{}, version {}", run.tenant, run.job, run.version)),
         ("state", state),
+        ("tolerated", tolerated(run)),
         ("cause", cause(run)),
         ("started by", run.started_by.clone()),
         ("window", run.window.clone()),
@@ -103,6 +108,11 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
         text.push_str(&format!("and {more} more: berth run show {id} --tasks=failed\n"));
     }
     text
+}
+
+/// Counts the failures that `allow_failure` tolerated. Empty if there are none.
+fn tolerated(run: &RunView) -> String {
+    if run.tasks_tolerated == 0 { String::new() } else { pluralize(run.tasks_tolerated, "failed task") }
 }
 
 /// Describes what started a run, such as `schedule` or `after run ID (backfill)`.
@@ -168,6 +178,7 @@ pub(crate) fn step_state(step: &StepView) -> &'static str {
         StepState::Open if step.live > 0 => "running",
         StepState::Open if step.backoff > 0 && step.ready == 0 => "retrying",
         StepState::Open => "waiting",
+        StepState::Failed if step.tolerated => "tolerated",
         StepState::Failed if never_ran(step) => "not run",
         state => labels::step_state(state),
     }
@@ -189,6 +200,8 @@ pub(crate) fn why(step: &StepView, now_ms: u64) -> String {
         return format!("marked by {}: {}", mark.by, mark.note);
     }
     match step.state() {
+        StepState::Succeeded if step.skipped > 0 => format!("{} skipped: {}", step.skipped, step.skip_cause),
+        StepState::Skipped if step.note.is_empty() => step.skip_cause.clone(),
         StepState::Succeeded | StepState::Skipped => step.note.clone(),
         StepState::Waiting
         | StepState::Open

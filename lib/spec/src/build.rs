@@ -1,6 +1,7 @@
 //! Converts validated fields into a `JobSpec`.
 
 pub(crate) mod data;
+pub(crate) mod groups;
 pub(crate) mod implicit_tasks;
 pub(crate) mod schedule;
 
@@ -8,9 +9,9 @@ use std::collections::BTreeSet;
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    CatchUp, Container, Count, EVENTS_PARAM, Events, FailureKind, FakeProgram, GANG_TIMEOUT, JobSpec,
-    Metadata, Missed, Overlap, Param, PlacementOptions, ProgramSpec, Retry, RuntimeOptions, Schedule, Spread,
-    TaskRole, TaskSpec, UpstreamJobs, Wait,
+    CatchUp, Container, ControlFlow, Count, EVENTS_PARAM, Events, FailureKind, FakeProgram, GANG_TIMEOUT,
+    JobSpec, Metadata, Missed, Overlap, Param, PlacementOptions, ProgramSpec, Retry, RuntimeOptions,
+    Schedule, Spread, TaskRole, TaskSpec, Trigger, UpstreamJobs, Wait,
 };
 use berth_types::resources::{CPU, MEMORY, NamedResources};
 
@@ -148,7 +149,12 @@ fn task(
     Some(TaskSpec {
         name: fields.name.value()?.0.clone(),
         after: graph.after(at).map(|before| positions[before]).collect(),
-        trigger: fields.when.value().and_then(|when| when.0).unwrap_or_default(),
+        trigger: match fields.when.value() {
+            Some(when) => when.0.unwrap_or_default(),
+            None if fields.tests_results() => Trigger::AllDone,
+            None => Trigger::default(),
+        },
+        flow: flow(fields, graph, positions)?,
         role,
         count,
         program: program.clone(),
@@ -186,6 +192,19 @@ fn task(
         processes: fields.resources.value()?.processes.value().map(|limit| limit.0),
         security: fields.security.value()?.rights()?,
         placement: placing(fields),
+    })
+}
+
+fn flow(fields: &TaskFields, graph: &Graph, positions: &[u16]) -> Option<ControlFlow> {
+    // With `when: always`, the task does not wait for its dependencies.
+    let each = fields.after_each.value().filter(|_| fields.when.value().is_none_or(|when| when.0.is_some()));
+    let each = each.into_iter().flatten().map(|name| Some(positions[graph.position(&name.value.0)?]));
+    let codes = fields.skip_exit_codes.value().into_iter().flat_map(|codes| &codes.0);
+    Some(ControlFlow {
+        condition: fields.condition.value().map(|condition| condition.0.clone()),
+        after_each: each.collect::<Option<BTreeSet<u16>>>()?.into_iter().collect(),
+        allow_failure: fields.allow_failure.value().and_then(|allowed| allowed.0),
+        skip_exit_codes: codes.map(|code| i32::try_from(code.value.0).ok()).collect::<Option<_>>()?,
     })
 }
 

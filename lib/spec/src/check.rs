@@ -33,6 +33,9 @@ pub(crate) fn check(job: &JobFields, reader: &mut Reader<'_>) -> Option<Graph> {
     for (position, task) in list.tasks.iter().enumerate() {
         let upstream = graph.after(position).map(|before| &list.tasks[before].value);
         task::check_partial_success(&task.value, upstream, reader);
+        let each = task.value.after_each.value().into_iter().flatten();
+        let each = each.filter_map(|name| Some(&list.tasks[graph.position(&name.value.0)?].value));
+        task::check_item_conditions(&task.value, each, reader);
     }
     Some(graph)
 }

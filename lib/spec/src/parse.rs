@@ -112,6 +112,7 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<(JobSpec, Arc<
     }
     let root = defaults::apply(root, reader)?;
     let mut fields = JobFields::read(&root, reader)?;
+    build::groups::flatten(&mut fields, reader)?;
     check_expansion(&fields, reader)?;
     merge_handlers(&mut fields);
     let graph = check(&fields, reader)?;
@@ -119,6 +120,18 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<(JobSpec, Arc<
         return None;
     }
     build::job(&fields, &graph).inspect(|job| data::check(&fields, job, reader)).map(|job| (job, root))
+}
+
+/// Returns the path from `parent` to a task in one of its lists, or in a group within that list.
+fn find_task(parent: &Node, list: &str, task: &str) -> Option<String> {
+    let Value::List(items) = &parent.get(list)?.value else { return None };
+    items.iter().enumerate().find_map(|(index, item)| {
+        if item.get("name")?.scalar()?.text == task {
+            Some(format!("{list}[{index}]"))
+        } else {
+            find_task(item, "tasks", task).map(|inner| format!("{list}[{index}].{inner}"))
+        }
+    })
 }
 
 fn wrong_document(span: Span, what: &str) -> Diagnostic {
@@ -198,14 +211,10 @@ impl Parsed {
     /// Returns the path of a field in the named task, such as `tasks[1].resources.cpu`. The index is the
     /// task's position in the source, which may differ from its position in the job.
     pub fn task_path(&self, task: &str, field: &str) -> Option<String> {
-        let named = |item: &Arc<Node>| {
-            item.get("name").and_then(|name| name.scalar()).is_some_and(|name| name.text == task)
-        };
-        let (list, index) = ["tasks", "on_failure", "finally"].into_iter().find_map(|list| {
-            let Value::List(items) = &self.root.get(list)?.value else { return None };
-            Some((list, items.iter().position(named)?))
-        })?;
-        Some(if field.is_empty() { format!("{list}[{index}]") } else { format!("{list}[{index}].{field}") })
+        let path = ["tasks", "on_failure", "finally"]
+            .into_iter()
+            .find_map(|list| find_task(&self.root, list, task))?;
+        Some(if field.is_empty() { path } else { format!("{path}.{field}") })
     }
 
     /// Creates a diagnostic at the source location of `path`, for errors that depend on cluster state.

@@ -6,6 +6,7 @@ pub(crate) mod collection;
 pub(crate) mod connections;
 pub(crate) mod data;
 pub(crate) mod duration;
+pub(crate) mod flow;
 pub(crate) mod job;
 pub(crate) mod number;
 pub(crate) mod program;

@@ -9,9 +9,9 @@ use std::fmt::Write;
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    CatchUp, Container, Count, Deadline, Events, FailureKind, FakeProgram, FileContent, JobKind, JobSpec,
-    Metadata, Notify, OnDisconnect, Param, Port, ProgramSpec, Retry, SecurityOptions, StopScope, StopSignal,
-    TaskFile, TaskRole, TaskSpec, Trigger, UpstreamJobs, UpstreamResult, VolumeMount,
+    CatchUp, Container, ControlFlow, Count, Deadline, Events, FailureKind, FakeProgram, FileContent, JobKind,
+    JobSpec, Metadata, Notify, OnDisconnect, Param, Port, Predicate, ProgramSpec, Retry, SecurityOptions,
+    StopScope, StopSignal, TaskFile, TaskRole, TaskSpec, Trigger, UpstreamJobs, UpstreamResult, VolumeMount,
 };
 use berth_types::resources::{CPU, MEMORY};
 use berth_types::time::Millis;
@@ -127,12 +127,21 @@ pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, 
     let name = |index: u16| job.tasks.get(usize::from(index)).map_or("", |task| task.name.as_str());
     let some = |field, text: String| Some((field, text));
     let stop = task.runtime.stop;
+    let ControlFlow { condition, after_each, allow_failure, skip_exit_codes } = &task.flow;
     [
         some("name", double_quote(&task.name)),
         (!task.after.is_empty())
             .then(|| ("after", list(task.after.iter().map(|&index| double_quote(name(index)))))),
-        (task.trigger != Trigger::default() || task.role != TaskRole::Main)
-            .then(|| ("when", task.trigger.as_str().to_owned())),
+        (task.trigger != Trigger::default()
+            || task.role != TaskRole::Main
+            || condition.as_ref().is_some_and(Predicate::reads_results))
+        .then(|| ("when", task.trigger.as_str().to_owned())),
+        condition.as_ref().map(|condition| ("if", double_quote(condition.text()))),
+        (!after_each.is_empty())
+            .then(|| ("after_each", list(after_each.iter().map(|&index| double_quote(name(index)))))),
+        allow_failure.map(|allowed| ("allow_failure", allowed.to_string())),
+        (!skip_exit_codes.is_empty())
+            .then(|| ("skip_exit_codes", list(skip_exit_codes.iter().map(i32::to_string)))),
         match &task.count {
             Count::Single => None,
             Count::Fixed(count) => some("count", count.to_string()),

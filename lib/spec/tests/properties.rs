@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use berth_spec::{Code, Severity, json_schema, parse, to_yaml};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    CatchUp, Condition, ConditionKind, Constraint, Container, Count, Deadline, Dst, FailureKind, FakeProgram,
-    FileContent, JobKind, JobSpec, JoinPolicy, Metadata, Missed, Network, NotificationTrigger, Notify,
-    OnDisconnect, Overlap, Param, ParamKind, Pattern, Port, ProgramSpec, Recurrence, Remote, Retry,
-    RuntimeOptions, Schedule, SecurityOptions, StopOptions, StopScope, StopSignal, TaskFile, TaskRole,
-    TaskSpec, Transfer, Trigger, UpstreamJobs, UpstreamResult, VolumeMount, Wait,
+    AllowFailure, CatchUp, Condition, ConditionKind, Constraint, Container, ControlFlow, Count, Deadline,
+    Dst, FailureKind, FakeProgram, FileContent, JobKind, JobSpec, JoinPolicy, Metadata, Missed, Network,
+    NotificationTrigger, Notify, OnDisconnect, Overlap, Param, ParamKind, Pattern, Port, Predicate,
+    ProgramSpec, Recurrence, Remote, Retry, RuntimeOptions, Schedule, SecurityOptions, StopOptions,
+    StopScope, StopSignal, TaskFile, TaskRole, TaskSpec, Transfer, Trigger, UpstreamJobs, UpstreamResult,
+    VolumeMount, Wait,
 };
 use berth_types::time::{Millis, Timestamp};
 
@@ -269,6 +270,13 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
             })
             .unwrap_or_default(),
         files: rng.maybe(|rng| vec![random_file(rng, is_exec)]).unwrap_or_default(),
+        flow: ControlFlow {
+            condition: rng.maybe(|_| Predicate::parse("run.cause != \"manual\"").unwrap()),
+            after_each: Vec::new(),
+            allow_failure: rng
+                .maybe(|_| length_of.map_or(AllowFailure::Always, |_| AllowFailure::Percent(5))),
+            skip_exit_codes: rng.maybe(|_| vec![99, 3]).unwrap_or_default(),
+        },
         one_per_node: rng.index(4) == 0,
         placement: berth_types::job_spec::PlacementOptions {
             gang: None,

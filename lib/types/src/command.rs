@@ -1,5 +1,6 @@
 //! Commands: every entry that can be appended to the Raft log.
 
+mod condition;
 mod data;
 mod envelope;
 pub mod event;
@@ -22,6 +23,7 @@ use crate::model::{AuditEvent, JoinTerms, NodeFacts, PoolSpec, Role, TenantScope
 use crate::time::business::BusinessCalendar;
 use crate::time::{Millis, Timestamp};
 
+pub use condition::{ConditionResult, Verdict};
 pub use data::{BatchAction, Emit, RepairRequest, ResolvedData, WindowSelector};
 pub use envelope::{Envelope, Origin};
 pub use fire::{Fire, FireDecision, RunInterval};
@@ -94,6 +96,8 @@ pub enum Command {
     Fire(Vec<Fire>),
     /// Tells waiting runs with `join: window` which scheduled times of their upstream jobs they depend on.
     SetIntervals(Vec<RunInterval>),
+    /// Starts, skips or fails the tasks whose `if` the leader has evaluated.
+    ResolveConditions(Vec<ConditionResult>),
     /// Processes the timers that are due, except for job schedules, and the work queues of all tenants. Each of the
     /// two has a budget of [`TRANSITIONS_MAX`] state transitions.
     Advance,
@@ -307,6 +311,7 @@ canonical!(enum Command {
     120: Repair(request),
     122: Accept(windows),
     123: Emit(emit),
+    130: ResolveConditions(results),
     150: SetCalendar { 1: tenant, 2: name, 3: calendar },
     151: DeleteCalendar { 1: tenant, 2: name },
 });

@@ -5,9 +5,9 @@ use crate::assignment::{Labels, Launch, Limits, Program};
 use crate::command::Registration;
 use crate::id::{JournalId, RunId};
 use crate::job_spec::{
-    Calendar, Container, Count, ExecutorKind, FakeProgram, JobKind, JobSpec, Metadata, OnDisconnect, Overlap,
-    Pattern, ProgramSpec, Recurrence, Retry, RuntimeOptions, Schedule, ScheduleOwner, SecurityOptions,
-    TaskSpec, Trigger,
+    Calendar, Container, ControlFlow, Count, ExecutorKind, FakeProgram, JobKind, JobSpec, Metadata,
+    OnDisconnect, Overlap, Pattern, ProgramSpec, Recurrence, Retry, RuntimeOptions, Schedule, ScheduleOwner,
+    SecurityOptions, TaskSpec, Trigger,
 };
 use crate::model::{DEFAULT_TENANT, ExecutorStatus, NodeFacts};
 use crate::time::window::{Grid, Offset, Size};
@@ -81,6 +81,7 @@ pub fn test_task(name: &str, after: &[u16]) -> TaskSpec {
         volumes: Vec::new(),
         container: Container::default(),
         files: Vec::new(),
+        flow: ControlFlow::default(),
         one_per_node: false,
         placement: Default::default(),
         cpu_max: None,

@@ -4,6 +4,7 @@ pub mod address;
 mod builtin;
 mod data;
 mod dependency;
+mod flow;
 pub mod json;
 pub mod limits;
 mod metadata;
@@ -22,7 +23,6 @@ pub mod upload;
 
 use crate::encoding::canonical::canonical;
 use crate::job_spec::template::{Template, Variable};
-use crate::reason::EndReason;
 use crate::resources::{CPU, MEMORY, NamedResources};
 use crate::time::Millis;
 
@@ -34,6 +34,7 @@ pub use data::{
 pub use dependency::{
     AFTER_MAX, JoinPolicy, ResultCounts, StepResult, Trigger, TriggerDecision, UpstreamJobs, UpstreamResult,
 };
+pub use flow::{AllowFailure, ControlFlow, DateField, Operand, Predicate, TaskField};
 pub use metadata::{Metadata, ParseSelectorError, Selector};
 pub use notify::{CHANNEL_PREFIX, CHANNELS_MAX, NotificationTrigger, Notify};
 pub use params::{PARAM_BYTES_MAX, PARAMS_MAX, Param, ParamKind, Values, params_error};
@@ -154,6 +155,7 @@ pub struct TaskSpec {
     pub after: Vec<u16>,
     /// The trigger rule applied to the results of the upstream tasks.
     pub trigger: Trigger,
+    pub flow: ControlFlow,
     pub role: TaskRole,
     pub count: Count,
     pub program: ProgramSpec,
@@ -206,6 +208,7 @@ canonical!(TaskSpec {
     24: placement,
     26: role,
     27: processes,
+    33: flow,
     60: constraints,
     61: volumes,
     62: container,
@@ -390,12 +393,6 @@ impl TaskSpec {
             .into_iter()
             .chain(self.env.iter().map(|(_, value)| value))
             .chain(self.files.iter().map(TaskFile::template))
-    }
-
-    /// Returns whether this task and everything downstream of it are skipped if the task ends with `reason`.
-    /// Only wait tasks can be skipped this way.
-    pub fn is_skipped_by(&self, reason: &EndReason) -> bool {
-        matches!(&self.program, ProgramSpec::Wait(wait) if wait.is_skipped_by(reason))
     }
 
     /// Returns the names of the secrets that the task uses.

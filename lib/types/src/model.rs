@@ -50,7 +50,7 @@ pub use run::{
 };
 pub use step::{MISSING_ON_MAX, Step, StepState, StepTimes};
 pub use task::{
-    Attempt, AttemptState, DoneTask, OUTPUT_BYTES_MAX, Outputs, Previous, Progress, PublishedPort,
+    Attempt, AttemptState, BlockedOn, DoneTask, OUTPUT_BYTES_MAX, Outputs, Previous, Progress, PublishedPort,
     RUN_OUTPUT_BYTES_MAX, Task, TaskState, Usage,
 };
 pub use tenant::{

@@ -6,6 +6,7 @@ mod detail;
 use std::fmt;
 
 use crate::encoding::canonical::canonical;
+use crate::job_spec::StepResult;
 use crate::time::Timestamp;
 
 pub use detail::Detail;
@@ -59,7 +60,7 @@ canonical!(enum EndReason {
     15: Skipped(reason),
 });
 
-/// The reason a scheduled time was skipped.
+/// The reason a scheduled time or a task was skipped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SkipReason {
     /// The previous run of the schedule was still active.
@@ -70,15 +71,35 @@ pub enum SkipReason {
     Full,
     /// The schedule was changed, or the job was stopped, before the scheduled time was processed.
     Superseded,
-    /// An upstream job did not succeed for this logical date.
+    /// An upstream job did not succeed for this logical date, or a task's trigger rule was not met.
     Upstream,
     /// The job was paused or stopped.
     Paused,
     /// Another run had succeeded for this logical date by the time this one could start.
     AlreadySucceeded,
+    /// The task's `if` was false.
+    Condition,
+    /// The task exited with one of its `skip_exit_codes`.
+    ExitCode,
+    /// The task timed out with `on_timeout: skip`.
+    Timeout,
+    /// The array had no items.
+    NoItems,
 }
 
-canonical!(enum SkipReason { 1: Overlap, 2: CatchUp, 3: Full, 4: Superseded, 5: Upstream, 6: Paused, 7: AlreadySucceeded });
+canonical!(enum SkipReason {
+    1: Overlap,
+    2: CatchUp,
+    3: Full,
+    4: Superseded,
+    5: Upstream,
+    6: Paused,
+    7: AlreadySucceeded,
+    130: Condition,
+    131: ExitCode,
+    132: Timeout,
+    133: NoItems,
+});
 
 impl SkipReason {
     /// Returns the name used in CLI output and JSON.
@@ -91,6 +112,10 @@ impl SkipReason {
             SkipReason::Upstream => "upstream",
             SkipReason::Paused => "paused",
             SkipReason::AlreadySucceeded => "already_succeeded",
+            SkipReason::Condition => "condition",
+            SkipReason::ExitCode => "exit_code",
+            SkipReason::Timeout => "timeout",
+            SkipReason::NoItems => "no_items",
         }
     }
 }
@@ -115,6 +140,15 @@ canonical!(enum FailureSource { 0: Task, 1: Node, 2: MissingProgram, 3: Restart 
 impl EndReason {
     pub fn is_success(&self) -> bool {
         matches!(self, EndReason::Succeeded)
+    }
+
+    /// Returns the result of a task that ended for this reason.
+    pub fn result(&self) -> StepResult {
+        match self {
+            EndReason::Succeeded => StepResult::Succeeded,
+            EndReason::Skipped(_) => StepResult::Skipped,
+            _ => StepResult::Failed,
+        }
     }
 
     /// Returns the detail text, or an empty string.
@@ -196,6 +230,8 @@ impl fmt::Display for EndReason {
 pub enum WaitReason {
     /// These upstream tasks must succeed first.
     Dependency { steps: Vec<String> },
+    /// The leader has yet to evaluate the task's `if`.
+    Condition,
     /// The run is waiting for upstream runs to succeed, or for the inputs of its time window to be up to date.
     Window { what: String },
     /// The tenant has reached a limit. The text gives the limit and the current usage.
@@ -220,6 +256,7 @@ impl WaitReason {
     pub fn as_str(&self) -> &'static str {
         match self {
             WaitReason::Dependency { .. } => "dependency",
+            WaitReason::Condition => "condition",
             WaitReason::Window { .. } => "window",
             WaitReason::Quota { .. } => "quota",
             WaitReason::MaxParallel { .. } => "max_parallel",
@@ -236,6 +273,7 @@ impl fmt::Display for WaitReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             WaitReason::Dependency { steps } => write!(f, "depends on {}", steps.join(", ")),
+            WaitReason::Condition => f.write_str("its `if` is about to be evaluated"),
             WaitReason::Window { what }
             | WaitReason::Quota { what }
             | WaitReason::Placement { what }

@@ -97,6 +97,7 @@ pub fn wait_to_proto(wait: &WaitReason) -> v1::WaitReason {
             let text = format!("waiting for {}{more}", listed.join(", "));
             v1::WaitReason { tasks: listed.to_vec(), ..message(Kind::Dependency, text) }
         }
+        WaitReason::Condition => message(Kind::Condition, wait.to_string()),
         WaitReason::Window { what: detail } => message(Kind::Window, detail.clone()),
         WaitReason::Quota { what: detail } => message(Kind::Quota, detail.clone()),
         WaitReason::MaxParallel { .. } => message(Kind::MaxParallel, wait.to_string()),

@@ -8,10 +8,11 @@ use berth_types::command::{AttemptReport, AttemptUpdate};
 use berth_types::id::{AttemptHandle, RunId};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    CatchUp, Condition, ConditionKind, Constraint, Container, Count, Deadline, Dst, ExecutorKind,
-    FailureKind, FakeProgram, FileContent, JobKind, JobSpec, Metadata, Missed, Network, NotificationTrigger,
-    Notify, OnDisconnect, Overlap, Param, ParamKind, Pattern, Port, ProgramSpec, Recurrence, Remote, Retry,
-    RuntimeOptions, Schedule, SecurityOptions, Sql, TaskFile, TaskSpec, Transfer, Trigger, VolumeMount, Wait,
+    AllowFailure, CatchUp, Condition, ConditionKind, Constraint, Container, ControlFlow, Count, Deadline,
+    Dst, ExecutorKind, FailureKind, FakeProgram, FileContent, JobKind, JobSpec, Metadata, Missed, Network,
+    NotificationTrigger, Notify, OnDisconnect, Overlap, Param, ParamKind, Pattern, Port, Predicate,
+    ProgramSpec, Recurrence, Remote, Retry, RuntimeOptions, Schedule, SecurityOptions, Sql, TaskFile,
+    TaskSpec, Transfer, Trigger, VolumeMount, Wait,
 };
 use berth_types::model::{ExecutorStatus, Isolation, NodeFacts, Progress, PublishedPort};
 use berth_types::reason::{EndReason, FailureSource, SkipReason};
@@ -183,6 +184,12 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
                 volumes: volumes(index),
                 container,
                 files: files(index, in_container),
+                flow: ControlFlow {
+                    condition: Predicate::parse("run.day == 1").ok().filter(|_| index == 1),
+                    after_each: Vec::new(),
+                    allow_failure: (index == 2).then_some(AllowFailure::Always),
+                    skip_exit_codes: vec![99],
+                },
                 one_per_node: index == 1,
                 placement: berth_types::job_spec::PlacementOptions {
                     max_parallel,

@@ -15,7 +15,7 @@ mod tests;
 use berth_state::{QueueKey, State};
 use berth_types::id::{StepHandle, TaskHandle, TenantHandle};
 use berth_types::job_spec::{JobSpec, Permission};
-use berth_types::model::{AttemptState, NodeState, Run, RunState, Step, StepState, TaskState};
+use berth_types::model::{AttemptState, BlockedOn, NodeState, Run, RunState, Step, StepState, TaskState};
 use berth_types::reason::{EndReason, WaitReason};
 use berth_types::time::Timestamp;
 
@@ -44,9 +44,11 @@ pub fn step_wait_reason(state: &State, handle: StepHandle) -> Option<WaitReason>
         RunState::Cancelling { .. } | RunState::Ended { .. } => return None,
     }
     match step.state {
+        StepState::Waiting if step.awaits_condition => Some(WaitReason::Condition),
         StepState::Waiting => Some(dependency(state, run, step)),
         StepState::Open if step.ready() > 0 => Some(ready(state, run, step)),
         StepState::Open if step.backoff > 0 => first_retry(state, step),
+        StepState::Open if step.blocked > 0 => Some(blocked(state, run, step, None)),
         StepState::Open | StepState::Succeeded | StepState::Failed | StepState::Skipped => None,
     }
 }
@@ -60,6 +62,11 @@ pub fn task_wait_reason(state: &State, handle: TaskHandle) -> Option<WaitReason>
         return None;
     }
     match state.tables().tasks.get(handle).map(|task| &task.state) {
+        Some(TaskState::Blocked(BlockedOn::Condition)) => Some(WaitReason::Condition),
+        Some(TaskState::Blocked(BlockedOn::Upstream)) => {
+            Some(blocked(state, run, step, Some(state.task(handle).index)))
+        }
+        None if step.blocked > 0 => Some(blocked(state, run, step, None)),
         None | Some(TaskState::Ready) => Some(ready(state, run, step)),
         Some(TaskState::Backoff { until }) => Some(retry(state, handle, *until)),
         Some(TaskState::Live | TaskState::Ended(_)) => None,
@@ -108,6 +115,20 @@ fn dependency(state: &State, run: &Run, step: &Step) -> WaitReason {
     WaitReason::Dependency { steps }
 }
 
+/// Explains why the task at `index`, or any blocked task of the step, is not ready.
+fn blocked(state: &State, run: &Run, step: &Step, index: Option<u32>) -> WaitReason {
+    let upstream = state.task_spec(step).flow.after_each.iter().map(|at| state.step(run.step(*at)));
+    let unfinished = upstream.filter_map(|upstream| {
+        let name = &state.task_spec(upstream).name;
+        match index {
+            Some(index) => state.item_result(upstream, index).is_none().then(|| format!("{name}[{index}]")),
+            None => (!upstream.is_ended()).then(|| name.clone()),
+        }
+    });
+    let steps: Vec<String> = unfinished.collect();
+    if steps.is_empty() { WaitReason::Condition } else { WaitReason::Dependency { steps } }
+}
+
 fn ready(state: &State, run: &Run, step: &Step) -> WaitReason {
     if state.is_frozen() {
         return WaitReason::Placement { what: AWAITING_RESUME.to_owned() };
@@ -137,7 +158,7 @@ fn ready(state: &State, run: &Run, step: &Step) -> WaitReason {
 fn first_retry(state: &State, step: &Step) -> Option<WaitReason> {
     let retries = state.index().open_tasks_of(step).filter_map(|task| match state.task(task).state {
         TaskState::Backoff { until } => Some((until, task)),
-        TaskState::Ready | TaskState::Live | TaskState::Ended(_) => None,
+        TaskState::Blocked(_) | TaskState::Ready | TaskState::Live | TaskState::Ended(_) => None,
     });
     retries.min().map(|(at, task)| retry(state, task, at))
 }

@@ -258,7 +258,8 @@ fn has_failed(state: &State, task: TaskHandle) -> bool {
             EndReason::Cancelled(_) | EndReason::Skipped(_) | EndReason::UpstreamFailed,
         )) => false,
         Some(TaskState::Ended(reason)) => !reason.is_success(),
-        Some(TaskState::Ready | TaskState::Live | TaskState::Backoff { .. }) | None => false,
+        Some(TaskState::Blocked(_) | TaskState::Ready | TaskState::Live | TaskState::Backoff { .. })
+        | None => false,
     }
 }
 

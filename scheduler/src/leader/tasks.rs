@@ -12,6 +12,7 @@ use berth_types::model::{NodeState, Restore};
 use berth_types::time::{Millis, Timestamp};
 
 use super::calendar::SharedCalendar;
+use super::conditions::ConditionEvaluator;
 use super::disconnection::Disconnections;
 use super::lease::Leases;
 use super::pass_size::PassSize;
@@ -46,7 +47,7 @@ macro_rules! leader_tasks {
     };
 }
 
-leader_tasks!(Adopt, Place, Fire, SetIntervals, Advance, LoseNode, GiveUp, CheckHash);
+leader_tasks!(Adopt, Place, Fire, SetIntervals, ResolveConditions, Advance, LoseNode, GiveUp, CheckHash);
 
 /// The proposal state of a leader task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +67,7 @@ pub(super) struct LeaderTasks {
     pub(super) disconnections: Disconnections,
     planner: Planner,
     calendar: SharedCalendar,
+    conditions: ConditionEvaluator,
     states: [ProposalState; LEADER_TASKS.len()],
     /// Set if the last placement pass placed nothing and no events have occurred since.
     nothing_fits: bool,
@@ -89,6 +91,7 @@ impl LeaderTasks {
             disconnections: Disconnections::new(config.lease, &view.state, now.monotonic),
             planner: Planner::new(&view.state),
             calendar: SharedCalendar::default(),
+            conditions: ConditionEvaluator::default(),
             states: [ProposalState::Idle; LEADER_TASKS.len()],
             nothing_fits: false,
             pass_size: PassSize::new(now.monotonic),
@@ -203,6 +206,7 @@ impl LeaderTasks {
             LeaderTask::Place
             | LeaderTask::Fire
             | LeaderTask::SetIntervals
+            | LeaderTask::ResolveConditions
             | LeaderTask::Advance
             | LeaderTask::LoseNode
             | LeaderTask::GiveUp
@@ -217,6 +221,10 @@ impl LeaderTasks {
                     .calendar
                     .evaluate(&view.state, now.monotonic, |calendar| due::intervals(&view.state, calendar));
                 (!intervals.is_empty()).then_some(Command::SetIntervals(intervals))
+            }
+            LeaderTask::ResolveConditions => {
+                let results = self.conditions.evaluate(&view.state, now.monotonic);
+                (!results.is_empty()).then_some(Command::ResolveConditions(results))
             }
             LeaderTask::Advance => is_advance_due(&view.state, now).then_some(Command::Advance),
             LeaderTask::LoseNode => self.lose(view),

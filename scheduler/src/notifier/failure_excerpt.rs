@@ -63,8 +63,9 @@ impl FailureExcerpt {
     pub(super) fn first_failure(state: &State, run: RunId) -> Option<FailureExcerpt> {
         let run = state.run(state.run_with_id(run)?);
         let steps = run.step_handles().filter_map(|step| state.tables().steps.get(step));
-        let tasks =
-            steps.filter(|step| step.failed > 0).flat_map(|step| (0..step.opened).map(|at| step.task(at)));
+        let tasks = steps
+            .filter(|step| step.failed > 0 && !step.tolerated)
+            .flat_map(|step| (0..step.opened).map(|at| step.task(at)));
         let failed = tasks.take(SCANNED_MAX).filter_map(|task| Some((failed_at(state, task)?, task)));
         let (_, task) = failed.min()?;
         FailureExcerpt::of(state, state.task(task).latest)
@@ -130,8 +131,8 @@ impl FailureExcerpt {
 /// Returns the time at which a failed task's last attempt finished, or `None` for other tasks.
 fn failed_at(state: &State, task: TaskHandle) -> Option<Timestamp> {
     let task = state.tables().tasks.get(task)?;
-    match (&task.state, &state.attempt(task.latest).state) {
-        (TaskState::Ended(EndReason::Succeeded | EndReason::Cancelled(_)), _) => None,
+    match (&task.state, &state.attempt(task.latest_attempt()?).state) {
+        (TaskState::Ended(EndReason::Succeeded | EndReason::Skipped(_) | EndReason::Cancelled(_)), _) => None,
         (TaskState::Ended(_), AttemptState::Ended { at, .. }) => Some(*at),
         _ => None,
     }

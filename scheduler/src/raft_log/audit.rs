@@ -179,6 +179,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         | Command::Report(_)
         | Command::Fire(_)
         | Command::SetIntervals(_)
+        | Command::ResolveConditions(_)
         | Command::Advance
         | Command::CheckHash { .. }
         | Command::AbandonAttempts { .. }

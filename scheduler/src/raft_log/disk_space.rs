@@ -74,6 +74,7 @@ impl DiskSpace {
             | Command::Report(_)
             | Command::Fire(_)
             | Command::SetIntervals(_)
+            | Command::ResolveConditions(_)
             | Command::Advance
             | Command::CheckHash { .. }
             | Command::ConfirmSkip { .. }

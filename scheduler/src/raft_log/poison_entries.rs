@@ -51,6 +51,10 @@ fn subjects(state: &State, envelope: &Envelope) -> BTreeSet<String> {
         Command::SetIntervals(intervals) => {
             intervals.iter().filter_map(|interval| of_job(tables.runs.get(interval.run)?.job)).collect()
         }
+        Command::ResolveConditions(results) => {
+            let steps = results.iter().filter_map(|result| tables.steps.get(result.step));
+            steps.filter_map(|step| of_job(tables.runs.get(step.run)?.job)).collect()
+        }
         Command::Advance => {
             let with_timers =
                 due::timers_by_tenant(state, state.time().max(envelope.time - tables.header.clock.rewound))

@@ -31,6 +31,7 @@ pub use job::after;
 pub use trigger::backfill;
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Applied, Rejection, Reply};
@@ -71,6 +72,7 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
         queues: BTreeSet::new(),
         serving: None,
         to_open: Vec::new(),
+        to_release: Vec::new(),
         suppress_notifications: false,
         is_adopting: matches!(envelope.command, Command::Adopt),
         events: Vec::new(),
@@ -125,6 +127,8 @@ struct Change<'a> {
     /// Steps to open (make available for placement) at the end of the command. They are opened in a loop
     /// instead of recursively, because a chain of empty steps can be long.
     to_open: Vec<StepHandle>,
+    /// The indexes of blocked tasks to reconsider in the same loop. Reconsidering a task needlessly is harmless.
+    to_release: Vec<(StepHandle, Range<u32>)>,
     /// Set while replaying work that ran before a restore, because its notifications were already sent.
     suppress_notifications: bool,
     /// True if the command is adding attempts that agents reported after a restore to the state.
@@ -152,6 +156,7 @@ impl Change<'_> {
             Command::Report(report) => self.apply_report(report),
             Command::Fire(fires) => Ok(self.fire_all(fires)),
             Command::SetIntervals(intervals) => Ok(self.set_intervals(intervals)),
+            Command::ResolveConditions(results) => Ok(self.resolve_conditions(results)),
             Command::Advance => Ok(self.advance()),
             // The caller of `apply` compares the hash. The command changes nothing.
             Command::CheckHash { .. } => Ok(Reply::Done),

@@ -17,6 +17,7 @@ use berth_types::time::{Millis, Timestamp};
 
 use crate::{State, outputs};
 use context::LaunchContext;
+pub(crate) use context::run_value;
 pub use description::{Description, describe};
 
 /// Maximum length in bytes of an argument, environment variable or file after substitution. Linux rejects longer
@@ -37,6 +38,8 @@ pub enum Error {
     NoWindow,
     #[error("parameter `{name}` has no value")]
     NoParam { name: String },
+    #[error("a parameter's default uses `{variable}`, which has no value before the task is placed")]
+    NotPlaced { variable: String },
     #[error("`task.value` is undefined: the `count` of task `{task}` is not a list")]
     NoTaskValue { task: String },
     #[error("`task.value` is not a JSON object with the field `{path}`")]

@@ -129,7 +129,7 @@ fn pending_run(before: &State, after: &State, run: &Run) -> Option<PendingRun> {
         let unrecovered = open.filter(|task| {
             task.state == TaskState::Live && before.tables.recovered.get(&task.latest).is_none()
         });
-        let count = step.ready() + step.backoff + unrecovered.map(|_| 1).sum::<u32>();
+        let count = step.ready() + step.blocked + step.backoff + unrecovered.map(|_| 1).sum::<u32>();
         (count > 0 || step.state == StepState::Waiting).then(|| (after.task_spec(step).name.clone(), count))
     };
     let tasks: Vec<(String, u32)> =

@@ -2,6 +2,7 @@
 //! after each command. Each function is named after its invariant.
 
 mod details;
+mod flow;
 mod lineage;
 mod shares;
 
@@ -10,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_types::id::{RunHandle, StepHandle};
 use berth_types::model::transition::Phased;
 use berth_types::model::{AttemptState, RunState, RunWait, Step, StepState, TaskState, Timer, WorkItem};
+use berth_types::reason::EndReason;
 
 use crate::State;
 use crate::shares::Memory;
@@ -39,6 +41,8 @@ pub fn check(state: &State) -> Check {
     only_finished_runs_are_compacted(state)?;
     open_step_counts_match(state)?;
     steps_can_progress(state)?;
+    flow::blocked_tasks_have_causes(state)?;
+    flow::only_allowed_failures_are_tolerated(state)?;
     waiting_runs_are_held(state)?;
     lineage::data_waits_have_blockers(state)?;
     node_names_are_unique(state)?;
@@ -77,16 +81,19 @@ fn index_matches_tables(state: &State) -> Check {
 }
 
 fn step_counters_match_tasks(state: &State) -> Check {
-    let mut counts: BTreeMap<StepHandle, (u32, u32, u32, u32, u32)> = BTreeMap::new();
+    let mut counts: BTreeMap<StepHandle, [u32; 7]> = BTreeMap::new();
     for (handle, task) in state.tables.tasks.iter() {
         let step = state.tables.steps.get(task.step);
         // Skip tasks from before the step was retried, which the step's counters no longer include.
         if !step.is_some_and(|step| (step.task(0)..step.task(step.size)).contains(&handle)) {
             continue;
         }
-        let (ready, live, backoff, succeeded, failed) = counts.entry(task.step).or_default();
+        let [blocked, ready, live, backoff, succeeded, skipped, failed] =
+            counts.entry(task.step).or_default();
         *match &task.state {
             TaskState::Ready => ready,
+            TaskState::Blocked(_) => blocked,
+            TaskState::Ended(EndReason::Skipped(_)) => skipped,
             TaskState::Live => live,
             TaskState::Backoff { .. } => backoff,
             TaskState::Ended(reason) if reason.is_success() => succeeded,
@@ -98,12 +105,15 @@ fn step_counters_match_tasks(state: &State) -> Check {
         if !has_details(state, step.run) {
             continue;
         }
-        let (ready, live, backoff, succeeded, failed) = counts.get(&handle).copied().unwrap_or_default();
+        let [blocked, ready, live, backoff, succeeded, skipped, failed] =
+            counts.get(&handle).copied().unwrap_or_default();
         let done = details::compacted_tasks(state, step);
         let (succeeded, unopened) = (succeeded + done, step.size - step.opened);
         let waits = if step.is_ended() { 0 } else { ready + unopened };
         let abandoned = if step.is_ended() { unopened } else { 0 };
-        let open = step.state != StepState::Open || step.ready() == waits;
+        let open = step.state != StepState::Open || step.ready() + step.blocked == waits + blocked;
+        let is_per_item = state.task_spec(step).flow.is_per_item();
+        let open = open && (!is_per_item || step.ready() == ready);
         let same = (step.live, step.backoff, step.succeeded, step.failed + step.to_retry())
             == (live, backoff, succeeded, failed + abandoned);
         // A cancelled step counts its never-placed tasks as failed right away, even while some attempts are
@@ -112,12 +122,16 @@ fn step_counters_match_tasks(state: &State) -> Check {
             && (step.live, step.backoff, step.succeeded, step.failed)
                 == (live, backoff, succeeded, failed + unopened)
             && step.ready() == ready;
-        ensure("step counters match task states", (same && open) || cancelled, || {
-            format!(
-                "{handle:?} {step:?}: task counts are {ready} ready, {live} live, {backoff} in backoff, \
+        ensure(
+            "step counters match task states",
+            step.skipped == skipped && ((same && open) || cancelled),
+            || {
+                format!(
+                    "{handle:?} {step:?}: task counts are {ready} ready, {live} live, {backoff} in backoff, \
             {succeeded} succeeded, {failed} failed"
-            )
-        })?;
+                )
+            },
+        )?;
     }
     Ok(())
 }
@@ -217,7 +231,7 @@ fn waiting_runs_are_held(state: &State) -> Check {
 /// or in backoff. Every waiting step must have an unfinished upstream step. A step is exempt if a pending
 /// timer will requeue its failed tasks or end it because its run was cancelled.
 fn steps_can_progress(state: &State) -> Check {
-    let in_progress = |step: &Step| step.live > 0 || step.backoff > 0;
+    let in_progress = |step: &Step| step.live > 0 || step.backoff > 0 || flow::awaits_items(state, step);
     for (handle, step) in state.tables.steps.iter() {
         let Some(run) = state.tables.runs.get(step.run) else { continue };
         let sweeps = || state.tables.timers.iter().any(|((_, timer), ())| *timer == Timer::Cancel(step.run));
@@ -229,10 +243,14 @@ fn steps_can_progress(state: &State) -> Check {
         let run_state = if state.may_run(step) { &RunState::Active } else { &run.state };
         let ok = match (step.state, run_state) {
             (StepState::Open, RunState::Active) if step.to_retry() > 0 => retries(),
-            (StepState::Open, RunState::Active) => in_progress(step) || step.ready() > 0,
+            (StepState::Open, RunState::Active) => in_progress(step) || step.ready() + step.blocked > 0,
             (StepState::Open, RunState::Cancelling { .. }) => in_progress(step) || sweeps(),
             (StepState::Waiting, RunState::Active) => {
-                step.waits_for > 0 || state.unfinished_sources(step).next().is_some() || opens()
+                let has_items = !state.task_spec(step).flow.after_each.is_empty() && state.is_triggered(step);
+                (step.waits_for > 0 && !has_items)
+                    || step.awaits_condition
+                    || state.unfinished_sources(step).next().is_some()
+                    || opens()
             }
             (StepState::Waiting | StepState::Open, RunState::Waiting(_)) => true,
             (StepState::Waiting, RunState::Cancelling { .. }) => sweeps(),

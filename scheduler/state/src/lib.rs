@@ -22,6 +22,7 @@ pub mod invariants;
 
 pub mod admission;
 pub mod assignment;
+pub mod conditions;
 pub mod due;
 pub mod forecast;
 pub mod event_queue;
@@ -30,6 +31,7 @@ pub mod metering;
 pub mod outcomes;
 pub mod outputs;
 pub mod quota;
+mod results;
 pub mod shares;
 
 pub mod injected_bugs;

@@ -1,7 +1,7 @@
 //! Reads the outputs of a step. Sizing an array and rendering a template both go through `StepOutput`, so
 //! they agree on which values exist and which task each belongs to.
 
-use berth_types::job_spec::Count;
+use berth_types::job_spec::{Count, StepResult};
 use berth_types::model::{Step, StepState};
 
 use crate::State;
@@ -28,9 +28,9 @@ pub enum Error {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Position {
     /// The index of the task that wrote the value.
-    task: u32,
+    pub(crate) task: u32,
     /// The position among that task's values.
-    value: usize,
+    pub(crate) value: usize,
 }
 
 /// One output key of a step. Each of the step's tasks has its own list of values for it.
@@ -64,7 +64,7 @@ impl<'a> StepOutput<'a> {
     /// Otherwise a forgotten value would turn a path such as `/data/${...}` into its parent directory.
     pub(crate) fn values_for_text(self) -> Result<impl Iterator<Item = &'a String>, Error> {
         let values = self.values()?;
-        if !self.is_array() && (self.step.size > 0 || self.step.state == StepState::Failed) {
+        if !self.is_array() && (self.step.size > self.step.skipped || self.step.state == StepState::Failed) {
             self.of_task(0)?;
         }
         Ok(values)
@@ -80,6 +80,15 @@ impl<'a> StepOutput<'a> {
             return Err(Error::NoTask { task: self.name().to_owned(), index, size: self.step.size });
         }
         self.of_task(index)
+    }
+
+    /// Returns the values that one task wrote. A skipped task has none.
+    pub(crate) fn of_item(self, index: u32) -> Result<&'a [String], Error> {
+        if self.state.item_result(self.step, index) == Some(StepResult::Skipped) {
+            Ok(&[])
+        } else {
+            self.of_task(index)
+        }
     }
 
     /// Finds the value that has this index in [`StepOutput::values`].
@@ -105,21 +114,21 @@ impl<'a> StepOutput<'a> {
     }
 
     /// Returns the index and the values of each task that wrote the key.
-    fn lists(self) -> impl Iterator<Item = (u32, &'a [String])> {
+    pub(crate) fn lists(self) -> impl Iterator<Item = (u32, &'a [String])> {
         let outputs = self.state.tables().outputs.range(self.step.task(0)..self.step.task(self.step.size));
         outputs.filter_map(move |(task, outputs)| {
             Some((u32::try_from(task.0 - self.step.first_task.0).ok()?, outputs.get(self.key)?))
         })
     }
 
-    fn of_task(self, index: u32) -> Result<&'a [String], Error> {
+    pub(crate) fn of_task(self, index: u32) -> Result<&'a [String], Error> {
         // A step that never opened has no task handles of its own.
         let outputs =
             self.state.tables().outputs.get(&self.step.task(index)).filter(|_| index < self.step.size);
         let values = outputs.and_then(|outputs| outputs.get(self.key));
         values.ok_or_else(|| {
             let (task, key) = (self.task_name(index), self.key.to_owned());
-            if self.step.state == StepState::Failed && self.step.succeeded == 0 {
+            if self.state.item_result(self.step, index) == Some(StepResult::Failed) {
                 Error::NotSucceeded { task, key }
             } else {
                 Error::NotWritten { task, key }

@@ -267,14 +267,19 @@ impl State {
     /// attempt may predate a retry of the step. If the task's first attempt was compacted, use
     /// [`State::done_task`] to get it.
     pub fn latest_attempt(&self, step: &Step, index: u32) -> Option<AttemptHandle> {
-        let task = self.tables.tasks.get(step.task(index)).or_else(|| self.previous_task(step, index));
-        task.map(|task| task.latest)
+        // A step that never opened has no task handles of its own.
+        let own = self.tables.tasks.get(step.task(index)).filter(|_| index < step.opened);
+        own.and_then(Task::latest_attempt).or_else(|| self.previous_task(step, index)?.latest_attempt())
     }
 
     /// Returns the compacted record of the first attempt of the task at `index`, if there is one.
     pub fn done_task(&self, step: &Step, index: u32) -> Option<&DoneTask> {
         let earlier = step.previous_tasks().iter().filter_map(|earlier| earlier.task(index));
-        std::iter::once(step.task(index)).chain(earlier).find_map(|task| self.tables.done_tasks.get(task))
+        (index < step.opened)
+            .then(|| step.task(index))
+            .into_iter()
+            .chain(earlier)
+            .find_map(|task| self.tables.done_tasks.get(task))
     }
 
     /// Looks up a task's attempt by `number`, or its latest attempt if `number` is `None`. Returns the
@@ -293,10 +298,11 @@ impl State {
         all.find(|(_, found, _)| number.is_none_or(|number| number == *found))
     }
 
-    /// Returns the task with this index from before the step was retried, if it has a record.
+    /// Returns the task with this index from before the step was retried, if it has a record and was placed.
     pub(crate) fn previous_task(&self, step: &Step, index: u32) -> Option<&Task> {
         let mut newest_first = step.previous_tasks().iter().rev();
-        newest_first.find_map(|earlier| self.tables.tasks.get(earlier.task(index)?))
+        newest_first
+            .find_map(|earlier| self.tables.tasks.get(earlier.task(index)?).filter(|task| task.attempts > 0))
     }
 
     /// Returns the outputs of a step's tasks in index order, skipping tasks without outputs.

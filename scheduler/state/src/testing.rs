@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use berth_types::command::reply::{Applied, Reply};
 use berth_types::command::{
-    AttemptReport, AttemptUpdate, Command, Envelope, NodeReport, Origin, Placement, Submit,
+    AttemptReport, AttemptUpdate, Command, ConditionResult, Envelope, NodeReport, Origin, Placement, Submit,
 };
 use berth_types::fixtures::{self, SimpleCalendar, test_node};
 use berth_types::id::{AttemptHandle, EntryId, NodeHandle, RequestId, RunHandle, StepHandle, TaskHandle};
@@ -18,7 +18,7 @@ use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::{Millis, Timestamp};
 
 use crate::apply::apply;
-use crate::{State, due, invariants};
+use crate::{State, assignment, conditions, due, invariants};
 
 #[derive(Debug)]
 pub struct Cluster {
@@ -112,6 +112,19 @@ impl Cluster {
             } else {
                 return;
             }
+        }
+    }
+
+    /// Evaluates the pending conditions, as the leader does.
+    pub fn evaluate_conditions(&self) -> Vec<ConditionResult> {
+        let of_tenant = |tenant| conditions::evaluate(&self.state, tenant, assignment::date_in_utc);
+        conditions::tenants(&self.state).flat_map(of_tenant).map(|(result, _)| result).collect()
+    }
+
+    /// Applies the results of conditions until none is pending.
+    pub fn resolve_conditions(&mut self) {
+        while !self.state.index.conditions.is_empty() {
+            self.execute(Command::ResolveConditions(self.evaluate_conditions()));
         }
     }
 

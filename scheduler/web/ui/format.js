@@ -62,7 +62,9 @@ export function runCause({ cause, root_cause }) {
 }
 
 export function stepState(step) {
-  if (step.first_failure?.kind === "upstream_failed") return "upstream_failed";
+  if (step.tolerated) return "tolerated";
+  const isPartial = step.state === "open" || step.succeeded > 0;
+  if (step.first_failure?.kind === "upstream_failed" && !isPartial) return "upstream_failed";
   if (step.state !== "open") return step.state;
   return step.live ? "running" : "waiting";
 }
@@ -79,7 +81,7 @@ export function nodeState(node) {
 const TONES = {
   good: ["succeeded", "ready", "delivered", "reachable", "live"],
   busy: ["running", "starting"],
-  wait: ["waiting", "cancelling", "stopping", "draining", "paused", "unhealthy", "reconnecting"],
+  wait: ["waiting", "cancelling", "stopping", "draining", "paused", "unhealthy", "reconnecting", "tolerated"],
   idle: ["pending", "cancelled", "skipped", "stale", "stopped", "drained", "upstream_failed", "preempted", "unknown"],
 };
 

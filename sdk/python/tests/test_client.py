@@ -128,7 +128,7 @@ def test_typed_fields_match_spec_schema(cluster: Cluster) -> None:
         "finally",
         "on_failure",
     }
-    assert job["tasks"]["items"]["properties"].keys() ^ TaskFields.__optional_keys__ == {"name"}
+    assert job["tasks"]["items"]["properties"].keys() ^ TaskFields.__optional_keys__ == {"name", "if", "if_"}
 
 
 def test_calendars(client: berth.Client) -> None:

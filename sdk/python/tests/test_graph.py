@@ -67,6 +67,17 @@ def test_map_creates_one_task_per_value(client: berth.Client, values: list[Any])
     assert client.result(run, "same-2") == [expected, [0, 2]]
 
 
+def test_items_continue_on_their_own(client: berth.Client) -> None:
+    @berth.task(allow_failure=1)
+    def invert(value: float) -> float:
+        return 1 / value
+
+    again = invert.options(if_="task.index < 3")
+    collect = same.options(when="none_failed")
+    run = client.run(berth.job("items")(lambda: collect(again.map_each(invert.map([2, 0, 4, 8])))))
+    assert client.result(run, "same") == [2, 4]
+
+
 def test_run_directory_propagates_with_results(client: berth.Client) -> None:
     @berth.task()
     def sees(_: str) -> bool:
@@ -130,7 +141,8 @@ def test_exits_and_outputs_do_not_shift_results(client: berth.Client) -> None:
             raise SystemExit(0)
         return value
 
-    run = client.run(berth.job("noisy")(lambda: same([noisy.map(noisy([1, 2, 3])), times.map([])])))
+    collect = same.options(when="none_failed")
+    run = client.run(berth.job("noisy")(lambda: collect([noisy.map(noisy([1, 2, 3])), times.map([])])))
     assert client.result(run, "same") == [[1, None, 3], []]
 
 

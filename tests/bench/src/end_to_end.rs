@@ -7,6 +7,7 @@ pub(crate) mod array;
 pub(crate) mod cluster;
 pub(crate) mod fires;
 pub(crate) mod footprint;
+pub(crate) mod group;
 pub(crate) mod large_cluster;
 pub(crate) mod launch;
 pub(crate) mod nodes;

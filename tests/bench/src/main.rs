@@ -9,6 +9,7 @@
 //!   log        Raft proposals through three member processes, compared with the disk's fsync rate
 //!   launch     1,000 `/bin/true` jobs on a local cluster, compared with a plain spawn loop
 //!   array      an array of 5,000 `/bin/true` tasks, compared with that loop and other sandboxes; shim memory
+//!   group      a mapped group over 1,000 items, compared with the same tasks as plain arrays
 //!   cluster    5,000 agents and 1,100,000 tasks: leader CPU time, memory, and latency under a backlog
 //!   fires      1,000 jobs scheduled every second on a local cluster
 //!   transfers  one 1 GiB file and many small files, compared with `cp`
@@ -39,7 +40,7 @@ use report::{Format, Report, Size};
 /// Runs a benchmark and adds its rows to the report.
 type Benchmark = fn(Size, &mut Report) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 12] = [
+const BENCHMARKS: [(&str, Benchmark); 13] = [
     ("state", in_process::state::run),
     ("time", in_process::schedules::run),
     ("placement", in_process::placement::run),
@@ -47,6 +48,7 @@ const BENCHMARKS: [(&str, Benchmark); 12] = [
     ("log", components::raft_log::run),
     ("launch", end_to_end::launch::run),
     ("array", end_to_end::array::run),
+    ("group", end_to_end::group::run),
     ("cluster", end_to_end::large_cluster::run),
     ("fires", end_to_end::fires::run),
     ("transfers", components::transfers::run),

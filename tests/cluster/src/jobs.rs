@@ -3,6 +3,7 @@
 mod admission;
 mod arrays;
 mod calendars;
+mod control_flow;
 mod lineage;
 mod notifications;
 mod remote;

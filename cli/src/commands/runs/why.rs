@@ -53,6 +53,20 @@ impl Why {
             narrow_to_task(&mut why, selected);
         }
         let steps = run.steps.iter().filter(|step| task.is_none_or(|task| step.name == task));
+        let decided: String = steps
+            .clone()
+            .filter(|step| step.tolerated || !step.skip_cause.is_empty())
+            .map(|step| {
+                let cause = if step.tolerated {
+                    format!("tolerated: {}", labels::reason(step.first_failure.as_ref()))
+                } else if step.array && step.skipped > 0 {
+                    format!("{} skipped: {}", step.skipped, step.skip_cause)
+                } else {
+                    format!("skipped: {}", step.skip_cause)
+                };
+                format!("{}: {}\n", step.name, escape(&cause))
+            })
+            .collect();
         let disconnected = steps.filter(|step| {
             step.disconnection.is_some()
                 && selected.as_ref().is_none_or(|selected| selected.disconnection.is_some())
@@ -83,7 +97,7 @@ impl Why {
         };
         let text = || {
             format!(
-                "run {} of {}/{}{state}\n{job_waits}{disconnected}{}",
+                "run {} of {}/{}{state}\n{decided}{job_waits}{disconnected}{}",
                 labels::short_id(&run.id),
                 run.tenant,
                 run.job,

@@ -1,6 +1,6 @@
 //! Generates the tasks that a spec implies: preconditions, postconditions, `on_failure` and `finally`.
 
-use berth_types::job_spec::{Count, TaskRole, TaskSpec, Trigger, Wait};
+use berth_types::job_spec::{AllowFailure, Count, TaskRole, TaskSpec, Trigger, Wait};
 use berth_types::name::NAME_MAX;
 use berth_types::time::Millis;
 
@@ -26,18 +26,38 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
     let mut indexes: Vec<(u16, u16)> = Vec::with_capacity(tasks.len());
     let next_index = |all: &[TaskSpec]| u16::try_from(all.len()).unwrap_or(u16::MAX);
     for Conditional { mut task, before, after } in tasks {
-        task.after.iter_mut().for_each(|earlier| *earlier = indexes[usize::from(*earlier)].1);
+        for earlier in task.after.iter_mut().chain(&mut task.flow.after_each) {
+            *earlier = indexes[usize::from(*earlier)].1;
+        }
         if let Count::LengthOf { task: earlier, .. } = &mut task.count {
             *earlier = indexes[usize::from(*earlier)].0;
         }
         if let Some(wait) = before {
-            let earlier = std::mem::replace(&mut task.after, vec![next_index(&all)]);
-            let trigger = std::mem::take(&mut task.trigger);
-            all.push(condition_task(&task, &names, "ready", earlier, trigger, wait));
+            let mut ready = condition_task(&task, &names, "ready", wait);
+            // Items must not wait for whole upstream arrays, so their inputs are awaited from the start of the run.
+            if task.flow.after_each.is_empty() {
+                (ready.after, ready.trigger) =
+                    (std::mem::take(&mut task.after), std::mem::take(&mut task.trigger));
+            }
+            if !task.flow.is_per_item() {
+                ready.flow.condition = task.flow.condition.take();
+            }
+            task.after.push(next_index(&all));
+            all.push(ready);
         }
         let own = next_index(&all);
         let check = after.map(|wait| {
-            condition_task(&task, &names, "check", vec![own], Trigger::default(), with_default_timeout(wait))
+            let mut check = condition_task(&task, &names, "check", with_default_timeout(wait));
+            check.after = vec![own];
+            check.flow.allow_failure =
+                task.flow.allow_failure.filter(|allowed| *allowed == AllowFailure::Always);
+            if task.count != Count::Single
+                && (task.flow.is_per_item() || !task.flow.skip_exit_codes.is_empty())
+            {
+                // One skipped item must not skip the check.
+                check.trigger = Trigger::NoneFailedMinOneSuccess;
+            }
+            check
         });
         all.push(task);
         indexes.push((own, if check.is_some() { next_index(&all) } else { own }));
@@ -57,26 +77,15 @@ fn with_default_timeout(wait: Wait) -> Wait {
 }
 
 /// Creates a uniquely named task that waits for the preconditions or postconditions of `parent`.
-fn condition_task(
-    parent: &TaskSpec,
-    names: &[String],
-    purpose: &str,
-    after: Vec<u16>,
-    trigger: Trigger,
-    wait: Wait,
-) -> TaskSpec {
+fn condition_task(parent: &TaskSpec, names: &[String], purpose: &str, wait: Wait) -> TaskSpec {
     let base = &parent.name[..parent.name.len().min(NAME_MAX - purpose.len() - 3)];
     let numbers = std::iter::once(String::new()).chain((2..).map(|number: u32| number.to_string()));
     let name = numbers.map(|number| format!("{base}-{purpose}{number}")).find(|name| !names.contains(name));
-    TaskSpec {
-        after,
-        trigger,
-        ..TaskSpec::waiting_for(
-            parent,
-            name.expect("the sequence of name suffixes is infinite, so one is always unused"),
-            wait,
-        )
-    }
+    TaskSpec::waiting_for(
+        parent,
+        name.expect("the sequence of name suffixes is infinite, so one is always unused"),
+        wait,
+    )
 }
 
 /// Moves the `on_failure` and `finally` tasks into `tasks`. A moved task without an `after` field depends on

@@ -56,7 +56,8 @@ pub(super) fn check(list: &TaskList, graph: &Graph, reader: &mut Reader<'_>) {
                     )),
                 ),
             };
-            let message = format!("cannot use output {} here: {reason}", quote(&reference.variable));
+            let noun = if reference.variable.contains(".outputs.") { "output " } else { "" };
+            let message = format!("cannot use {noun}{} here: {reason}", quote(&reference.variable));
             let span = variable_span(reader, reference.span, &reference.variable);
             reader.report(
                 Diagnostic::new(Code::Variable, span, message).at_path(reference.path).maybe_help(help),
@@ -123,6 +124,14 @@ fn output_refs(task: &TaskFields) -> Vec<OutputRef<'_>> {
                 found.push(OutputRef { task, variable: variable.to_string(), span, path });
             }
         }
+    }
+    if let Some(condition) = task.condition.valid() {
+        found.extend(condition.value.0.sources().map(|task| OutputRef {
+            task,
+            variable: format!("tasks.{task}"),
+            span: condition.span,
+            path: &condition.path,
+        }));
     }
     if let Some(count) = task.count.valid()
         && let CountShape::LengthOf { task, key } = &count.value

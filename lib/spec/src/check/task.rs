@@ -79,6 +79,25 @@ fn check_image(task: &TaskFields, reader: &mut Reader<'_>) {
     }
 }
 
+/// Rejects preconditions and postconditions between arrays that are connected item by item.
+pub(super) fn check_item_conditions<'a>(
+    task: &'a TaskFields,
+    mut upstream: impl Iterator<Item = &'a TaskFields>,
+    reader: &mut Reader<'_>,
+) {
+    if let Some(conditions) =
+        upstream.find_map(|upstream| upstream.postconditions.valid().or(task.preconditions.valid()))
+    {
+        let message = format!(
+            "these conditions apply to a whole array, but {} starts item by item",
+            describe_task(task)
+        );
+        reader.report(
+            conditions.diagnostic(Code::IllegalValue, message).help("move them to a separate `wait` task"),
+        );
+    }
+}
+
 fn check_gang(task: &TaskFields, reader: &mut Reader<'_>) {
     let size = match task.count.value() {
         Some(CountShape::Fixed(count)) => *count as usize,

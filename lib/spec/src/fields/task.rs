@@ -11,6 +11,7 @@ use crate::shape::collection::OneOrMore;
 use crate::shape::connections::Connections;
 use crate::shape::data::{InputShape, OutputShape};
 use crate::shape::duration::DisconnectTimeout;
+use crate::shape::flow::{AllowFailureShape, Members, PredicateText};
 use crate::shape::number::Factor;
 use crate::shape::program::{Env, FileMap, VolumeList};
 use crate::shape::task::{Attribute, Causes, ConstraintText, CountShape, Shares};
@@ -36,7 +37,20 @@ object! {
         /// Trigger rule that decides whether this task starts, based on the results of the tasks in `after`.
         /// The rules have the same names as in Airflow. Defaults to `all_success`. If the rule can no longer
         /// be met, the task is skipped, or fails if the rule required a success.
-        optional when: TriggerWord, aka "trigger_rule", aka "if", aka "on_failure", aka "condition";
+        optional when: TriggerWord, aka "trigger_rule", aka "on_failure";
+        /// Condition in CEL, such as `params.full && int(tasks.count.outputs.rows) > 0`. It is evaluated once
+        /// `when` is met, and the task is skipped if it is false. If it tests a result, as in `tasks.a.failed`,
+        /// `when` defaults to `all_done`.
+        optional condition as "if": PredicateText, aka "condition", aka "only_if", aka "run_if";
+        /// Upstream arrays with the same `count` that this array follows item by item: each of its tasks waits
+        /// only for the tasks with the same index, and sees only their outputs. Implied in a group with `count`.
+        optional after_each: Vec<Spanned<Name>>, aka "aftercorr";
+        /// Failures that neither fail the run nor block downstream tasks: `true`, or for an array, a number of
+        /// tasks or a percentage such as `5%`.
+        optional allow_failure: AllowFailureShape, aka "continue_on_error", aka "continue-on-error", aka "continueon",
+            aka "ignore_errors", aka "allow_failures";
+        /// Exit codes with which the task ends as skipped instead of failed.
+        optional skip_exit_codes: OneOrMore<integer!(RETRY_EXIT_CODE)>, aka "skip_on_exit_code";
         /// Makes the task an array, with an index for each instance. Accepts a number, a list of values
         /// (`[de, fr]`), an integer or list parameter (`"${params.n}"`) or an upstream task's output
         /// (`"${tasks.split.outputs.parts}"`). A list creates one instance per value, which is available as
@@ -63,6 +77,9 @@ object! {
         executor sql: SqlShape, aka "query", aka "postgres", aka "mysql";
         /// Simulates work, for testing. Runs only on nodes that enable this executor.
         executor fake: FakeFields;
+        /// Makes this entry a group of tasks, which `after` can refer to by its name. A group can set `after`,
+        /// `when`, `if`, `allow_failure` and `count`. With `count`, each item moves through the tasks on its own.
+        executor tasks: Members, aka "group", aka "steps";
         /// Resource requests and limits for each instance of the task.
         optional resources: ResourceFields = "{}", aka "resource", aka "limits", aka "requests";
         /// Environment variables. `${...}` variables in strings are expanded, and numbers are passed exactly
@@ -139,6 +156,11 @@ object! {
 }
 
 impl TaskFields {
+    /// Returns true if `if` tests the result of a task.
+    pub(crate) fn tests_results(&self) -> bool {
+        self.condition.value().is_some_and(|condition| condition.0.reads_results())
+    }
+
     pub(crate) fn stop_options(&self) -> StopOptions {
         StopOptions {
             signal: self.stop_signal.value().map(|signal| signal.0).unwrap_or_default(),

@@ -169,6 +169,7 @@ impl Shape for TaskList {
         for (index, item) in items.iter().enumerate() {
             let name = item.get("name").and_then(|name| name.scalar()).map(|scalar| scalar.text.as_str());
             let read = reader.inside(&format!("[{index}]"), |reader| {
+                super::flow::check_group_fields(item, reader);
                 let value = reader.in_task(name, |reader| TaskFields::read(item, reader))?;
                 Some(Spanned { value, span: item.span, key: item.span, path: reader.path().to_owned() })
             });

@@ -328,8 +328,8 @@ impl Wait {
         names.into_iter()
     }
 
-    /// Returns whether this result skips the downstream tasks.
-    pub fn is_skipped_by(&self, reason: &EndReason) -> bool {
+    /// Returns whether this result skips the task.
+    pub(super) fn is_skipped_by(&self, reason: &EndReason) -> bool {
         self.skips && *reason == EndReason::FailedExit(TIMED_OUT)
     }
 
@@ -364,6 +364,7 @@ impl TaskSpec {
             name,
             after: Vec::new(),
             trigger: Trigger::default(),
+            flow: super::ControlFlow::default(),
             count: Count::Single,
             program: ProgramSpec::Wait(wait),
             resources: Wait::default_resources(),

@@ -60,6 +60,27 @@ pub struct ResultCounts {
     pub skipped: usize,
 }
 
+impl ResultCounts {
+    pub fn one(result: StepResult) -> ResultCounts {
+        let count = |kind| usize::from(result == kind);
+        ResultCounts {
+            succeeded: count(StepResult::Succeeded),
+            failed: count(StepResult::Failed),
+            skipped: count(StepResult::Skipped),
+        }
+    }
+}
+
+impl std::iter::Sum for ResultCounts {
+    fn sum<I: Iterator<Item = Self>>(counts: I) -> Self {
+        counts.fold(ResultCounts::default(), |a, b| ResultCounts {
+            succeeded: a.succeeded + b.succeeded,
+            failed: a.failed + b.failed,
+            skipped: a.skipped + b.skipped,
+        })
+    }
+}
+
 /// The result of evaluating a trigger rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TriggerDecision {
@@ -101,6 +122,17 @@ impl Trigger {
             Trigger::AllDoneMinOneSuccess => "all_done_min_one_success",
             Trigger::AllDoneMinOneFailed => "all_done_min_one_failed",
         }
+    }
+
+    /// Returns true if a single upstream failure fails the task.
+    pub fn forbids_failure(self) -> bool {
+        self.decided_by(StepResult::Failed) == Some(TriggerDecision::Fail)
+    }
+
+    /// Returns how the rule counts results whose failures are tolerated. A rule that forbids failures ignores them.
+    /// The others still see them, so that a fallback runs.
+    pub fn tolerate(self, counts: ResultCounts) -> ResultCounts {
+        if self.forbids_failure() { ResultCounts { failed: 0, ..counts } } else { counts }
     }
 
     /// Evaluates the rule for some of the upstream tasks. Returns `None` if the decision depends on the others.

@@ -4,6 +4,7 @@
 //! reports many of them earlier, with the line and a suggestion, but a rule that is missing here is not enforced.
 //! Rules that need the cluster's state or the time zone database are in the server's admission checks.
 
+mod flow;
 mod graph;
 mod program;
 mod task;
@@ -22,6 +23,8 @@ use super::{
 };
 use crate::name::{NAME_MAX, NameKind};
 use crate::time::Millis;
+
+pub(crate) use graph::TaskSet;
 
 /// The maximum length of a time zone name, in bytes.
 const ZONE_BYTES_MAX: usize = 64;

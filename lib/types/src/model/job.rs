@@ -8,8 +8,9 @@ use crate::encoding::canonical::{Digested, canonical, digest};
 use crate::encoding::hash;
 use crate::encoding::stored::{self, Error, Reader, Stored, Writer};
 use crate::id::{ClassHandle, JobHandle, RunHandle, RunId, SpecHandle, TenantHandle};
+use crate::job_spec::rules::TaskSet;
 use crate::job_spec::template::{Template, Variable};
-use crate::job_spec::{Count, JobSpec, Recurrence, TaskSpec};
+use crate::job_spec::{Count, JobSpec, Predicate, Recurrence, TaskSpec};
 use crate::model::FailureStreak;
 use crate::reason::SkipReason;
 use crate::time::Timestamp;
@@ -203,6 +204,11 @@ pub struct SpecRecord {
     output_edges: Arc<[(u16, u16)]>,
     /// The same pairs as `(reader, source)`, in ascending order.
     input_edges: Arc<[(u16, u16)]>,
+    /// The `(reader, source)` pairs in which each task reads only its own item of the source, in ascending order.
+    /// They are not among the other edges.
+    item_edges: Arc<[(u16, u16)]>,
+    /// The `(upstream, downstream)` pairs of `after_each`, in ascending order.
+    each_edges: Arc<[(u16, u16)]>,
     /// The positions of the tasks, ordered by name. Derived from `spec`.
     by_name: Arc<[u16]>,
     /// The request class (interned placement requirements) of each task.
@@ -214,13 +220,22 @@ pub struct SpecRecord {
 }
 
 // The spec and the classes are immutable, so they are hashed only once. `key` stands in for the spec.
-digest!(SpecRecord { 1: users, 2: key, 3: classes } without { spec, dependents, output_edges, input_edges, by_name, memory });
+digest!(SpecRecord { 1: users, 2: key, 3: classes } without {
+    spec, dependents, output_edges, input_edges, item_edges, each_edges, by_name, memory
+});
 
 impl SpecRecord {
     /// Creates a record for `spec`. `classes` must hold the request class of each task.
     pub fn new(spec: Arc<JobSpec>, users: u64, classes: Vec<ClassHandle>) -> SpecRecord {
         let (dependents, key) = (Arc::new(dependents_of(&spec)), hash::of(&*spec));
-        let edges = output_edges_of(&spec);
+        let mut edges = output_edges_of(&spec);
+        let each_edges: BTreeSet<(u16, u16)> = (0u16..)
+            .zip(&spec.tasks)
+            .flat_map(|(position, task)| {
+                task.flow.after_each.iter().map(move |upstream| (*upstream, position))
+            })
+            .collect();
+        let item_edges = take_item_edges(&spec, &mut edges);
         let reversed: BTreeSet<(u16, u16)> = edges.iter().map(|&(source, reader)| (reader, source)).collect();
         let (output_edges, input_edges) = (edges.into_iter().collect(), reversed.into_iter().collect());
         let memory = SpecRecord::memory_of(&spec);
@@ -233,6 +248,8 @@ impl SpecRecord {
             dependents,
             output_edges,
             input_edges,
+            item_edges: item_edges.into_iter().collect(),
+            each_edges: each_edges.into_iter().collect(),
             classes: classes.into(),
             key,
             memory,
@@ -253,6 +270,16 @@ impl SpecRecord {
     /// Returns the positions of the tasks whose outputs the task at `reader` reads.
     pub fn output_sources(&self, reader: u16) -> impl Iterator<Item = u16> {
         neighbors(&self.input_edges, reader)
+    }
+
+    /// Returns true if each task of the array at `reader` sees only its own item of the array at `source`.
+    pub fn reads_own_item(&self, reader: u16, source: u16) -> bool {
+        self.item_edges.binary_search(&(reader, source)).is_ok()
+    }
+
+    /// Returns the positions of the tasks that list the task at `upstream` in `after_each`.
+    pub fn item_dependents(&self, upstream: u16) -> impl Iterator<Item = u16> {
+        neighbors(&self.each_edges, upstream)
     }
 
     /// Estimates the memory in bytes that a server needs for a spec, including the request classes and resource
@@ -321,9 +348,31 @@ fn output_edges_of(spec: &JobSpec) -> BTreeSet<(u16, u16)> {
                 edges.extend(positions.get(source.as_str()).map(|source| (*source, reader)));
             }
         }
+        for source in task.flow.condition.iter().flat_map(Predicate::sources) {
+            edges.extend(positions.get(source).map(|source| (*source, reader)));
+        }
         positions.insert(&task.name, reader);
     }
     edges
+}
+
+/// Removes the `(source, reader)` pairs that a chain of `after_each` connects, and returns them reversed.
+fn take_item_edges(spec: &JobSpec, edges: &mut BTreeSet<(u16, u16)>) -> BTreeSet<(u16, u16)> {
+    let mut ancestors: BTreeMap<u16, TaskSet> = BTreeMap::new();
+    for (position, task) in (0u16..).zip(&spec.tasks).filter(|(_, task)| !task.flow.after_each.is_empty()) {
+        let mut own = TaskSet::new(position.into());
+        for upstream in task.flow.after_each.iter().filter(|upstream| **upstream < position) {
+            own.insert(usize::from(*upstream));
+            if let Some(further) = ancestors.get(upstream) {
+                own.union_with(further);
+            }
+        }
+        ancestors.insert(position, own);
+    }
+    let is_connected = |&(source, reader): &(u16, u16)| {
+        ancestors.get(&reader).is_some_and(|own| own.contains(source.into()))
+    };
+    edges.extract_if(.., is_connected).map(|(source, reader)| (reader, source)).collect()
 }
 
 /// Returns, for each task, the positions in the spec of the tasks that directly depend on it.

@@ -212,6 +212,15 @@ pub enum RootCause {
 canonical!(enum RootCause { 1: Manual, 2: Schedule, 3: Backfill, 4: Inputs, 5: Repair, 6: TriggerEvents });
 
 impl RootCause {
+    pub const ALL: [RootCause; 6] = [
+        RootCause::Manual,
+        RootCause::Schedule,
+        RootCause::Backfill,
+        RootCause::Inputs,
+        RootCause::Repair,
+        RootCause::TriggerEvents,
+    ];
+
     /// Returns true for backfills and repairs. Their runs yield to all others, and have no deadline.
     pub fn is_batch(self) -> bool {
         matches!(self, RootCause::Backfill | RootCause::Repair)
@@ -299,6 +308,10 @@ pub struct RunSummary {
     pub tasks: u64,
     /// The number of tasks that succeeded.
     pub succeeded: u64,
+    /// The number of tasks that were skipped, in the steps that opened.
+    pub skipped: u64,
+    /// The number of tasks whose failure was tolerated.
+    pub tolerated: u64,
 }
 
 canonical!(RunSummary {
@@ -311,6 +324,8 @@ canonical!(RunSummary {
     7: reason,
     8: tasks,
     9: succeeded,
+    13: skipped,
+    14: tolerated,
     56: started_by,
 });
 

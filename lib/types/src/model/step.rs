@@ -6,11 +6,11 @@ use crate::encoding::canonical::canonical;
 use crate::id::{NodeHandle, RunHandle, TaskHandle};
 use crate::job_spec::{StepResult, TaskSpec};
 use crate::model::{Mark, PreviousTasks, StepRetries};
-use crate::reason::EndReason;
+use crate::reason::{EndReason, SkipReason};
 use crate::time::{Millis, Timestamp};
 
 /// The instance of one spec task within a run, covering all its array indexes. An index gets its own task
-/// record when it is first placed.
+/// record when it is first placed, or as soon as the step opens if its tasks become ready one by one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
     pub run: RunHandle,
@@ -38,9 +38,19 @@ pub struct Step {
     pub done: u32,
     /// The number of tasks that succeeded.
     pub succeeded: u32,
-    /// The number of tasks that finished without success.
+    /// The number of tasks that failed or were cancelled.
     pub failed: u32,
-    /// The end reason of the first unsuccessful task.
+    /// The number of tasks that were skipped.
+    pub skipped: u32,
+    /// The number of tasks that wait for their upstream items or their condition, with or without a record.
+    pub blocked: u32,
+    /// Set while the step waits only for the leader to evaluate its condition.
+    pub awaits_condition: bool,
+    /// Set if the step failed within its `allow_failure`, so that it does not fail the run.
+    pub tolerated: bool,
+    /// Why the step, or the first of its skipped tasks, was skipped.
+    pub skip_reason: Option<SkipReason>,
+    /// The end reason of the first failed task.
     pub first_failure: Option<EndReason>,
     /// Up to [`MISSING_ON_MAX`] nodes that are known to lack the binary or image. Placement avoids them.
     pub missing_on: Option<Arc<Vec<NodeHandle>>>,
@@ -78,6 +88,11 @@ canonical!(Step {
     20: retries,
     28: attempts,
     29: done,
+    30: skipped,
+    31: blocked,
+    32: awaits_condition,
+    33: tolerated,
+    34: skip_reason,
     35: cleanup_until,
     56: times,
 });
@@ -88,11 +103,11 @@ pub enum StepState {
     Waiting,
     /// The step's tasks are eligible to run.
     Open,
-    /// All tasks succeeded.
+    /// At least one task succeeded, and the others were skipped.
     Succeeded,
-    /// All tasks finished, and at least one did not succeed.
+    /// All tasks finished, and at least one failed.
     Failed,
-    /// The step was skipped because the results of its upstream steps did not satisfy its trigger rule.
+    /// The step, or each of its tasks, was skipped.
     Skipped,
 }
 
@@ -166,6 +181,11 @@ impl Step {
             done: 0,
             succeeded: 0,
             failed: 0,
+            skipped: 0,
+            blocked: 0,
+            awaits_condition: false,
+            tolerated: false,
+            skip_reason: None,
             first_failure: None,
             missing_on: None,
             missing_everywhere: false,
@@ -185,11 +205,21 @@ impl Step {
         self.missing_on.as_ref().filter(|_| !self.missing_everywhere)
     }
 
+    /// Returns the number of tasks that have a result.
+    pub fn finished(&self) -> u32 {
+        self.succeeded + self.failed + self.skipped
+    }
+
+    /// Returns the number of tolerated failures. A step that failed before it had tasks counts as one.
+    pub fn tolerated_failures(&self) -> u32 {
+        if self.tolerated { self.failed.max(1) } else { 0 }
+    }
+
     /// Returns the number of tasks waiting for placement.
     pub fn ready(&self) -> u32 {
         match self.state {
             StepState::Open => {
-                self.size - self.live - self.backoff - self.succeeded - self.failed - self.to_retry()
+                self.size - self.live - self.backoff - self.blocked - self.finished() - self.to_retry()
             }
             StepState::Waiting | StepState::Succeeded | StepState::Failed | StepState::Skipped => 0,
         }

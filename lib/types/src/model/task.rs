@@ -10,8 +10,7 @@ use crate::model::Run;
 use crate::reason::EndReason;
 use crate::time::{Millis, Timestamp};
 
-/// A single task, identified by its array index within a step. The record is created when the task is first
-/// placed.
+/// A single task, identified by its array index within a step. See [`super::Step`] for when the record is created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Task {
     pub step: StepHandle,
@@ -23,6 +22,7 @@ pub struct Task {
     /// whose node was lost.
     pub uncounted: u32,
     pub state: TaskState,
+    /// The latest attempt. Use [`Task::latest_attempt`] unless the task is known to have been placed.
     pub latest: AttemptHandle,
     /// The number of attempts that failed because the node lacked the binary or image. It is reset when the
     /// task is retried.
@@ -44,6 +44,28 @@ canonical!(Task {
 });
 
 impl Task {
+    /// Handles count up from zero and never reach this one.
+    const NO_ATTEMPT: AttemptHandle = AttemptHandle(u64::MAX);
+
+    /// Creates the record of a task that has not been placed.
+    pub fn new(step: StepHandle, index: u32, state: TaskState) -> Task {
+        Task {
+            step,
+            index,
+            attempts: 0,
+            uncounted: 0,
+            state,
+            latest: Task::NO_ATTEMPT,
+            missing_program_failures: 0,
+            node_failures: 0,
+        }
+    }
+
+    /// Returns the latest attempt, or `None` if the task has not been placed.
+    pub fn latest_attempt(&self) -> Option<AttemptHandle> {
+        (self.latest != Task::NO_ATTEMPT).then_some(self.latest)
+    }
+
     /// Gives the task's next counted attempt a full allowance of uncounted failures.
     pub fn reset_uncounted_failures(&mut self) {
         (self.missing_program_failures, self.node_failures) = (0, 0);
@@ -53,6 +75,8 @@ impl Task {
 /// The state of a task. See [`crate::model::transition`] for the valid transitions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TaskState {
+    /// The task is one item of an array, and may not be placed yet.
+    Blocked(BlockedOn),
     /// The task is waiting for placement.
     Ready,
     /// The latest attempt is live.
@@ -64,7 +88,17 @@ pub enum TaskState {
     Ended(EndReason),
 }
 
-canonical!(enum TaskState { 1: Ready, 2: Live, 3: Backoff { 1: until }, 4: Ended(reason) });
+canonical!(enum TaskState { 1: Ready, 2: Live, 3: Backoff { 1: until }, 4: Ended(reason), 130: Blocked(on) });
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum BlockedOn {
+    /// The tasks with the same index in the arrays of `after_each`.
+    Upstream,
+    /// The leader's evaluation of the task's `if`.
+    Condition,
+}
+
+canonical!(enum BlockedOn { 1: Upstream, 2: Condition });
 
 /// One execution of a task on one node.
 #[derive(Debug, Clone, PartialEq, Eq)]

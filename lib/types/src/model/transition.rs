@@ -6,6 +6,7 @@ use crate::model::{AttemptState, RunState, TaskState};
 /// [`TaskState`] without its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TaskPhase {
+    Blocked,
     Ready,
     Live,
     Backoff,
@@ -30,16 +31,20 @@ pub enum RunPhase {
     Ended,
 }
 
-/// The valid task transitions. A task starts as `Ready` when its step opens.
+/// The valid task transitions. A task starts as `Ready` or `Blocked` when its step opens.
 pub const TASK_TRANSITIONS: &[(TaskPhase, TaskPhase)] = &[
-    (TaskPhase::Ready, TaskPhase::Live),    // placed
-    (TaskPhase::Ready, TaskPhase::Ended),   // cancelled
-    (TaskPhase::Live, TaskPhase::Ready),    // its attempt was lost or preempted
-    (TaskPhase::Live, TaskPhase::Backoff),  // its attempt failed and can be retried
-    (TaskPhase::Live, TaskPhase::Ended),    // its final attempt finished
-    (TaskPhase::Backoff, TaskPhase::Ready), // the backoff elapsed
-    (TaskPhase::Backoff, TaskPhase::Ended), // cancelled
-    (TaskPhase::Ended, TaskPhase::Ready),   // it failed, and its run was retried
+    (TaskPhase::Blocked, TaskPhase::Blocked), // it now waits for its condition
+    (TaskPhase::Blocked, TaskPhase::Ready),   // released
+    (TaskPhase::Blocked, TaskPhase::Ended),   // skipped, cancelled, or its upstream item failed
+    (TaskPhase::Ended, TaskPhase::Blocked),   // it failed, and its run was retried
+    (TaskPhase::Ready, TaskPhase::Live),      // placed
+    (TaskPhase::Ready, TaskPhase::Ended),     // cancelled
+    (TaskPhase::Live, TaskPhase::Ready),      // its attempt was lost or preempted
+    (TaskPhase::Live, TaskPhase::Backoff),    // its attempt failed and can be retried
+    (TaskPhase::Live, TaskPhase::Ended),      // its final attempt finished
+    (TaskPhase::Backoff, TaskPhase::Ready),   // the backoff elapsed
+    (TaskPhase::Backoff, TaskPhase::Ended),   // cancelled
+    (TaskPhase::Ended, TaskPhase::Ready),     // it failed, and its run was retried
 ];
 
 /// The valid attempt transitions. An attempt starts as `Starting` when it is placed.
@@ -100,6 +105,7 @@ impl Phased for TaskState {
 
     fn phase(&self) -> TaskPhase {
         match self {
+            TaskState::Blocked(_) => TaskPhase::Blocked,
             TaskState::Ready => TaskPhase::Ready,
             TaskState::Live => TaskPhase::Live,
             TaskState::Backoff { .. } => TaskPhase::Backoff,

@@ -16,6 +16,8 @@ use crate::time::Timestamp;
 pub enum WorkItem {
     /// Opens a step whose trigger rule is satisfied.
     Open(StepHandle),
+    /// Decides whether a step's blocked tasks with indexes in `from..until` may run.
+    Release { step: StepHandle, from: u32, until: u32 },
     /// Cancels those of a job's runs in `from..until` to which `cause` applies.
     CancelRuns { job: JobHandle, from: RunHandle, until: RunHandle, cause: CancelCause },
     /// Skips a logical date in the downstream jobs of a job that had no run for it.
@@ -73,6 +75,7 @@ canonical!(enum WorkItem {
     15: Link(dataset),
     16: Recheck { 1: from, 2: until },
     17: WakeRuns { 1: job, 2: date, 3: from, 4: until },
+    130: Release { 1: step, 2: from, 3: until },
     150: Reschedule { 1: tenant, 2: calendar, 3: from },
 });
 

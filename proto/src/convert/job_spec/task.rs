@@ -1,9 +1,10 @@
 //! Conversions of tasks.
 
+use berth_types::job_spec::rules::Violation;
 use berth_types::job_spec::{
-    Constraint, Container, Count, FailureKind, Network, OnDisconnect, PlacementOptions, Retry,
-    RuntimeOptions, SecurityOptions, Spread, StopOptions, StopScope, StopSignal, TaskRole, TaskSpec, Trigger,
-    VolumeMount,
+    AllowFailure, Constraint, Container, ControlFlow, Count, FailureKind, Network, OnDisconnect,
+    PlacementOptions, Predicate, Retry, RuntimeOptions, SecurityOptions, Spread, StopOptions, StopScope,
+    StopSignal, TaskRole, TaskSpec, Trigger, VolumeMount,
 };
 use berth_types::time::Millis;
 
@@ -13,6 +14,7 @@ use crate::convert::{Error, ErrorKind};
 use crate::v1;
 
 pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
+    let flow = flow_from_proto(&task)?;
     let program = required(task.program, "program")?;
     let container = match &program {
         v1::task_spec::Program::Docker(docker) => {
@@ -29,6 +31,7 @@ pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
         name: task.name,
         after: convert_each(task.after, "after", |position| narrow(position, u16::MAX.into(), ""))?,
         trigger: parse_keyword(&task.when, &Trigger::ALL, Trigger::as_str, "when")?.unwrap_or_default(),
+        flow,
         role: parse_keyword(&task.role, &TaskRole::ALL, TaskRole::as_str, "role")?.unwrap_or_default(),
         count: count_from_proto(required(task.count, "count")?)?,
         program: program::from_proto(program)?,
@@ -74,6 +77,26 @@ pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
     })
 }
 
+fn flow_from_proto(task: &v1::TaskSpec) -> Result<ControlFlow, Error> {
+    let condition = (!task.condition.is_empty()).then(|| Predicate::parse(&task.condition));
+    let invalid =
+        || Error::at("allow_failure", ErrorKind::Invalid("expected `true`, a number or a percentage"));
+    let allow_failure = (!task.allow_failure.is_empty())
+        .then(|| AllowFailure::parse(&task.allow_failure).ok_or_else(invalid));
+    Ok(ControlFlow {
+        condition: condition.transpose().map_err(|message| Violation {
+            task: None,
+            field: "condition".to_owned(),
+            message,
+        })?,
+        after_each: convert_each(task.after_each.clone(), "after_each", |position| {
+            narrow(position, u16::MAX.into(), "")
+        })?,
+        allow_failure: allow_failure.transpose()?,
+        skip_exit_codes: task.skip_exit_codes.clone(),
+    })
+}
+
 /// Returns the keyword for a value, or an empty string for the default.
 fn keyword<T: Default + PartialEq>(value: T, to_str: fn(T) -> &'static str) -> String {
     if value == T::default() { String::new() } else { to_str(value).to_owned() }
@@ -84,6 +107,10 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         name: task.name.clone(),
         after: task.after.iter().copied().map(u32::from).collect(),
         when: keyword(task.trigger, Trigger::as_str),
+        condition: task.flow.condition.as_ref().map_or("", Predicate::text).to_owned(),
+        after_each: task.flow.after_each.iter().copied().map(u32::from).collect(),
+        allow_failure: task.flow.allow_failure.map(|allowed| allowed.to_string()).unwrap_or_default(),
+        skip_exit_codes: task.flow.skip_exit_codes.clone(),
         role: keyword(task.role, TaskRole::as_str),
         count: Some(match &task.count {
             Count::Single => v1::task_spec::Count::Single(v1::Single {}),

@@ -3,7 +3,7 @@ use berth_proto::convert::reason;
 use berth_proto::v1;
 use berth_state::State;
 use berth_types::id::{JobHandle, RunHandle, RunId, StepHandle};
-use berth_types::job_spec::{Count, UpstreamResult};
+use berth_types::job_spec::{Count, TaskSpec, UpstreamResult};
 use berth_types::model::{RunCause, RunState, RunSummary, Step, StepState};
 use berth_types::reason::{EndReason, SkipReason};
 
@@ -46,6 +46,8 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
         tasks: sizes.sum(),
         tasks_succeeded: sum(|step| step.succeeded),
         tasks_failed: sum(|step| step.failed),
+        tasks_tolerated: sum(Step::tolerated_failures),
+        tasks_skipped: steps().map(|step| u64::from(skipped_tasks(state, step))).sum(),
         tasks_running: sum(|step| step.live),
         stale: run.outdated,
         newer_version: if job.version > run.version { job.version } else { 0 },
@@ -128,7 +130,9 @@ pub(in crate::api) fn summary(state: &State, id: RunId, summary: &RunSummary) ->
         ended_ms: Some(summary.ended.0),
         tasks: summary.tasks,
         tasks_succeeded: summary.succeeded,
-        tasks_failed: if was_skipped { 0 } else { summary.tasks - summary.succeeded },
+        tasks_failed: if was_skipped { 0 } else { summary.tasks - summary.succeeded - summary.skipped },
+        tasks_tolerated: summary.tolerated,
+        tasks_skipped: summary.skipped,
         compacted: true,
         ..Default::default()
     })
@@ -154,6 +158,10 @@ pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
         backoff: step.backoff + step.to_retry(),
         succeeded: step.succeeded,
         failed: step.failed,
+        skipped: skipped_tasks(state, step),
+        blocked: step.blocked,
+        tolerated: step.tolerated,
+        skip_cause: step.skip_reason.map(|reason| skip_cause(spec, reason)).unwrap_or_default(),
         wait: explain::step_wait_reason(state, handle).as_ref().map(reason::wait_to_proto),
         first_failure: step.first_failure.as_ref().map(reason::to_proto),
         array: spec.count != Count::Single,
@@ -181,11 +189,31 @@ pub(in crate::api) fn step_state(step: &Step) -> v1::StepState {
     }
 }
 
+fn skipped_tasks(state: &State, step: &Step) -> u32 {
+    if step.state == StepState::Skipped {
+        known_size(step, &state.task_spec(step).count).unwrap_or(0)
+    } else {
+        step.skipped
+    }
+}
+
+fn skip_cause(spec: &TaskSpec, reason: SkipReason) -> String {
+    match (reason, &spec.flow.condition) {
+        (SkipReason::Condition, Some(condition)) => format!("`{}` is false", condition.text()),
+        (SkipReason::Upstream, _) => format!("`when: {}` is not met", spec.trigger.as_str()),
+        (SkipReason::ExitCode, _) => "exited with one of its `skip_exit_codes`".to_owned(),
+        (SkipReason::Timeout, _) => "timed out".to_owned(),
+        (SkipReason::NoItems, _) => "the list in `count` is empty".to_owned(),
+        _ => reason.as_str().to_owned(),
+    }
+}
+
 /// Returns the number of tasks in a step, or `None` if it is not known yet. For a step that has not opened
 /// yet, the number comes from the spec if it is fixed there.
 fn known_size(step: &Step, count: &Count) -> Option<u32> {
     let opened = match step.state {
-        StepState::Waiting | StepState::Skipped => false,
+        StepState::Waiting => false,
+        StepState::Skipped => step.size > 0 || step.skip_reason == Some(SkipReason::NoItems),
         StepState::Open | StepState::Succeeded => true,
         // A step that failed because of an upstream failure was never opened and has size 0. An opened step
         // of size 0 would have succeeded, so a failed step was opened only if its size is nonzero.

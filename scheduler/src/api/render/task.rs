@@ -29,7 +29,9 @@ pub(in crate::api) fn task(
     let (task_state, end) = match record.map(|task| &task.state) {
         _ if done.is_some() => (v1::TaskState::Ended, Some(&EndReason::Succeeded)),
         None if step.state == StepState::Failed => (v1::TaskState::Ended, step.first_failure.as_ref()),
-        None | Some(TaskState::Ready | TaskState::Backoff { .. }) => (v1::TaskState::Waiting, None),
+        None | Some(TaskState::Blocked(_) | TaskState::Ready | TaskState::Backoff { .. }) => {
+            (v1::TaskState::Waiting, None)
+        }
         Some(TaskState::Live) => (live_state(state, record.map(|task| task.latest)), None),
         Some(TaskState::Ended(end)) => (v1::TaskState::Ended, Some(end)),
     };
@@ -49,7 +51,7 @@ pub(in crate::api) fn task(
             .collect(),
         array: spec.count != Count::Single,
         disconnection: record
-            .and_then(|task| explain::attempt_disconnection(state, task.latest))
+            .and_then(|task| explain::attempt_disconnection(state, task.latest_attempt()?))
             .map(|s| disconnection(state, s)),
         memory_max_bytes: spec.memory_max.or_else(|| spec.resources.get(MEMORY).copied()),
     })

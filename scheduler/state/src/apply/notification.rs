@@ -187,7 +187,7 @@ impl Change<'_> {
         };
         let started = match run.state {
             RunState::Waiting(_) => false,
-            RunState::Active => run.step_handles().any(|step| self.state.step(step).opened > 0),
+            RunState::Active => run.step_handles().any(|step| self.state.step(step).attempts > 0),
             // The run was cancelled deliberately or has already finished.
             RunState::Cancelling { .. } | RunState::Ended { .. } => return,
         };
@@ -271,6 +271,10 @@ fn is_missed(kind: OutcomeKind) -> bool {
         OutcomeKind::Skipped(
             SkipReason::Overlap | SkipReason::CatchUp | SkipReason::Full | SkipReason::Upstream,
         ) => true,
+        // Only tasks are skipped for these reasons.
+        OutcomeKind::Skipped(
+            SkipReason::Condition | SkipReason::ExitCode | SkipReason::Timeout | SkipReason::NoItems,
+        ) => false,
         // These skips result from a user's action.
         OutcomeKind::Skipped(SkipReason::Paused | SkipReason::Superseded | SkipReason::AlreadySucceeded)
         | OutcomeKind::Run(_) => false,

@@ -85,12 +85,9 @@ impl Change<'_> {
             self.state.index.runs.remove(&run.id);
             self.state.index.runs_of_job.remove(&(run.job, run.created, handle));
             self.state.index.compacting_runs.insert((run.job, handle));
-            let (mut tasks, mut succeeded) = (0u64, 0u64);
-            for step in run.step_handles() {
-                let step = self.state.step(step);
-                tasks += u64::from(step.size);
-                succeeded += u64::from(step.succeeded);
-            }
+            let sum = |count: fn(&Step) -> u32| {
+                run.step_handles().map(|step| u64::from(count(self.state.step(step)))).sum()
+            };
             let summary = RunSummary {
                 job: run.job,
                 version: run.version,
@@ -100,8 +97,10 @@ impl Change<'_> {
                 created: run.created,
                 ended: at,
                 reason,
-                tasks,
-                succeeded,
+                tasks: sum(|step| step.size),
+                succeeded: sum(|step| step.succeeded),
+                skipped: sum(|step| step.skipped),
+                tolerated: sum(Step::tolerated_failures),
             };
             self.store_summary(run.id, summary);
             self.emit(StateEvent::RunCompacted { run: handle, id: run.id });
@@ -136,7 +135,7 @@ impl Change<'_> {
                     .remove(task)
                     .expect("every task without a full record has a compact one");
             }
-            let mut attempt = record.map(|task| task.latest);
+            let mut attempt = record.and_then(|task| task.latest_attempt());
             while let Some(handle) = attempt {
                 self.spend_on_reads(4);
                 self.state.tables.usages.remove(&handle);
@@ -268,7 +267,7 @@ impl Change<'_> {
     fn compact_task(&mut self, run: RunHandle, handle: TaskHandle) -> bool {
         let tables = &mut self.state.tables;
         let Some(task) = tables.tasks.get(handle) else { return false };
-        let attempt = task.latest;
+        let Some(attempt) = task.latest_attempt() else { return false };
         let usage = tables.usages.get(&attempt).copied().unwrap_or_default();
         let run = tables.runs.get(run).expect("a step's run exists");
         let record = tables.attempts.get(attempt).expect("a task's latest attempt exists");

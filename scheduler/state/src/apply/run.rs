@@ -4,6 +4,7 @@
 //! A run's ID is a hash of its cause, so a repeated request never creates a second run.
 
 mod admit;
+mod flow;
 mod kill;
 mod outcome;
 mod params;
@@ -251,7 +252,7 @@ impl Change<'_> {
         while let Some(task) = self.state.index.next_open_task(&step, from) {
             from = TaskHandle(task.0 + 1);
             match self.state.task(task).state {
-                TaskState::Ready | TaskState::Backoff { .. } => {
+                TaskState::Blocked(_) | TaskState::Ready | TaskState::Backoff { .. } => {
                     if !self.try_spend() {
                         return false;
                     }

@@ -11,9 +11,10 @@ use std::sync::Arc;
 use berth_types::command::event::StateEvent;
 use berth_types::encoding::hash;
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle};
+use berth_types::job_spec::StepResult;
 use berth_types::model::transition::Phased;
 use berth_types::model::{
-    Attempt, AttemptState, Outputs, RUN_OUTPUT_BYTES_MAX, Step, Task, TaskState, Timer,
+    Attempt, AttemptState, BlockedOn, Outputs, RUN_OUTPUT_BYTES_MAX, Step, Task, TaskState, Timer,
 };
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::{Millis, Timestamp};
@@ -56,12 +57,20 @@ impl AttemptResult<'_> {
 fn enter(step: &mut Step, state: &TaskState) {
     match state {
         TaskState::Ready => {}
+        TaskState::Blocked(_) => step.blocked += 1,
         TaskState::Live => (step.live, step.attempts) = (step.live + 1, step.attempts + 1),
         TaskState::Backoff { .. } => step.backoff += 1,
         TaskState::Ended(reason) if reason.is_success() => step.succeeded += 1,
+        TaskState::Ended(EndReason::Skipped(reason)) => {
+            step.skipped += 1;
+            step.skip_reason.get_or_insert(*reason);
+        }
         TaskState::Ended(reason) => {
             step.failed += 1;
-            step.first_failure.get_or_insert_with(|| reason.clone());
+            // A step's own failure says more than one that an item inherited.
+            if step.first_failure.as_ref().is_none_or(|first| *first == EndReason::UpstreamFailed) {
+                step.first_failure = Some(reason.clone());
+            }
         }
     }
 }
@@ -69,6 +78,7 @@ fn enter(step: &mut Step, state: &TaskState) {
 fn leave(step: &mut Step, state: &TaskState) {
     match state {
         TaskState::Ready | TaskState::Ended(_) => {}
+        TaskState::Blocked(_) => step.blocked -= 1,
         TaskState::Live => step.live -= 1,
         TaskState::Backoff { .. } => step.backoff -= 1,
     }
@@ -76,17 +86,23 @@ fn leave(step: &mut Step, state: &TaskState) {
 
 impl Change<'_> {
     /// Transitions a task to a new state, and updates its step's counters, its timer and the queue.
-    fn set_task_state(&mut self, handle: TaskHandle, next: TaskState) {
-        let (step, before) = self
+    pub(super) fn set_task_state(&mut self, handle: TaskHandle, next: TaskState) {
+        let (step, item, before) = self
             .state
             .tables
             .tasks
-            .update(handle, |task| (task.step, task.state.transition_to(next.clone())));
+            .update(handle, |task| (task.step, task.index, task.state.transition_to(next.clone())));
         self.recount(step, &before, &next);
+        let pending = TaskState::Blocked(BlockedOn::Condition);
+        if before == pending || next == pending {
+            self.index_condition(step, Some(item), next == pending);
+        }
         let index = &mut self.state.index;
         match &next {
             TaskState::Ready => index.ready_tasks.insert(handle),
-            TaskState::Live | TaskState::Backoff { .. } => index.ready_tasks.remove(handle),
+            TaskState::Blocked(_) | TaskState::Live | TaskState::Backoff { .. } => {
+                index.ready_tasks.remove(handle)
+            }
             TaskState::Ended(_) => {
                 index.ready_tasks.remove(handle);
                 index.open_tasks.remove(handle);
@@ -97,14 +113,14 @@ impl Change<'_> {
         }
         match next {
             TaskState::Ready => self.emit(StateEvent::TaskReady(handle)),
-            TaskState::Live => {}
+            TaskState::Blocked(_) | TaskState::Live => {}
             TaskState::Backoff { until } => {
                 self.arm(until, Timer::Retry(handle));
                 self.emit(StateEvent::TaskBackoff { task: handle, until });
             }
             TaskState::Ended(reason) => {
                 self.emit(StateEvent::TaskEnded(handle));
-                self.task_ended(step, reason);
+                self.task_ended(step, item, reason.result());
             }
         }
     }
@@ -144,40 +160,46 @@ impl Change<'_> {
         attempt: AttemptHandle,
     ) -> (u32, Option<AttemptHandle>) {
         self.recount(step, &TaskState::Ready, &TaskState::Live);
-        let has_record = self.state.tables.tasks.get(handle).is_some();
         let tenant = self.state.tenant_of_step(self.state.step(step));
-        self.state.index.charge(tenant, if has_record { ATTEMPT_BYTES } else { TASK_BYTES + ATTEMPT_BYTES });
-        if has_record {
+        self.state.index.charge(tenant, ATTEMPT_BYTES);
+        let existing = self.state.tables.tasks.get(handle).map(|task| (task.index, task.latest_attempt()));
+        if existing.is_some() {
             self.state.index.ready_tasks.remove(handle);
+        }
+        if let Some((_, Some(_))) = existing {
             return self.state.tables.tasks.update(handle, |task| {
                 task.state.transition_to(TaskState::Live);
                 task.attempts += 1;
                 (task.attempts, Some(std::mem::replace(&mut task.latest, attempt)))
             });
         }
-        let index = self.state.tables.steps.update(step, |step| {
-            step.opened += 1;
-            step.opened - 1
-        });
         // Attempt numbers continue across retries of the step, because agents identify attempts by number.
         let record = self.state.step(step);
+        let index = existing.map_or(record.opened, |(index, _)| index);
         let done = u32::from(self.state.done_task(record, index).is_some());
         let earlier = self.state.previous_task(record, index);
         let (before, previous) = earlier.map_or((done, None), |task| (task.attempts, Some(task.latest)));
-        let (attempts, state) = (before + 1, TaskState::Live);
-        let task = Task {
-            step,
-            index,
-            attempts,
-            uncounted: before,
-            state,
-            latest: attempt,
-            missing_program_failures: 0,
-            node_failures: 0,
-        };
+        let attempts = before + 1;
+        let task =
+            Task { attempts, uncounted: before, latest: attempt, ..Task::new(step, index, TaskState::Live) };
+        if existing.is_some() {
+            self.state.tables.tasks.update(handle, |record| *record = task);
+        } else {
+            self.create_task(task);
+        }
+        (attempts, previous)
+    }
+
+    /// Stores the record of an unfinished task, which must have its step's lowest index without one.
+    pub(super) fn create_task(&mut self, task: Task) {
+        let handle = self.state.tables.steps.update(task.step, |step| {
+            step.opened += 1;
+            step.task(task.index)
+        });
+        let tenant = self.state.tenant_of_step(self.state.step(task.step));
+        self.state.index.charge(tenant, TASK_BYTES);
         self.state.tables.tasks.insert(handle, task);
         self.state.index.open_tasks.insert(handle);
-        (attempts, previous)
     }
 
     /// Returns true if the attempt is live and not already stopping.
@@ -268,7 +290,11 @@ impl Change<'_> {
                     Err(error) => EndReason::PostconditionFailed(format!("BERTH_OUTPUT: {error}").into()),
                 }
             }
-            (_, reason) => reason,
+            (_, EndReason::Succeeded) => EndReason::Succeeded,
+            (_, reason) => {
+                let spec = self.state.task_spec(self.state.step(self.state.task(attempt.task).step));
+                spec.skip_reason(&reason).filter(|_| !result.stopped).map_or(reason, EndReason::Skipped)
+            }
         }
     }
 
@@ -280,7 +306,7 @@ impl Change<'_> {
         source: FailureSource,
     ) -> TaskState {
         let step = self.state.step(self.state.task(handle).step);
-        if reason.is_success()
+        if reason.result() != StepResult::Failed
             || self.stop_reason(step).is_some()
             || self.state.has_lost_run_dir(step)
             || matches!(reason, EndReason::Cancelled(_))

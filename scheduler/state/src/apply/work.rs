@@ -48,7 +48,9 @@ impl Change<'_> {
     fn queue_for(&self, item: &WorkItem) -> Option<TenantHandle> {
         let state = &*self.state;
         match *item {
-            WorkItem::Open(step) => state.owner_of_run(state.tables.steps.get(step)?.run),
+            WorkItem::Open(step) | WorkItem::Release { step, .. } => {
+                state.owner_of_run(state.tables.steps.get(step)?.run)
+            }
             WorkItem::Retry(run) | WorkItem::Admit(run) => state.owner_of_run(run),
             WorkItem::Request(ref request) => state.owner_of_job(request.job),
             WorkItem::CancelRuns { job, .. }
@@ -115,6 +117,7 @@ impl Change<'_> {
     fn must_wait(&self, item: &WorkItem) -> bool {
         match item {
             WorkItem::Open(_)
+            | WorkItem::Release { .. }
             | WorkItem::CancelRuns { .. }
             | WorkItem::SkipDownstream { .. }
             | WorkItem::Request(_)
@@ -141,6 +144,7 @@ impl Change<'_> {
         self.serving = Some(tenant);
         match item {
             WorkItem::Open(step) => self.open_queued_step(step),
+            WorkItem::Release { step, from, until } => self.release_items(step, from..until),
             WorkItem::CancelRuns { job, from, until, cause } => {
                 self.cancel_runs(job, from..until, cause, None)
             }

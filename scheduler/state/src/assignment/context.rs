@@ -14,6 +14,7 @@ use super::budget::Budget;
 use super::syntax::Syntax;
 use super::{DateFormatter, Error, TEXT_BYTES_MAX};
 use crate::State;
+pub(crate) use values::run_value;
 
 /// The work of looking up one variable, in the units of [`Budget::add_work`].
 const PIECE_WORK: usize = 16;

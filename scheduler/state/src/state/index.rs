@@ -7,14 +7,15 @@ use berth_types::id::{
 };
 use berth_types::job_spec::UpstreamJobs;
 use berth_types::model::{
-    Attempt, AttemptState, FileLocation, Node, NodeState, Notification, NotificationState, RequestClass, Run,
-    RunState, RunWait, Step, StepState, TaskState,
+    Attempt, AttemptState, BlockedOn, FileLocation, Node, NodeState, Notification, NotificationState,
+    RequestClass, Run, RunState, RunWait, Step, StepState, TaskState,
 };
 use berth_types::resources::Resources;
 use berth_types::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
 
 use super::tokens::TokenIndex;
+use crate::conditions::Pending;
 use crate::shares::{Ledger, Memory};
 use crate::state::{Links, RunEnd};
 use crate::table::HandleSet;
@@ -85,10 +86,12 @@ pub struct Index {
     /// Notifications by state. Pending ones sort last, by the time of
     /// their next delivery attempt.
     pub notifications: OrdSet<(NotificationState, NotificationHandle)>,
-    /// Unfinished tasks that have been placed at least once. Other tasks have no record yet.
+    /// Unfinished tasks that have a record.
     pub open_tasks: HandleSet<TaskHandle>,
-    /// Tasks that were placed before and are queued again.
+    /// Queued tasks that have a record.
     pub ready_tasks: HandleSet<TaskHandle>,
+    /// The conditions that the leader has yet to evaluate.
+    pub(crate) conditions: OrdSet<Pending>,
     /// Steps in the `Open` state, keyed by the handle of their first task.
     pub open_steps: OrdMap<TaskHandle, StepHandle>,
     /// Resources allocated to live attempts, by tenant.
@@ -170,6 +173,9 @@ impl Index {
             if step.state == StepState::Open && step.size > 0 {
                 index.open_steps.insert(step.first_task, handle);
             }
+            if step.awaits_condition {
+                index.conditions.insert(Pending::new(tables, handle, None));
+            }
             if index.needs_placement(tables, step) {
                 index.queue.insert(queue_key(tables, handle, step));
             }
@@ -177,6 +183,9 @@ impl Index {
         for (handle, task) in tables.tasks.iter() {
             if !matches!(task.state, TaskState::Ended(_)) {
                 index.open_tasks.insert(handle);
+            }
+            if task.state == TaskState::Blocked(BlockedOn::Condition) {
+                index.conditions.insert(Pending::new(tables, task.step, Some(task.index)));
             }
             if task.state == TaskState::Ready {
                 index.ready_tasks.insert(handle);
@@ -358,7 +367,7 @@ impl Index {
         self.open_steps.range(..=task).next_back().map(|(_, step)| *step)
     }
 
-    /// Returns a step's unfinished tasks that have been placed at least once, in index order.
+    /// Returns a step's unfinished tasks that have a record, in index order.
     pub fn open_tasks_of(&self, step: &Step) -> impl Iterator<Item = TaskHandle> + '_ {
         self.open_tasks.range(step.task(0)..step.task(step.size))
     }

@@ -130,7 +130,7 @@ tables! {
     /// Summaries of compacted runs.
     9: summaries: ColdTable<RunId, RunSummary>,
     10: steps: HotTable<StepHandle, Step>,
-    /// Tasks that have been placed at least once.
+    /// Tasks that have been placed at least once, or that become ready one by one.
     11: tasks: HotTable<TaskHandle, Task>,
     12: attempts: HotTable<AttemptHandle, Attempt>,
     /// Task outputs, for use by downstream tasks.

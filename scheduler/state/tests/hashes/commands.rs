@@ -1,9 +1,9 @@
 use std::sync::Arc;
 
 use berth_types::command::{
-    AttemptReport, AttemptUpdate, BackfillRequest, Command, Delivery, DeliveryResult, DrainRequest, Fire,
-    FireDecision, MarkTask, NodeReport, PauseRequest, Placement, Registration, RetentionUpdate, RetryRun,
-    RunInterval, Submit, TenantSpec,
+    AttemptReport, AttemptUpdate, BackfillRequest, Command, ConditionResult, Delivery, DeliveryResult,
+    DrainRequest, Fire, FireDecision, MarkTask, NodeReport, PauseRequest, Placement, Registration,
+    RetentionUpdate, RetryRun, RunInterval, Submit, TenantSpec, Verdict,
 };
 use berth_types::id::{
     AttemptHandle, JobHandle, JournalId, NodeEpoch, NodeHandle, NotificationHandle, RunHandle, TaskHandle,
@@ -54,6 +54,15 @@ pub(crate) fn add(hashes: &mut Hashes) {
                 run: RunHandle(1),
                 version: 2,
                 interval: an_interval(),
+            }]),
+        ),
+        (
+            "resolve-conditions",
+            Command::ResolveConditions(vec![ConditionResult {
+                step: berth_types::id::StepHandle(1),
+                index: Some(2),
+                retries: 3,
+                verdict: Verdict::Error("e".into()),
             }]),
         ),
         ("delete-job", Command::DeleteJob { tenant: tenant.clone(), job: job.clone() }),

@@ -343,6 +343,8 @@ fn a_summary() -> RunSummary {
         reason: EndReason::FailedExit(7),
         tasks: 8,
         succeeded: 9,
+        skipped: 0,
+        tolerated: 0,
     }
 }
 
@@ -360,6 +362,11 @@ fn a_step() -> Step {
         backoff: 8,
         succeeded: 9,
         failed: 10,
+        skipped: 0,
+        blocked: 0,
+        awaits_condition: false,
+        tolerated: false,
+        skip_reason: None,
         first_failure: Some(EndReason::OomKilled),
         missing_on: Some(Arc::new(vec![NodeHandle(1)])),
         missing_everywhere: false,

@@ -178,6 +178,7 @@ fn a_task(name: &str) -> TaskSpec {
         volumes: Vec::new(),
         container: Container::default(),
         files: Vec::new(),
+        flow: Default::default(),
         one_per_node: false,
         placement: Default::default(),
         cpu_max: None,

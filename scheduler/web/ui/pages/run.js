@@ -37,6 +37,10 @@ const properties = (run) => ({
   Created: timestamp(run.created_ms),
   Duration: html`<${RunDuration} run=${run} />${run.retries && " since the retry"}`,
   Tasks: html`<${TaskCounts} run=${run} />`,
+  "Tolerated failures": run.steps
+    .filter((step) => step.tolerated)
+    .map((step) => (step.array ? `${step.name} (${step.failed} of ${step.size})` : step.name))
+    .join(", "),
   Trigger: runCause(run),
   "Started by": run.started_by,
   Window: run.window,
@@ -61,7 +65,7 @@ function Actions({ run }) {
       <label><input type="checkbox" name="force" /> Kill the tasks without a grace period or cleanup</label>
     <//>`;
   }
-  if (run.compacted || ["succeeded", "skipped"].includes(run.reason?.kind)) return null;
+  if (run.compacted || (["succeeded", "skipped"].includes(run.reason?.kind) && !run.tasks_tolerated)) return null;
   return html`
     ${
       run.newer_version &&

@@ -32,7 +32,7 @@ class Deferred:
     def _reject(self, *_: object) -> NoReturn:
         raise GraphError(
             f"{self._label} is known only at run time, but this code runs when the job is defined; "
-            "pass it to a task function or to `map`, and use it there"
+            "pass it to a task function or to `map`, and use it there, or test it in `if_`"
         )
 
     def __format__(self, format_spec: str) -> str:

@@ -47,7 +47,10 @@ class _Graph:
             raise GraphError(f"`after` of `{base_name}` must be a list")
         after = [item._task if isinstance(item, Result) else str(item) for item in upstream]
         if script:
-            if script.dependencies and fields.get("when", "all_success") != "all_success":
+            # The result of an array is the list of whichever items succeeded.
+            needs_success = any("count" not in self.tasks[task] for task in script.dependencies)
+            needs_success |= "after_each" in fields
+            if needs_success and fields.get("when", "all_success") != "all_success":
                 raise GraphError(
                     f"with `when`, `{base_name}` could start without the results it depends on; "
                     "list those tasks in `after`, and pass values in files"
@@ -117,6 +120,16 @@ class TaskFunction(Generic[P, R]):
                 len(values),
             )
         return cast(list[R], self._record(graph, script, [element], kwargs, {"count": count}))
+
+    def map_each(self, values: Sequence[Any], /, **kwargs: Any) -> list[R]:
+        """Like `map` over the result of another `map`, but each item continues as soon as it is ready."""
+        if not (graph := _recording.get()):
+            return self.map(values, **kwargs)
+        if not (isinstance(values, Result) and values._is_array):
+            raise GraphError(f"`{self._name}.map_each` requires the result of `map` or `map_each`")
+        item = Result(values._task, RESULT, is_array=False)
+        extra: TaskFields = {"count": graph.tasks[values._task]["count"], "after_each": [values._task]}
+        return cast(list[R], self._record(graph, Script(self._function), [item], kwargs, extra))
 
     def options(self, name: str | None = None, **fields: Unpack[SharedFields]) -> "TaskFunction[P, R]":
         """Returns a copy with a different name or different fields, such as `after`."""

@@ -48,6 +48,9 @@ class SharedFields(TypedDict, total=False):
 
     after: Sequence[object]
     when: str
+    if_: str
+    allow_failure: bool | int | str
+    skip_exit_codes: int | Sequence[int]
     exec: Table
     docker: Table
     resources: Table
@@ -82,6 +85,8 @@ class TaskFields(SharedFields, total=False):
     remote: Table
     sql: Table
     fake: Table
+    after_each: Sequence[str]
+    tasks: Sequence[Table]
 
 
 class Spec:
@@ -124,8 +129,9 @@ class Job:
         return f"<Job {self.name}>"
 
     def add(self, name: str, **fields: Unpack[TaskFields]) -> str:
-        """Adds a task. Returns its name, for use in `after`."""
-        self._document.setdefault("tasks", []).append({"name": name, **fields})
+        """Adds a task or a group. Returns its name, for use in `after`. `if_` stands for `if`."""
+        renamed = {key.removesuffix("_"): value for key, value in fields.items()}
+        self._document.setdefault("tasks", []).append({"name": name, **renamed})
         return name
 
     @property

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use berth_types::fixtures;
 use berth_types::job_spec::{
-    Count, FakeProgram, JobSpec, Missed, OnDisconnect, Overlap, Pattern, ProgramSpec, Recurrence, Retry,
-    RuntimeOptions, STOP_AFTER_MIN, Schedule, TaskSpec, Trigger,
+    AllowFailure, Count, FakeProgram, JobSpec, Missed, OnDisconnect, Overlap, Pattern, Predicate,
+    ProgramSpec, Recurrence, Retry, RuntimeOptions, STOP_AFTER_MIN, Schedule, TaskSpec, Trigger,
 };
 use berth_types::resources::CPU;
 use berth_types::time::Millis;
@@ -47,10 +47,26 @@ pub(crate) fn job(random: &mut Random, tenant: &str, name: &str) -> Arc<JobSpec>
         };
         tasks.push(task(random, &format!("task-{position}"), after, size));
     }
+    if random.chance(300) {
+        add_control_flow(random, &mut tasks);
+    }
     let mut spec = spec(tenant, name, None, tasks);
     spec.timeout = random.chance(100).then(|| Millis(random.between(500, 8_000)));
     spec.queue_timeout = random.chance(100).then(|| Millis(random.between(500, 8_000)));
     Arc::new(spec)
+}
+
+/// Gives the last task a condition and, if it is an array, another array that follows it item by item.
+fn add_control_flow(random: &mut Random, tasks: &mut Vec<TaskSpec>) {
+    let Some((position, last)) = (0u16..).zip(tasks.iter_mut()).last() else { return };
+    last.flow.condition = Predicate::parse(random.pick(&["true", "true", "false"])).ok();
+    last.flow.allow_failure = random.chance(500).then_some(AllowFailure::Always);
+    if last.count != Count::Single {
+        let mut next = task(random, "each", vec![position], last.count.clone());
+        next.flow.after_each = vec![position];
+        next.flow.condition = Predicate::parse("task.index != 1").ok();
+        tasks.push(next);
+    }
 }
 
 /// Generates a job that fires every one to five seconds, by interval or by cron expression.

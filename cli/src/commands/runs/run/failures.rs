@@ -17,8 +17,10 @@ const LINES_SHOWN: u32 = 10;
 /// usually failed the same way. Read errors are ignored, since the run's result is already known.
 pub(crate) async fn failed_tasks(client: &Client, run: &RunView) -> Vec<FailedTask> {
     let failed_steps = run.steps.iter().filter(|step| step.failed > 0 || step.state() == StepState::Failed);
+    let mut failed_steps: Vec<_> = failed_steps.collect();
+    failed_steps.sort_by_key(|step| step.tolerated);
     let mut failed = Vec::new();
-    for step in failed_steps.take(STEPS_SHOWN) {
+    for step in failed_steps.into_iter().take(STEPS_SHOWN) {
         let filter = TaskFilter { task: Some(step.name.clone()), failed_only: true, ..TaskFilter::default() };
         let mut tasks = client.tasks(&run.id, filter).take(TASKS_SHOWN);
         let mut is_first = true;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Checked, Violation, distinct, ensure};
 use crate::job_spec::template::{Template, Variable};
-use crate::job_spec::{Count, TaskRole, TaskSpec, Trigger};
+use crate::job_spec::{AllowFailure, Count, Predicate, TaskRole, TaskSpec, Trigger};
 
 /// Checks that the tasks have distinct names, are in topological order, and use only the outputs of their
 /// ancestors. Other tasks may not have finished when they start.
@@ -41,7 +41,28 @@ impl Graph<'_> {
             own.union_with(&self.ancestors[upstream]);
         }
         self.check_outputs(task, &own)?;
+        self.check_after_each(task)?;
         self.ancestors.push(own);
+        Ok(())
+    }
+
+    fn check_after_each(&self, task: &TaskSpec) -> Checked {
+        let each = &task.flow.after_each;
+        let listed = task.after.iter().filter(|upstream| task.flow.follows_items_of(**upstream)).count();
+        ensure("after_each", each.is_sorted() && listed == each.len(), "must be a sorted subset of `after`")?;
+        for TaskSpec { name, count, role, flow, .. } in each.iter().map(|at| &self.tasks[usize::from(*at)]) {
+            ensure("after_each", *count == task.count, format_args!("`{name}` must have the same `count`"))?;
+            ensure("after_each", *role == task.role, format_args!("`{name}` must be in the same list"))?;
+            let inherits_failures = task.trigger.forbids_failure()
+                && flow.allow_failure.is_some_and(|allowed| allowed != AllowFailure::Always);
+            ensure(
+                "allow_failure",
+                !inherits_failures || task.flow.allow_failure.is_some(),
+                format_args!(
+                    "is required here or on the group, because the failed items of `{name}` fail too"
+                ),
+            )?;
+        }
         Ok(())
     }
 
@@ -49,33 +70,36 @@ impl Graph<'_> {
         if let Count::LengthOf { task: source, .. } = &task.count {
             ensure("count", ancestors.contains(usize::from(*source)), "must refer to an upstream task")?;
         }
+        let is_upstream = |name: &str| self.positions.get(name).is_some_and(|at| ancestors.contains(*at));
+        for source in task.flow.condition.iter().flat_map(Predicate::sources) {
+            ensure("if", is_upstream(source), format_args!("`{source}` is not an upstream task"))?;
+        }
         task.templates().flat_map(Template::variables).try_for_each(|variable| {
             let Variable::Output { task: source, .. } = variable else { return Ok(()) };
-            let is_upstream = self.positions.get(source.as_str()).is_some_and(|at| ancestors.contains(*at));
-            ensure("", is_upstream, format_args!("uses `{variable}`, but `{source}` is not upstream"))
+            ensure("", is_upstream(source), format_args!("uses `{variable}`, but `{source}` is not upstream"))
         })
     }
 }
 
 /// A bit set of task positions.
-struct TaskSet(Vec<u64>);
+pub(crate) struct TaskSet(Vec<u64>);
 
 impl TaskSet {
-    fn new(size: usize) -> TaskSet {
+    pub(crate) fn new(size: usize) -> TaskSet {
         TaskSet(vec![0; size.div_ceil(64)])
     }
 
-    fn insert(&mut self, position: usize) {
+    pub(crate) fn insert(&mut self, position: usize) {
         self.0[position / 64] |= 1 << (position % 64);
     }
 
-    fn union_with(&mut self, other: &TaskSet) {
+    pub(crate) fn union_with(&mut self, other: &TaskSet) {
         for (word, other_word) in self.0.iter_mut().zip(&other.0) {
             *word |= other_word;
         }
     }
 
-    fn contains(&self, position: usize) -> bool {
+    pub(crate) fn contains(&self, position: usize) -> bool {
         self.0.get(position / 64).is_some_and(|word| word & (1 << (position % 64)) != 0)
     }
 }

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use super::{Checked, at_most, distinct, duration, ensure, in_range, no_error, no_nul, program, valid_name};
+use super::{
+    Checked, at_most, distinct, duration, ensure, flow, in_range, no_error, no_nul, program, valid_name,
+};
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{
     CAUSES_MAX, CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, COUNT_MAX, Count, FILES_MAX, FailureKind, FileContent,
@@ -24,6 +26,7 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         // See `graph`.
         after: _,
         trigger: _,
+        flow: _,
         role: _,
         count,
         program,
@@ -51,6 +54,7 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     check_count(count, params)?;
     check_splats(task)?;
     check_item_fields(task)?;
+    flow::check(task, params)?;
     program::check(program, container)?;
     check_resources(task)?;
     in_range("resources.cpu_max", *cpu_max, limits::CPU_MILLI)?;

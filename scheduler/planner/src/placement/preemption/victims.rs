@@ -417,7 +417,8 @@ pub(super) fn evaluate(
 fn may_cause_cycle(model: &ClusterModel<'_>, pending: &PendingStep<'_>, after: &Balance) -> bool {
     let (state, guaranteed) = (model.state, model.quotas.guaranteed());
     let next = state.index().ready_tasks_of(pending.step).next();
-    next.is_some_and(|task| state.tables().preemptions.get(&state.task(task).latest).is_some())
+    next.and_then(|task| state.task(task).latest_attempt())
+        .is_some_and(|attempt| state.tables().preemptions.get(&attempt).is_some())
         && pending.request.iter().any(|(resource, _)| {
             after.borrowed(resource) > 0 && guaranteed.get(resource) > after.guarantee.get(resource)
         })

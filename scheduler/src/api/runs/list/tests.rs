@@ -57,6 +57,8 @@ fn test_summary(job: JobHandle, created: u64, ended: u64, reason: EndReason) -> 
         reason,
         tasks: 1,
         succeeded: 0,
+        skipped: 0,
+        tolerated: 0,
     }
 }
 

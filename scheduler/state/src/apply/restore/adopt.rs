@@ -56,8 +56,11 @@ impl Change<'_> {
         node: NodeHandle,
         recovered: Arc<RecoveredAttempt>,
     ) {
+        // The records of blocked tasks must exist first.
+        let step = self.state.step(handle);
+        self.release_items(handle, step.opened..step.size.min(recovered.labels.index.saturating_add(1)));
         let (step, index) = (self.state.step(handle), recovered.labels.index);
-        if index >= step.size || (index >= step.opened && step.ready() == 0) {
+        if index >= step.size || (index >= step.opened && (step.ready() == 0 || step.blocked > 0)) {
             return;
         }
         if index > step.opened {
@@ -97,7 +100,7 @@ impl Change<'_> {
         let Some(task) = task.filter(|task| task.attempts <= recovered.labels.number) else { return false };
         match task.state {
             TaskState::Live if task.latest < recovered.attempt => self.lose_attempt(task.latest),
-            TaskState::Backoff { .. } => self.ready_task(handle),
+            TaskState::Blocked(_) | TaskState::Backoff { .. } => self.ready_task(handle),
             TaskState::Ready | TaskState::Live | TaskState::Ended(_) => {}
         }
         self.state.task(handle).state == TaskState::Ready
@@ -255,6 +258,7 @@ impl Change<'_> {
             let upstream = self.state.step(*upstream);
             let key = task_key(recovered, &self.state.task_spec(upstream).name, None);
             spec.trigger == Trigger::AllSuccess
+                && !spec.flow.follows_items_of(upstream.position)
                 && !upstream.is_ended()
                 && self.pending_recovered(key).is_none()
         };
@@ -281,7 +285,8 @@ impl Change<'_> {
         }
         if !self.state.step(handle).is_ended() {
             self.state.tables.steps.update(handle, |step| {
-                (step.failed, step.first_failure) = (step.size - step.succeeded, None);
+                (step.failed, step.first_failure) = (step.size - step.succeeded - step.skipped, None);
+                step.blocked = 0;
                 step.set_to_retry(0, 0);
             });
             self.close_step(handle, StepState::Succeeded);

@@ -293,7 +293,11 @@ impl Change<'_> {
         for handle in self.state.run(handle).step_handles().rev() {
             let step = self.state.step(handle);
             match step.state {
-                StepState::Waiting if step.waits_for == 0 => self.to_open.push(handle),
+                StepState::Waiting
+                    if step.waits_for == 0 || !self.state.task_spec(step).flow.after_each.is_empty() =>
+                {
+                    self.to_open.push(handle)
+                }
                 StepState::Open => self.resume_step(handle),
                 StepState::Waiting | StepState::Succeeded | StepState::Failed | StepState::Skipped => {}
             }

@@ -17,9 +17,10 @@ use berth_types::command::RetryRun;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{RunHandle, RunId, StepHandle, TaskHandle};
+use berth_types::job_spec::StepResult;
 use berth_types::model::transition::Phased;
 use berth_types::model::{
-    PreviousTasks, RunRetries, RunState, RunWait, Step, StepState, StepTimes, TaskState, Timer,
+    BlockedOn, PreviousTasks, RunRetries, RunState, RunWait, Step, StepState, StepTimes, TaskState, Timer,
 };
 
 use crate::apply::Change;
@@ -147,11 +148,13 @@ impl Change<'_> {
 
     /// Reopens a step that has failed tasks.
     fn reopen_step(&mut self, handle: StepHandle) {
+        let is_per_item = self.state.task_spec(self.state.step(handle)).flow.is_per_item();
         let first_task = self.state.tables.steps.update(handle, |step| {
             let with_record = step.failed - (step.size - step.opened);
             step.state = StepState::Open;
             step.times = StepTimes::default();
-            step.failed = 0;
+            (step.failed, step.tolerated) = (0, false);
+            step.blocked = if is_per_item { step.size - step.opened } else { 0 };
             step.first_failure = None;
             (step.missing_on, step.missing_everywhere) = (None, false);
             step.set_to_retry(with_record, 0);
@@ -189,7 +192,9 @@ impl Change<'_> {
         let Some(run) = self.state.tables.steps.get(handle).map(|step| step.run) else { return };
         let done = self.remove_earlier_outputs(run, handle)
             && (!self.state.may_run(self.state.step(handle)) || self.ready_failed_tasks(handle));
-        if !done {
+        if done {
+            self.release_all_items(handle);
+        } else {
             self.arm(self.now, Timer::RetryStep(handle));
         }
     }
@@ -255,22 +260,29 @@ impl Change<'_> {
         left == 0
     }
 
-    /// Moves a failed task to the ready state and resets its retry count. Attempt numbers keep increasing.
+    /// Lets a failed task wait again and resets its retry count. Attempt numbers keep increasing.
     fn retry_failed_task(&mut self, handle: TaskHandle) {
+        let step = self.state.task(handle).step;
+        let is_per_item = self.state.task_spec(self.state.step(step)).flow.is_per_item();
         self.state.tables.tasks.update(handle, |task| {
-            task.state.transition_to(TaskState::Ready);
+            task.state.transition_to(if is_per_item {
+                TaskState::Blocked(BlockedOn::Upstream)
+            } else {
+                TaskState::Ready
+            });
             task.uncounted = task.attempts;
             task.reset_uncounted_failures();
         });
-        self.state.index.ready_tasks.insert(handle);
         self.state.index.open_tasks.insert(handle);
-        self.emit(StateEvent::TaskReady(handle));
+        if is_per_item {
+            self.state.tables.steps.update(step, |step| step.blocked += 1);
+        } else {
+            self.state.index.ready_tasks.insert(handle);
+            self.emit(StateEvent::TaskReady(handle));
+        }
     }
 }
 
 fn has_failed(state: &TaskState) -> bool {
-    match state {
-        TaskState::Ended(reason) => !reason.is_success(),
-        TaskState::Ready | TaskState::Live | TaskState::Backoff { .. } => false,
-    }
+    matches!(state, TaskState::Ended(reason) if reason.result() == StepResult::Failed)
 }

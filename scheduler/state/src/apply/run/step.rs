@@ -3,9 +3,9 @@
 
 use berth_types::command::event::StateEvent;
 use berth_types::id::{StepHandle, TaskHandle};
-use berth_types::job_spec::{Count, ProgramSpec, ResultCounts, TriggerDecision};
-use berth_types::model::{RunState, Step, StepState, StepTimes, TaskState, WorkItem};
-use berth_types::reason::EndReason;
+use berth_types::job_spec::{Count, StepResult, TriggerDecision};
+use berth_types::model::{RunState, Step, StepState, StepTimes, WorkItem};
+use berth_types::reason::{EndReason, SkipReason};
 
 use crate::apply::Change;
 use crate::outputs::StepOutput;
@@ -15,15 +15,21 @@ use crate::{State, assignment};
 const STEP_CHANGE_READS: usize = 8;
 
 impl Change<'_> {
-    /// Opens the steps in `to_open`, and any steps that become ready as a result. Work items open those that exceed
-    /// the budget.
+    /// Opens the steps in `to_open`, releases the tasks in `to_release`, and continues with whatever becomes ready
+    /// as a result. Work items take over beyond the budget.
     pub(in crate::apply) fn open_steps(&mut self) {
-        while let Some(step) = self.to_open.pop() {
-            // Adopting an attempt relies on the effects of those before it.
-            if self.has_budget() || self.is_adopting {
-                self.open_if_ready(step);
+        loop {
+            if let Some(step) = self.to_open.pop() {
+                // Adopting an attempt relies on the effects of those before it.
+                if self.has_budget() || self.is_adopting {
+                    self.open_if_ready(step);
+                } else {
+                    self.enqueue_work(WorkItem::Open(step));
+                }
+            } else if let Some((step, indexes)) = self.to_release.pop() {
+                self.release_items(step, indexes);
             } else {
-                self.enqueue_work(WorkItem::Open(step));
+                return;
             }
         }
     }
@@ -43,7 +49,32 @@ impl Change<'_> {
             && self.state.may_run(step)
             && self.state.unfinished_sources(step).next().is_none()
         {
-            self.open_step(handle);
+            let flow = &self.state.task_spec(step).flow;
+            if !flow.after_each.is_empty() {
+                self.open_item_dependent(handle);
+            } else if flow.condition.is_some() && !flow.is_per_item() {
+                self.set_awaits_condition(handle, true);
+            } else {
+                self.open_step(handle);
+            }
+        }
+    }
+
+    /// Opens a step with `after_each` once its upstream arrays have opened. If they ended without any items, its trigger
+    /// rule applies to the step as a whole.
+    fn open_item_dependent(&mut self, handle: StepHandle) {
+        self.spend_on_reads(STEP_CHANGE_READS + self.state.task_spec(self.state.step(handle)).after.len());
+        let step = self.state.step(handle);
+        if !self.state.is_triggered(step) {
+            return;
+        }
+        if self.state.item_upstream_steps(step).any(|upstream| upstream.size > 0) {
+            return self.open_step(handle);
+        }
+        match self.state.task_spec(step).trigger.decide(self.state.upstream_results(step)) {
+            TriggerDecision::Start => self.open_step(handle),
+            TriggerDecision::Skip => self.skip_waiting_step(handle, SkipReason::Upstream),
+            TriggerDecision::Fail => self.fail_waiting_step(handle, EndReason::UpstreamFailed),
         }
     }
 
@@ -54,17 +85,21 @@ impl Change<'_> {
         }
         self.arm_cleanup_timeout(handle);
         let step = self.state.step(handle);
+        let is_array = self.state.task_spec(step).count != Count::Single;
         let size = self.size_of(step).and_then(|size| self.check_gang_size(step, size));
         self.spend_on_reads(
             STEP_CHANGE_READS + self.state.outputs_counted(step) + self.state.param_reads(step),
         );
         match size {
+            Ok(0) if is_array => self.skip_waiting_step(handle, SkipReason::NoItems),
             Ok(size) => self.open_with_size(handle, size),
             Err(reason) => self.fail_waiting_step(handle, reason),
         }
     }
 
     pub(in crate::apply) fn open_with_size(&mut self, handle: StepHandle, size: u32) {
+        self.set_awaits_condition(handle, false);
+        let is_per_item = self.state.task_spec(self.state.step(handle)).flow.is_per_item();
         let first_task = TaskHandle(self.state.tables.header.next.task);
         self.state.tables.header.next.task += u64::from(size);
         self.state.tables.steps.update(handle, |step| {
@@ -72,6 +107,7 @@ impl Change<'_> {
             step.state = StepState::Open;
             step.times = StepTimes::ready_at(self.now);
             step.size = size;
+            step.blocked = if is_per_item { size } else { 0 };
             step.first_task = first_task;
         });
         if size > 0 {
@@ -80,6 +116,9 @@ impl Change<'_> {
         self.state.index.requeue(&self.state.tables, handle);
         self.arm_gang_timeout(handle);
         self.emit(StateEvent::StepOpened(handle));
+        self.release_all_items(handle);
+        let dependents = self.item_dependents_of(handle);
+        self.to_open.extend(dependents);
         self.close_if_done(handle);
     }
 
@@ -108,28 +147,24 @@ impl Change<'_> {
         }
     }
 
-    /// Updates a step and its downstream steps after one of its tasks has finished with `reason`.
-    pub(in crate::apply) fn task_ended(&mut self, handle: StepHandle, reason: EndReason) {
+    /// Updates a step and its downstream steps after its task at `index` has finished.
+    pub(in crate::apply) fn task_ended(&mut self, handle: StepHandle, index: u32, result: StepResult) {
+        self.release_next_items(handle, index);
         let step = self.state.step(handle);
-        let spec = self.state.task_spec(step);
-        let only_skips = step.first_failure.as_ref().is_some_and(|first| spec.is_skipped_by(first));
-        let result = if reason.is_success() {
-            (step.succeeded == 1).then_some(ResultCounts { succeeded: 1, ..ResultCounts::default() })
-        } else if spec.is_skipped_by(&reason) || (step.failed > 1 && !only_skips) {
-            None
-        } else {
-            // A failure takes precedence over an earlier skip, which would not fail the run.
-            self.state.tables.steps.update(handle, |step| step.first_failure = Some(reason));
-            Some(ResultCounts { failed: 1, ..ResultCounts::default() })
+        let is_first = match result {
+            StepResult::Succeeded => step.succeeded == 1,
+            StepResult::Failed => step.failed == 1,
+            StepResult::Skipped => false,
         };
         // The first success or failure in an array can satisfy a rule such as `one_success`. Skipping or
         // failing a downstream step waits until the whole array has finished.
-        if let Some(result) = result {
+        if is_first {
             for dependent in self.dependents_of(handle) {
                 let record = self.state.step(dependent);
+                let spec = self.state.task_spec(record);
+                let results = self.state.results_for(spec, self.state.step(handle));
                 if record.state == StepState::Waiting
-                    && self.state.task_spec(record).trigger.decide_early(result)
-                        == Some(TriggerDecision::Start)
+                    && spec.trigger.decide_early(results) == Some(TriggerDecision::Start)
                 {
                     self.to_open.push(dependent);
                 }
@@ -141,18 +176,20 @@ impl Change<'_> {
     /// Finishes a step if all of its tasks have finished, and updates its downstream steps.
     pub(in crate::apply) fn close_if_done(&mut self, handle: StepHandle) {
         let step = self.state.step(handle);
-        if step.state != StepState::Open || step.succeeded + step.failed < step.size {
+        // Whether the failures that a step inherits are tolerated is known only once their origin has finished.
+        if step.state != StepState::Open
+            || step.finished() < step.size
+            || self.state.item_upstream_steps(step).any(|upstream| !upstream.is_ended())
+        {
             return;
         }
-        let state = match &step.first_failure {
-            _ if step.failed == 0 => StepState::Succeeded,
-            Some(reason) if self.state.task_spec(step).is_skipped_by(reason) => StepState::Skipped,
-            _ => StepState::Failed,
+        let state = if step.failed > 0 {
+            StepState::Failed
+        } else if step.skipped > 0 && step.succeeded == 0 {
+            StepState::Skipped
+        } else {
+            StepState::Succeeded
         };
-        if state == StepState::Skipped {
-            // A skipped step does not fail the run.
-            self.state.tables.steps.update(handle, |step| step.first_failure = None);
-        }
         self.close_step(handle, state);
     }
 
@@ -170,18 +207,25 @@ impl Change<'_> {
         self.close_step(handle, StepState::Failed);
     }
 
+    /// Skips a step that never opened, and updates its downstream steps.
+    pub(super) fn skip_waiting_step(&mut self, handle: StepHandle, reason: SkipReason) {
+        self.state.tables.steps.update(handle, |step| step.skip_reason = Some(reason));
+        self.close_step(handle, StepState::Skipped);
+    }
+
     /// Fails the tasks of an array that were never placed, and those that a retry of the run has not requeued
     /// yet.
     pub(super) fn fail_unopened(&mut self, handle: StepHandle, reason: &EndReason) {
         let step = self.state.step(handle);
         // `step.failed` already includes any indexes that an earlier call marked as failed.
-        let records = step.live + step.backoff + step.succeeded + step.failed;
+        let records = step.live + step.backoff + step.finished();
         let unopened = step.size.saturating_sub(records);
         if step.state != StepState::Open || unopened == 0 {
             return;
         }
         self.state.tables.steps.update(handle, |step| {
             step.failed += unopened;
+            step.blocked = 0;
             step.set_to_retry(0, 0);
             step.first_failure.get_or_insert_with(|| reason.clone());
         });
@@ -189,9 +233,26 @@ impl Change<'_> {
         self.close_if_done(handle);
     }
 
+    /// Returns true if `allow_failure` covers a step that is about to end as failed. It never covers a stopped run, or an
+    /// upstream failure that was not tolerated itself.
+    fn tolerates_failure(&self, step: &Step) -> bool {
+        let allowed = self.state.task_spec(step).flow.allow_failure;
+        allowed.is_some_and(|allowed| allowed.covers(step.failed, step.size))
+            && self.state.may_run(step)
+            && self.stop_reason(step).is_none()
+            && (step.size > 0 || step.first_failure != Some(EndReason::UpstreamFailed))
+            && (self.state.task_spec(step).flow.after_each.is_empty()
+                || self
+                    .state
+                    .upstream_steps(step)
+                    .all(|upstream| upstream.state != StepState::Failed || upstream.tolerated))
+    }
+
     fn end_step(&mut self, handle: StepHandle, state: StepState) {
+        self.set_awaits_condition(handle, false);
+        let tolerated = state == StepState::Failed && self.tolerates_failure(self.state.step(handle));
         let (run, first_task) = self.state.tables.steps.update(handle, |step| {
-            step.state = state;
+            (step.state, step.tolerated) = (state, tolerated);
             step.times.record_end(self.now);
             (step.run, step.first_task)
         });
@@ -209,13 +270,17 @@ impl Change<'_> {
     fn update_dependents(&mut self, handle: StepHandle) {
         let mut finished = vec![handle];
         while let Some(upstream) = finished.pop() {
-            let result = self.state.results_of(self.state.step(upstream));
             for dependent in self.dependents_of(upstream) {
-                match self.evaluate_trigger(dependent, result) {
+                self.release_all_items(dependent);
+                match self.evaluate_trigger(dependent, upstream) {
                     None => {}
                     // If the run was cancelled, only a `finally` step opens. `sweep_run` ends the others.
                     Some(TriggerDecision::Start) => self.to_open.push(dependent),
                     Some(TriggerDecision::Skip) => {
+                        self.state
+                            .tables
+                            .steps
+                            .update(dependent, |step| step.skip_reason = Some(SkipReason::Upstream));
                         self.end_step(dependent, StepState::Skipped);
                         finished.push(dependent);
                     }
@@ -250,7 +315,7 @@ impl Change<'_> {
 
     /// Evaluates a step's trigger rule after one of its upstream steps has finished. Returns `None` if the
     /// step must keep waiting or is not waiting at all.
-    fn evaluate_trigger(&mut self, handle: StepHandle, result: ResultCounts) -> Option<TriggerDecision> {
+    fn evaluate_trigger(&mut self, handle: StepHandle, upstream: StepHandle) -> Option<TriggerDecision> {
         if self.state.step(handle).state != StepState::Waiting {
             return None;
         }
@@ -259,10 +324,12 @@ impl Change<'_> {
             step.waits_for
         });
         let step = self.state.step(handle);
-        let trigger = self.state.task_spec(step).trigger;
+        let spec = self.state.task_spec(step);
         match waits_for {
-            0 => Some(trigger.decide(self.state.upstream_results(step))),
-            _ => trigger.decide_early(result),
+            // `open_item_dependent` decides.
+            _ if !spec.flow.after_each.is_empty() => Some(TriggerDecision::Start),
+            0 => Some(spec.trigger.decide(self.state.upstream_results(step))),
+            _ => spec.trigger.decide_early(self.state.results_for(spec, self.state.step(upstream))),
         }
     }
 
@@ -287,57 +354,9 @@ impl Change<'_> {
 }
 
 impl State {
-    /// Returns true if the trigger rule of a waiting step is satisfied.
-    fn is_triggered(&self, step: &Step) -> bool {
-        let trigger = self.task_spec(step).trigger;
-        step.waits_for == 0
-            || trigger.decide_early(self.upstream_results(step)) == Some(TriggerDecision::Start)
-    }
-
     /// Returns the number of tasks whose outputs determine a step's size.
     fn outputs_counted(&self, step: &Step) -> usize {
         let Count::LengthOf { task, .. } = self.task_spec(step).count else { return 0 };
         self.outputs_of(self.step(self.run(step.run).step(task))).count()
-    }
-
-    /// Tallies the results of the finished tasks in a step's upstream steps.
-    pub(super) fn upstream_results(&self, step: &Step) -> ResultCounts {
-        let run = self.run(step.run);
-        let mut results = ResultCounts::default();
-        for upstream in &self.task_spec(step).after {
-            let ResultCounts { succeeded, failed, skipped } = self.results_of(self.step(run.step(*upstream)));
-            results.succeeded += succeeded;
-            results.failed += failed;
-            results.skipped += skipped;
-        }
-        results
-    }
-
-    /// Tallies the results of a step's finished tasks. A step that has no tasks, or whose result a user has
-    /// overridden, counts as one task.
-    fn results_of(&self, step: &Step) -> ResultCounts {
-        let none = ResultCounts::default();
-        let is_one_result = step.size == 0 || step.mark.is_some();
-        match step.state {
-            StepState::Waiting => none,
-            StepState::Succeeded => ResultCounts { succeeded: step.size.max(1) as usize, ..none },
-            StepState::Failed if is_one_result => ResultCounts { failed: 1, ..none },
-            StepState::Skipped if is_one_result => ResultCounts { skipped: 1, ..none },
-            StepState::Open | StepState::Failed | StepState::Skipped => {
-                let skipped = self.skipped_tasks(step);
-                let failed = (step.failed as usize).saturating_sub(skipped);
-                ResultCounts { succeeded: step.succeeded as usize, failed, skipped }
-            }
-        }
-    }
-
-    /// Counts the tasks that timed out in a wait step with `on_timeout: skip`.
-    fn skipped_tasks(&self, step: &Step) -> usize {
-        let ProgramSpec::Wait(wait) = &self.task_spec(step).program else { return 0 };
-        let tasks = (0..step.opened).filter_map(|index| self.tables.tasks.get(step.task(index)));
-        tasks
-            .take_while(|_| step.failed > 0)
-            .filter(|task| matches!(&task.state, TaskState::Ended(reason) if wait.is_skipped_by(reason)))
-            .count()
     }
 }

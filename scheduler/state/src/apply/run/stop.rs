@@ -93,7 +93,11 @@ impl Change<'_> {
             Some(until) => until <= self.now,
             None if role != TaskRole::Main || !self.state.is_timed_out(run, self.now) => false,
             // After the timeout, a regular step runs only if it opens in response to a failure.
-            None => step.state == StepState::Open || self.state.upstream_results(step).failed == 0,
+            None => {
+                step.state == StepState::Open
+                    || self.state.task_spec(step).trigger.forbids_failure()
+                    || self.state.upstream_results(step).failed == 0
+            }
         };
         is_overdue.then_some(EndReason::TimedOut)
     }
@@ -170,7 +174,8 @@ impl State {
         steps: impl Iterator<Item = StepHandle>,
         now: Timestamp,
     ) -> EndReason {
-        let mut failures = steps.filter_map(|step| self.step(step).first_failure.as_ref()).peekable();
+        let steps = steps.map(|step| self.step(step)).filter(|step| !step.tolerated);
+        let mut failures = steps.filter_map(|step| step.first_failure.as_ref()).peekable();
         let Some(&first) = failures.peek() else { return EndReason::Succeeded };
         run.state.cancel_reason().unwrap_or_else(|| {
             if self.is_timed_out(run, now) && failures.any(|failure| *failure == EndReason::TimedOut) {

@@ -50,7 +50,7 @@ impl Change<'_> {
         let waits = match run.state {
             RunState::Waiting(_) => true,
             RunState::Active => {
-                run.retries.is_none() && run.step_handles().all(|step| self.state.step(step).opened == 0)
+                run.retries.is_none() && run.step_handles().all(|step| self.state.step(step).attempts == 0)
             }
             RunState::Cancelling { .. } | RunState::Ended { .. } => false,
         };

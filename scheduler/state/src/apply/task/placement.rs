@@ -172,7 +172,7 @@ impl Change<'_> {
     fn check_ready(&self, placement: &Placement, step: &Step) -> Result<(), Rejection> {
         let waits = match self.state.tables.tasks.get(placement.task) {
             Some(task) => task.state == TaskState::Ready,
-            None => step.opened < step.size && step.task(step.opened) == placement.task,
+            None => step.blocked == 0 && step.opened < step.size && step.task(step.opened) == placement.task,
         };
         // Tasks that were never placed have no record, so only the step and run show whether they have ended.
         let open =

@@ -12,7 +12,8 @@ use berth_types::id::{
     TaskHandle,
 };
 use berth_types::job_spec::{
-    Count, Deadline, JobSpec, Notify, OnDisconnect, Overlap, Retry, Schedule, TaskRole, TaskSpec, Trigger,
+    AllowFailure, Count, Deadline, JobSpec, Notify, OnDisconnect, Overlap, Predicate, Retry, Schedule,
+    TaskRole, TaskSpec, Trigger,
 };
 use berth_types::model::{NodeState, Retention};
 use berth_types::reason::{EndReason, FailureSource};
@@ -49,6 +50,7 @@ pub(super) enum Step {
     Report { attempt: u16, what: u8, stale: bool, ahead: u8 },
     Fire { job: u8, behind: u64, skip: bool },
     Advance,
+    ResolveConditions,
     ResetClock(u64),
 }
 
@@ -85,6 +87,7 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
             .prop_map(|(attempt, what, stale, ahead)| Step::Report { attempt, what, stale, ahead }),
         2 => (0u8..8, 0u64..3, any::<bool>()).prop_map(|(job, behind, skip)| Step::Fire { job, behind, skip }),
         3 => Just(Step::Advance),
+        2 => Just(Step::ResolveConditions),
         1 => (0u64..200_000).prop_map(Step::ResetClock),
     ]
 }
@@ -135,6 +138,9 @@ fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
         spec.tasks.extend([undo, clean]);
         spec.cleanup_timeout = Some(Millis(20_000));
     }
+    if job >= 2 {
+        add_control_flow(&mut spec.tasks, shape);
+    }
     spec.timeout = shape.is_multiple_of(7).then_some(Millis(9000));
     spec.queue_timeout = shape.is_multiple_of(11).then_some(Millis(6000));
     spec.tenant = tenant_name(tenant);
@@ -150,6 +156,21 @@ fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
         spec.schedule = every(Millis(7000), overlap).map(|schedule| Schedule { jitter, ..schedule });
     }
     spec
+}
+
+fn add_control_flow(tasks: &mut [TaskSpec], shape: u8) {
+    let condition = ["true", "tasks.a.failed", "tasks.a.outputs.k == '1 2'"][usize::from(shape / 3 % 3)];
+    tasks[2].flow.condition = Predicate::parse(condition).ok();
+    tasks[3].flow.skip_exit_codes = vec![1];
+    tasks[0].flow.allow_failure = (shape & 16 != 0).then_some(AllowFailure::Always);
+    if tasks[0].count != Count::Single {
+        for position in [1, 2] {
+            tasks[position].count = tasks[0].count.clone();
+            tasks[position].flow.after_each =
+                if shape & 8 == 0 { tasks[position].after.clone() } else { vec![0] };
+            tasks[position].flow.allow_failure = Some(AllowFailure::Count(1));
+        }
+    }
 }
 
 pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
@@ -260,6 +281,7 @@ pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         }
         Step::Fire { job, behind, skip } => Command::Fire(vec![make_fire(cluster, *job, *behind, *skip)?]),
         Step::Advance => Command::Advance,
+        Step::ResolveConditions => Command::ResolveConditions(cluster.evaluate_conditions()),
         Step::ResetClock(lead) => {
             let reply = cluster.execute(Command::ResetClock(cluster.now - Millis(*lead)));
             cluster.now = cluster.state.time();
@@ -389,6 +411,7 @@ pub(super) fn settle(cluster: &mut Cluster) {
         }
         cluster.sleep(Millis(10_000));
         cluster.advance_all();
+        cluster.resolve_conditions();
         for node in 0..4 {
             for _ in 0..4 {
                 let placement = placement(cluster, 0, node);

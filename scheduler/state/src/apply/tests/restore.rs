@@ -184,6 +184,24 @@ fn reruns_only_indexes_of_unreported_node_unless_it_reports_in_time() {
 }
 
 #[test]
+fn adopts_items_that_overtook_others() {
+    let mut original = OriginalCluster::new();
+    let array = |name, after| TaskSpec { count: Count::Fixed(3), ..test_task(name, after) };
+    let mut load = array("load", &[0]);
+    load.flow.after_each = vec![0];
+    load.flow.condition = berth_types::job_spec::Predicate::parse("true").ok();
+    let run = original.cluster.run(test_job("j", vec![array("fetch", &[]), load]));
+    original.save();
+    original.start(run, 0, 0, 0);
+    original.finish(run, (0, 1), 0, OK);
+    original.cluster.resolve_conditions();
+    original.finish(run, (1, 1), 0, OK);
+    let restored = original.restore(&[0]).resumed();
+    let [fetch, load] = [0, 1].map(|position| restored.state.step(restored.step(run, position)));
+    assert_eq!((fetch.live, fetch.ready(), load.succeeded, load.blocked), (1, 1, 1, 2));
+}
+
+#[test]
 fn does_not_rerun_task_whose_downstream_already_started() {
     let mut original = OriginalCluster::new();
     let run = original.cluster.run(fan_out());

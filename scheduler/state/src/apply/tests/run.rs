@@ -2,6 +2,7 @@
 
 mod admission;
 mod arrays;
+mod flow;
 mod params;
 mod queue;
 mod retries;

@@ -2,12 +2,14 @@
 
 use berth_types::job_spec::template::{Element, Variable};
 use berth_types::job_spec::{Count, json};
+use berth_types::model::Run;
 use berth_types::time::date_math::DateExpression;
 use berth_types::time::window::Grid;
 
 use super::{LaunchContext, PIECE_WORK, Syntax};
-use crate::assignment::{Error, TEXT_BYTES_MAX};
-use crate::outputs::{self, StepOutput};
+use crate::State;
+use crate::assignment::{DateFormatter, Error, TEXT_BYTES_MAX};
+use crate::outputs::{self, Position, StepOutput};
 
 /// The work of evaluating a date expression.
 const DATE_WORK: usize = 256;
@@ -15,19 +17,19 @@ const DATE_WORK: usize = 256;
 impl LaunchContext<'_> {
     pub(super) fn value(&self, variable: &Variable) -> Result<String, Error> {
         Ok(match variable {
-            Variable::Tenant => self.tenant.to_owned(),
-            Variable::JobName => self.job.to_owned(),
-            Variable::RunId => self.run.id.to_string(),
+            Variable::Tenant
+            | Variable::JobName
+            | Variable::RunId
+            | Variable::RunLogicalDate
+            | Variable::RunDate
+            | Variable::WindowStart
+            | Variable::WindowEnd
+            | Variable::Window(_) => run_value(self.state, self.run, variable, self.format_date)?,
             Variable::RunDir => self.run_dir(),
-            Variable::RunLogicalDate => self.run.logical_date.rfc3339(),
-            Variable::RunDate => self.date(&DateExpression::default())?,
-            Variable::Date(expression) => {
+            Variable::Date(_) => {
                 self.budget.add_work(DATE_WORK)?;
-                self.date(expression)?
+                run_value(self.state, self.run, variable, self.format_date)?
             }
-            Variable::WindowStart => self.format_window(|grid, number| grid.start(number).rfc3339())?,
-            Variable::WindowEnd => self.format_window(|grid, number| grid.start(number + 1).rfc3339())?,
-            Variable::Window(format) => self.format_window(|grid, number| grid.render(format, number))?,
             Variable::TaskName => self.spec.name.clone(),
             Variable::TaskIndex => self.task.index.to_string(),
             Variable::TaskCount => self.step.size.to_string(),
@@ -55,10 +57,14 @@ impl LaunchContext<'_> {
         match variable {
             Variable::ParamItems(name) => self.param_items(name),
             Variable::Output { task, key, element: Element::Each } => {
-                let values = self.searched_output(self.source(task, key)?, key)?.values_for_text()?;
-                values
-                    .map(|value| self.budget.add_work(PIECE_WORK + value.len()).map(|()| value.clone()))
-                    .collect()
+                let source = self.source(task, key)?;
+                let copy =
+                    |value: &String| self.budget.add_work(PIECE_WORK + value.len()).map(|()| value.clone());
+                if self.state.spec_record(self.run.spec).reads_own_item(self.step.position, source) {
+                    self.step_output(source, key).of_item(self.task.index)?.iter().map(copy).collect()
+                } else {
+                    self.searched_output(source, key)?.values_for_text()?.map(copy).collect()
+                }
             }
             single => Ok(vec![self.value(single)?]),
         }
@@ -76,17 +82,6 @@ impl LaunchContext<'_> {
         let to_error = |problem| Error::Unsafe { variable: variable.to_string(), problem };
         let line = |item| Ok(Syntax::Lines.escape("", item).map_err(to_error)? + "\n");
         self.items(variable)?.into_iter().map(line).collect()
-    }
-
-    fn date(&self, expression: &DateExpression) -> Result<String, Error> {
-        let zone = self.run.timezone.as_ref().map_or("", |zone| zone);
-        (self.format_date)(zone, self.run.logical_date, expression)
-            .ok_or_else(|| Error::DateRange { expression: expression.to_string() })
-    }
-
-    fn format_window(&self, text: impl FnOnce(Grid<'_>, u32) -> String) -> Result<String, Error> {
-        let window = self.run.target.as_ref().ok_or(Error::NoWindow)?.window;
-        Ok(text(self.state.grid(window.dataset), window.number))
     }
 
     /// Resolves `task.value`: the element of the spec's `count` list at this task's index.
@@ -149,6 +144,14 @@ impl LaunchContext<'_> {
     fn output(&self, task: &str, key: &str, element: Element) -> Result<String, Error> {
         let source = self.source(task, key)?;
         let output = self.step_output(source, key);
+        if self.state.spec_record(self.run.spec).reads_own_item(self.step.position, source) {
+            return match element {
+                Element::All | Element::Each | Element::OwnIndex => join(output.of_item(self.task.index)?),
+                Element::At(at) => {
+                    Ok(output.value_at(Position { task: self.task.index, value: at as usize })?.clone())
+                }
+            };
+        }
         match (element, &self.spec.count) {
             (Element::All | Element::Each, _) => join(self.searched_output(source, key)?.values_for_text()?),
             (Element::At(index), _) => join(output.select(index)?),
@@ -170,6 +173,36 @@ impl LaunchContext<'_> {
 
     fn step_output<'a>(&'a self, position: u16, key: &'a str) -> StepOutput<'a> {
         StepOutput::new(self.state, self.state.step(self.run.step(position)), key)
+    }
+}
+
+/// Resolves a variable that has the same value for all tasks of a run.
+pub(crate) fn run_value(
+    state: &State,
+    run: &Run,
+    variable: &Variable,
+    format_date: DateFormatter,
+) -> Result<String, Error> {
+    let job = state.job(run.job);
+    let date = |expression: &DateExpression| {
+        format_date(run.timezone.as_ref().map_or("", |zone| zone), run.logical_date, expression)
+            .ok_or_else(|| Error::DateRange { expression: expression.to_string() })
+    };
+    let format_window = |text: &dyn Fn(Grid<'_>, u32) -> String| {
+        let window = run.target.as_ref().ok_or(Error::NoWindow)?.window;
+        Ok(text(state.grid(window.dataset), window.number))
+    };
+    match variable {
+        Variable::Tenant => Ok(state.tenant(job.tenant).name.clone()),
+        Variable::JobName => Ok(job.name.clone()),
+        Variable::RunId => Ok(run.id.to_string()),
+        Variable::RunLogicalDate => Ok(run.logical_date.rfc3339()),
+        Variable::RunDate => date(&DateExpression::default()),
+        Variable::Date(expression) => date(expression),
+        Variable::WindowStart => format_window(&|grid, number| grid.start(number).rfc3339()),
+        Variable::WindowEnd => format_window(&|grid, number| grid.start(number + 1).rfc3339()),
+        Variable::Window(format) => format_window(&|grid, number| grid.render(format, number)),
+        _ => Err(Error::NotPlaced { variable: variable.to_string() }),
     }
 }
 

@@ -29,8 +29,9 @@ function OtherFailures({ tasks }) {
 
 export function Cause({ run, failures: [task, ...others] }) {
   const attempt = task?.attempts.at(-1);
-  return html`<section class="note bad" aria-label="Failure cause">
-    <b>${task ? taskName(task) : "Run"}: ${(task ?? run).reason?.text}</b>
+  const isTolerated = run.steps.some((step) => step.tolerated && step.name === task?.name);
+  return html`<section class="note ${isTolerated ? "wait" : "bad"}" aria-label="Failure cause">
+    <b>${isTolerated && "Tolerated failure of "}${task ? taskName(task) : "Run"}: ${(task ?? run).reason?.text}</b>
     ${attempt && ` on ${attempt.node}, after ${plural(attempt.number, "attempt")}.`}
     ${run.blocked_jobs.length > 0 && ` This blocks ${run.blocked_jobs.join(", ")}.`}
     ${

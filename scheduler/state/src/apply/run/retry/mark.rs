@@ -26,7 +26,7 @@ impl Change<'_> {
             (StepState::Failed, Some(EndReason::PostconditionFailed(message.into())))
         };
         let before = self.state.step(step).clone();
-        if before.state == state {
+        if before.state == state && !before.tolerated {
             return Err(Rejection::Invalid(format!(
                 "task `{}` has already {}",
                 request.task,
@@ -36,6 +36,7 @@ impl Change<'_> {
         let mark = Mark { by: self.actor.clone(), note: request.note.clone(), at: self.now };
         self.state.tables.steps.update(step, |step| {
             (step.state, step.first_failure, step.mark) = (state, failure, Some(Arc::new(mark)));
+            step.tolerated = false;
         });
         match Plan::after_mark(self.state, &run, position) {
             Ok(plan) => {

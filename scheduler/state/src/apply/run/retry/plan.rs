@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use berth_types::command::RetryRun;
 use berth_types::command::reply::Rejection;
 use berth_types::id::SpecHandle;
-use berth_types::job_spec::{self, Count, JobSpec, TaskRole, TaskSpec, TriggerDecision};
+use berth_types::job_spec::{self, AllowFailure, Count, JobSpec, TaskRole, TaskSpec, TriggerDecision};
 use berth_types::model::{FileLocation, NodeState, Run, Step, StepState};
 use berth_types::reason::EndReason;
 
@@ -81,7 +81,16 @@ impl Plan {
                 && (retried > 0
                     || task.trigger.decide(state.upstream_results(step)) == TriggerDecision::Start);
             let waits_for = u16::try_from(retried).expect("a spec has at most 5,000 tasks");
-            actions.push(if resumes { StepAction::Reset { waits_for } } else { StepAction::Keep });
+            let is_unblocked = retried > 0
+                || (task.flow.follows_items_of(marked)
+                    && state.step(run.step(marked)).state == StepState::Succeeded);
+            actions.push(if resumes {
+                StepAction::Reset { waits_for }
+            } else if is_unblocked && has_failed_tasks(step) && follows_retried_items(task, tasks, &actions) {
+                StepAction::Reopen
+            } else {
+                StepAction::Keep
+            });
         }
         let directory = if actions.iter().all(|action| *action == StepAction::Keep) {
             DirAction::Reuse
@@ -104,6 +113,7 @@ fn step_actions(
     if let Some(unknown) = from.iter().find(|name| !names.contains(name)) {
         return Err(Rejection::Invalid(format!("run {} has no task `{unknown}`", run.id)));
     }
+    let failures = failures_to_retry(state, run, from.is_empty());
     let from: BTreeSet<&String> = from.iter().collect();
     let before = &state.spec(run.spec).tasks;
     let mut actions: Vec<StepAction> = Vec::with_capacity(tasks.len());
@@ -116,6 +126,11 @@ fn step_actions(
         let retried =
             task.after.iter().filter(|&&before| actions[usize::from(before)] != StepAction::Keep).count();
         let waits_for = u16::try_from(retried).expect("a spec has at most 5,000 tasks");
+        let resumes = has_failed_tasks(step) && task.count == before.count;
+        if retried > 0 && resumes && !is_requested && follows_retried_items(task, tasks, &actions) {
+            actions.push(StepAction::Reopen);
+            continue;
+        }
         // The values of a fan-out can move to other indexes, so its earlier results cannot be reused.
         let is_fan_out = matches!(task.count, Count::LengthOf { .. }) && task.role == TaskRole::Main;
         if retried > 0 && is_fan_out && step.succeeded > 0 && !is_requested {
@@ -126,10 +141,10 @@ fn step_actions(
                 name = task.name
             )));
         }
-        let resumes = step.size > 0 && step.mark.is_none() && task.count == before.count;
         actions.push(match step.state {
             _ if retried > 0 || from.contains(&task.name) => StepAction::Reset { waits_for },
             StepState::Succeeded | StepState::Skipped => StepAction::Keep,
+            StepState::Failed if !failures.contains(&position) => StepAction::Keep,
             StepState::Failed if resumes => StepAction::Reopen,
             // The step never opened, was manually marked as failed, or has a different array size in the
             // latest job version.
@@ -137,6 +152,50 @@ fn step_actions(
         });
     }
     Ok(actions)
+}
+
+fn has_failed_tasks(step: &Step) -> bool {
+    step.state == StepState::Failed && step.size > 0 && step.mark.is_none()
+}
+
+/// Returns the positions of the failed steps to retry. Retrying a tolerated failure reruns everything downstream of
+/// it, so that happens only if a failed step lacked its success, or if nothing else failed and `may_widen` is set.
+fn failures_to_retry(state: &State, run: &Run, may_widen: bool) -> BTreeSet<u16> {
+    let failed =
+        || run.step_handles().map(|step| state.step(step)).filter(|step| step.state == StepState::Failed);
+    let mut positions = BTreeSet::new();
+    for step in failed().filter(|step| !step.tolerated) {
+        positions.insert(step.position);
+        let task = state.task_spec(step);
+        if step.first_failure == Some(EndReason::UpstreamFailed) && !task.trigger.forbids_failure() {
+            positions.extend(&task.after);
+        }
+    }
+    // An item that an upstream array has stopped can only be retried from there.
+    for step in failed().rev() {
+        if positions.contains(&step.position) {
+            let stops_items =
+                |upstream: &&Step| state.task_spec(upstream).flow.allow_failure != Some(AllowFailure::Always);
+            positions.extend(
+                state.item_upstream_steps(step).filter(stops_items).map(|upstream| upstream.position),
+            );
+        }
+    }
+    if positions.is_empty() && may_widen { failed().map(|step| step.position).collect() } else { positions }
+}
+
+/// Returns true if everything that is retried upstream of an array is an item that has failed in that array too.
+/// Its other items then keep their results.
+fn follows_retried_items(task: &TaskSpec, tasks: &[TaskSpec], actions: &[StepAction]) -> bool {
+    task.trigger.forbids_failure()
+        && task.after.iter().all(|&at| match actions[usize::from(at)] {
+            StepAction::Keep => true,
+            StepAction::Reopen => {
+                task.flow.follows_items_of(at)
+                    && tasks[usize::from(at)].flow.allow_failure != Some(AllowFailure::Always)
+            }
+            StepAction::Reset { .. } => false,
+        })
 }
 
 /// Returns true if a step ended because of an upstream failure, or because its run was cancelled or timed
@@ -228,7 +287,10 @@ fn difference(old: &JobSpec, new: &JobSpec) -> Option<String> {
         if old.name != new.name {
             return Some(format!("it has task `{}` instead of `{}`", new.name, old.name));
         }
-        if old.after != new.after {
+        if !new.flow.after_each.is_empty() && old.count != new.count {
+            return Some(format!("task `{}` has different items", new.name));
+        }
+        if old.after != new.after || old.flow.after_each != new.flow.after_each {
             return Some(format!("task `{}` has different dependencies", new.name));
         }
     }

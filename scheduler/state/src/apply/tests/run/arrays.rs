@@ -108,7 +108,7 @@ fn skipped_task_does_not_hide_failure_in_array() {
     for (results, states) in [
         ([EXPIRED, BAD], [Failed, Open, Failed]),
         ([BAD, EXPIRED], [Failed, Open, Failed]),
-        ([EXPIRED, OK], [Skipped, Skipped, Open]),
+        ([EXPIRED, OK], [Succeeded, Skipped, Open]),
     ] {
         let wait =
             TaskSpec { program: ProgramSpec::Wait(Wait { skips: true, ..Wait::until(vec![]) }), ..array(2) };

@@ -1,0 +1,116 @@
+use proptest::prelude::*;
+
+use super::*;
+
+fn variable(path: &Path) -> (Type, Option<Value>) {
+    let list = |length: u32| {
+        (Type::List(Box::new(Type::String)), Some(Value::List((0..length).map(|n| n.to_string()).collect())))
+    };
+    match path.to_string().as_str() {
+        "n" => (Type::Int, Some(Value::Int(i64::MIN))),
+        "x" => (Type::Double, Some(Value::Double(0.5))),
+        "s" | "a.b-c" => (Type::String, Some(Value::String("12".into()))),
+        "side" => (Type::Choice(vec!["heads".into(), "tails".into()]), Some(Value::String("heads".into()))),
+        "few" => list(3),
+        "many" => list(5_000),
+        _ => (Type::String, None),
+    }
+}
+
+fn run(text: &str) -> Result<bool, Error> {
+    let expression = Expression::parse(text)?;
+    let (types, values): (Vec<_>, Vec<_>) = expression.paths().iter().map(variable).unzip();
+    expression.check(&types)?;
+    expression.evaluate(values, &mut 0)
+}
+
+#[test]
+fn evaluates_the_subset() {
+    for text in [
+        "int(s) % 5 == 2 && double(s) > 11 && x < 1 && 1.0 == 1 && 1.0 in [1] && bool('true')",
+        "a['b-c'] == s && has(a.`b-c`) && !has(a.gone)",
+        "has(a.gone) ? a.gone == 'é' : side in ['heads']",
+        "few.exists(s, s == '2') && few.all(v, v != s) && few.exists_one(v, v < '1')",
+        "size(few) == 3 && few[1] + string(2) == s && s.startsWith('1') && few != []",
+        "((s.contains('2')) && (s.endsWith('2'))) || false",
+        "many.exists(v, v == '4999')",
+    ] {
+        assert_eq!((run(text), run(&format!("!({text})"))), (Ok(true), Ok(false)), "{text}");
+    }
+}
+
+#[test]
+fn reports_errors() {
+    for (text, expected) in [
+        ("s ==", "Syntax error"),
+        ("s == 12", "cannot apply `==` to (string, int)"),
+        ("s", "not bool"),
+        ("side != 'head'", "`head` is not one of heads, tails"),
+        ("s.matches('1')", "the function `matches` is not supported"),
+        ("few.map(v, v + v) == few", "not supported"),
+        ("few.all(v, few.all(w, v == w))", "not supported"),
+        ("many.all(v, v in many)", "too large"),
+        ("a.gone == ''", "`a.gone` has no value"),
+        ("a.gone.startsWith('x')", "`a.gone` has no value"),
+        ("int(side) > 0", "int"),
+        ("-n > 0", "verflow"),
+        ("n / -1 > 0", "verflow"),
+        ("n % -1 > 0", "verflow"),
+        ("n / 0 > 0", "zero"),
+        ("few[n] == ''", "out of bounds"),
+    ] {
+        let error = run(text).unwrap_err().to_string();
+        assert!(error.contains(expected), "{text}: {error}");
+    }
+}
+
+#[test]
+fn nesting_fits_in_half_of_a_default_stack() {
+    let shapes = [
+        ("(", ")"),
+        ("[", "]"),
+        ("-(", ")"),
+        ("int(", ")"),
+        ("true?1:", ""),
+        ("", "+1"),
+        ("", ".a"),
+        ("", "[0]"),
+        ("", ".f()"),
+        ("{1:", "}"),
+        ("1||1&&1<1+1*(", ")"),
+    ];
+    let test = move || {
+        for (open, close) in shapes {
+            for depth in (0..34).chain([(TEXT_BYTES_MAX - 20) / (open.len() + close.len())]) {
+                let text = format!("({}n{})==1", open.repeat(depth), close.repeat(depth));
+                let _ = (run(&text), run(&format!("few.all(v,{text})")));
+            }
+        }
+    };
+    std::thread::Builder::new().stack_size(1 << 20).spawn(test).unwrap().join().unwrap();
+}
+
+fn well_formed() -> impl Strategy<Value = String> {
+    let words = |text: &'static str| prop::sample::select(text.split(' ').collect::<Vec<_>>());
+    let leaves = words("n x s few gone 0 -1 9223372036854775807 1e308 0.0 'é' 'NaN' [] true");
+    leaves.prop_map(str::to_owned).prop_recursive(3, 8, 2, move |inner| {
+        let forms = words("A+B A-B A*B A/B A%B -A A<B A==B A[B] [A,B] int(A) double(A) bool(A) string(A) size(A) A.contains(B) A.all(s,B)");
+        (forms, inner.clone(), inner).prop_map(|(form, a, b)| format!("({})", form.replace('A', &a).replace('B', &b)))
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(10_000))]
+
+    #[test]
+    fn malformed_text_never_panics(
+        text in r#"([-+!?:.,(){}\[\]'"`\\/=<&| \nrbuUxe019é😀]|'''|has\(|\.all\(|\.map\(| in |few){0,12}"#
+    ) {
+        let _ = run(&text);
+    }
+
+    #[test]
+    fn extreme_values_never_panic(text in well_formed()) {
+        let _ = run(&format!("{text} == {text}"));
+    }
+}

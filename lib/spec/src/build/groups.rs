@@ -1,0 +1,291 @@
+//! Replaces task groups with their members, so that nothing after the parser knows about groups (`docs/adr/0100`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
+
+use berth_types::job_spec::{AllowFailure, Predicate, TASKS_MAX};
+
+use crate::code::Code;
+use crate::diagnostic::wording::{escape, quote};
+use crate::fields::{JobFields, TaskFields};
+use crate::reader::{Reader, Slot, Spanned};
+use crate::shape::flow::{AllowFailureShape, PredicateText};
+use crate::shape::job::TaskList;
+use crate::shape::task::CountShape;
+use crate::shape::text::Name;
+
+/// The limit on what groups copy to their members and dependents, in bytes of memory.
+const COPIED_BYTES_MAX: usize = 16 << 20;
+const DEPENDENCY_BYTES: usize = 256;
+
+type Task = Spanned<TaskFields>;
+type Names = Vec<Spanned<Name>>;
+
+/// Flattens all groups, and adds each task's `after_each` to its `after`. Returns `None` after reporting an error.
+pub(crate) fn flatten(job: &mut JobFields, reader: &mut Reader<'_>) -> Option<()> {
+    let mut groups = Groups { reader, last_tasks: BTreeMap::new(), copied: 0 };
+    let mut lists: Vec<&mut TaskList> = Vec::new();
+    for slot in [&mut job.tasks, &mut job.on_failure, &mut job.finally] {
+        let Slot::Valid(Spanned { value: list, .. }) = slot else { continue };
+        groups.append(mem::take(&mut list.tasks), list)?;
+        list.roles.resize(list.tasks.len(), Default::default());
+        lists.push(list);
+    }
+    for task in lists.into_iter().flat_map(|list| &mut list.tasks) {
+        groups.check_name(task)?;
+        groups.resolve(&mut task.value)?;
+    }
+    Some(())
+}
+
+struct Groups<'a, 's> {
+    reader: &'a mut Reader<'s>,
+    /// For each group, the members that no other member depends on. They stand for the group in `after`.
+    last_tasks: BTreeMap<String, Vec<Name>>,
+    copied: usize,
+}
+
+impl Groups<'_, '_> {
+    fn append(&mut self, entries: Vec<Task>, list: &mut TaskList) -> Option<()> {
+        for mut entry in entries {
+            match mem::replace(&mut entry.value.tasks, Slot::Absent) {
+                Slot::Invalid => return None,
+                Slot::Absent if list.tasks.len() == TASKS_MAX => {
+                    let message = format!("the job has more than {TASKS_MAX} tasks");
+                    return self.reader.reject(entry.diagnostic(Code::TooLarge, message));
+                }
+                Slot::Absent => {
+                    if let Some(each) = entry.value.after_each.valid() {
+                        add_names(&mut entry.value.after, each);
+                    }
+                    list.tasks.push(entry);
+                }
+                Slot::Valid(members) => {
+                    let first = list.tasks.len();
+                    list.complete &= members.value.0.complete;
+                    self.append(members.value.0.tasks, list)?;
+                    self.apply(&entry, &mut list.tasks[first..])?;
+                }
+            }
+        }
+        Some(())
+    }
+
+    /// Passes the fields of a group on to its members, whose own groups are already flattened.
+    fn apply(&mut self, group: &Task, members: &mut [Task]) -> Option<()> {
+        self.check_name(group)?;
+        let names: BTreeSet<String> =
+            members.iter().filter_map(|task| Some(task.value.name.value()?.0.clone())).collect();
+        let mut last = names.clone();
+        for Spanned { value: member, .. } in members {
+            self.resolve(member)?;
+            let after = member.after.value().into_iter().flatten();
+            let inside: Names = after.filter(|name| names.contains(&name.value.0)).cloned().collect();
+            for name in &inside {
+                last.remove(&name.value.0);
+            }
+            // The other members are skipped along with their upstream tasks.
+            if inside.is_empty() || member.when.valid().is_some() || member.tests_results() {
+                self.inherit_condition(&group.value, member)?;
+            }
+            if inside.is_empty() {
+                self.inherit_dependencies(&group.value, member)?;
+            }
+            self.inherit_items(&group.value, member, inside)?;
+        }
+        self.last_tasks.insert(group.value.name.value()?.0.clone(), last.into_iter().map(Name).collect());
+        Some(())
+    }
+
+    fn inherit_dependencies(&mut self, group: &TaskFields, member: &mut TaskFields) -> Option<()> {
+        if let Some(after) = group.after.valid() {
+            self.charge(after, after.value.len() * DEPENDENCY_BYTES)?;
+            add_names(&mut member.after, after);
+        }
+        self.inherit("when", &group.when, &mut member.when)
+    }
+
+    fn inherit_condition(&mut self, group: &TaskFields, member: &mut TaskFields) -> Option<()> {
+        let Some(outer) = group.condition.valid() else { return Some(()) };
+        let Slot::Valid(own) = &mut member.condition else {
+            member.condition = group.condition.clone();
+            return Some(());
+        };
+        match Predicate::parse(&format!("({}) && ({})", outer.value.0.text(), own.value.0.text())) {
+            Ok(both) => own.value = PredicateText(both),
+            Err(error) => {
+                let message = format!("cannot combine `if` with that of the group: {}", escape(&error));
+                return self.reader.reject(own.diagnostic(Code::IllegalValue, message));
+            }
+        }
+        Some(())
+    }
+
+    /// Passes on `count` and `allow_failure`. `inside` holds the member's dependencies within the group.
+    fn inherit_items(&mut self, group: &TaskFields, member: &mut TaskFields, inside: Names) -> Option<()> {
+        let mut allowed = group.allow_failure.clone();
+        if let Some(count) = group.count.valid() {
+            let bytes = match &count.value {
+                CountShape::Each(values) => {
+                    values.iter().map(|value| size_of::<String>() + value.len()).sum()
+                }
+                CountShape::LengthOf { task, key } => task.len() + key.len(),
+                CountShape::Fixed(_) | CountShape::Param(_) => 0,
+            };
+            self.charge(count, bytes)?;
+            if !inside.is_empty() {
+                add_names(&mut member.after_each, &count.with(inside));
+            }
+            // Any number of items may fail, but each stops where it fails.
+            if let Slot::Valid(allowed) = &mut allowed
+                && allowed.value.0 == Some(AllowFailure::Always)
+            {
+                allowed.value = AllowFailureShape(Some(AllowFailure::Percent(100)));
+            }
+        }
+        if matches!(member.allow_failure, Slot::Absent) {
+            member.allow_failure = allowed;
+        }
+        self.inherit("count", &group.count, &mut member.count)
+    }
+
+    fn inherit<T: Clone>(&mut self, field: &str, outer: &Slot<T>, own: &mut Slot<T>) -> Option<()> {
+        if let (Some(outer), Some(own)) = (outer.valid(), own.valid()) {
+            let diagnostic =
+                own.diagnostic(Code::IllegalValue, format!("`{field}` is already set by the group"));
+            return self
+                .reader
+                .reject(diagnostic.related(outer.span, "set here").help("remove one of the two"));
+        }
+        if matches!(own, Slot::Absent) {
+            own.clone_from(outer);
+        }
+        Some(())
+    }
+
+    /// Replaces the groups that are known so far with their last tasks, in a task's dependencies.
+    fn resolve(&mut self, task: &mut TaskFields) -> Option<()> {
+        for slot in [&mut task.after, &mut task.after_each] {
+            let Slot::Valid(list) = slot else { continue };
+            let mut added = list.with(Names::new());
+            let groups: Names =
+                list.value.extract_if(.., |name| self.last_tasks.contains_key(&name.value.0)).collect();
+            for group in groups {
+                self.charge(&group, self.last_tasks[&group.value.0].len() * DEPENDENCY_BYTES)?;
+                added
+                    .value
+                    .extend(self.last_tasks[&group.value.0].iter().map(|name| group.with(name.clone())));
+            }
+            if !added.value.is_empty() {
+                add_names(slot, &added);
+            }
+        }
+        Some(())
+    }
+
+    fn check_name(&mut self, entry: &Task) -> Option<()> {
+        let Some(name) = entry.value.name.valid().filter(|name| self.last_tasks.contains_key(&name.value.0))
+        else {
+            return Some(());
+        };
+        let message = format!("{} is also the name of a group", quote(&name.value.0));
+        self.reader.reject(name.diagnostic(Code::TaskName, message).help("rename one of the two"))
+    }
+
+    fn charge<T>(&mut self, field: &Spanned<T>, bytes: usize) -> Option<()> {
+        self.copied += bytes;
+        if self.copied <= COPIED_BYTES_MAX {
+            return Some(());
+        }
+        let diagnostic =
+            field.diagnostic(Code::TooLarge, "the job is too large once its groups are expanded");
+        self.reader.reject(
+            diagnostic
+                .help("give large groups one first and one last task, and take long lists from an output"),
+        )
+    }
+}
+
+/// Adds the names that a list does not contain yet.
+fn add_names(slot: &mut Slot<Names>, added: &Spanned<Names>) {
+    match slot {
+        Slot::Absent => *slot = Slot::Valid(added.clone()),
+        Slot::Invalid => {}
+        Slot::Valid(list) => {
+            let mut known: BTreeSet<String> = list.value.iter().map(|name| name.value.0.clone()).collect();
+            list.value.extend(added.value.iter().filter(|name| known.insert(name.value.0.clone())).cloned());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_types::job_spec::JobSpec;
+
+    fn parse(tasks: &str) -> Result<JobSpec, String> {
+        let text = format!(
+            "apiVersion: berth/v1\nkind: Job\nname: j\nparams: {{ full: {{ type: bool }} }}\ntasks:\n{tasks}"
+        );
+        crate::parse(text.replace('F', "fake: {}").as_bytes(), "j")
+            .map(|parsed| parsed.job)
+            .map_err(|report| report.render(false))
+    }
+
+    #[test]
+    fn groups_equal_their_flat_form() {
+        let grouped = parse(
+            "
+- { name: z, after: [outer], if: tasks.c.failed, F }
+- { name: a, F }
+- name: outer
+  after: [a]
+  if: params.full
+  count: [x, y]
+  allow_failure: true
+  tasks:
+  - { name: d, after: [inner], when: all_done, if: task.index > 0, F }
+  - { name: inner, tasks: [{ name: b, F }, { name: c, after: [b], allow_failure: true, F }] }
+",
+        )
+        .unwrap();
+        let flat = parse(
+            "
+- { name: a, F }
+- { name: b, after: [a], if: params.full, count: [x, y], allow_failure: 100%, F }
+- { name: c, after_each: [b], count: [x, y], allow_failure: true, F }
+- { name: d, after_each: [c], when: all_done, if: (params.full) && (task.index > 0), count: [x, y],
+    allow_failure: 100%, F }
+- { name: z, after: [d], when: all_done, if: tasks.c.failed, F }
+",
+        );
+        assert_eq!(grouped, flat.unwrap());
+        assert_eq!(crate::parse(crate::to_yaml(&grouped).as_bytes(), "j").unwrap().job, grouped);
+    }
+
+    #[test]
+    fn rejects_invalid_control_flow() {
+        for (fields, expected) in [
+            ("if: '${params.full}', F", "written without `${...}`"),
+            ("if: all_done, F", "use `when: all_done`"),
+            ("if: params.ful, F", "no parameter `ful`"),
+            ("if: tasks.a.failed, F", "not upstream"),
+            ("after: [a], if: tasks.a.outputs.n > 0, F", "(string, int)"),
+            ("if: tasks.a-b.failed, F", "tasks['a-b']"),
+            ("if: task.index == 0, F", "requires `count`"),
+            ("allow_failure: 2, F", "requires `count`"),
+            ("count: 2, allow_failure: 101%, F", "between 0 and 100"),
+            ("count: 3, after_each: [a], F", "the same `count`"),
+            ("count: 2, after_each: [a], gang: true, F", "one by one"),
+            ("count: 2, after_each: [a], preconditions: /in, F", "separate `wait` task"),
+            ("timeout: 1m, tasks: [{ name: c, F }]", "a group cannot have `timeout`"),
+            ("count: 2, tasks: [{ name: c, count: 2, F }]", "already set by the group"),
+            ("tasks: [{ name: b, F }]", "also the name of a group"),
+            ("tasks: [{ name: c, after: [b], F }]", "depends on itself"),
+            ("tasks: [{ name: c, if: params.nope, F }]", "j:7:"),
+        ] {
+            let error =
+                parse(&format!("- {{ name: a, count: 2, F }}\n- {{ name: b, {fields} }}")).unwrap_err();
+            assert!(error.contains(expected), "{fields}: {error}");
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Control flow of a task: its condition, its per-item dependencies, and how its failures are treated.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use berth_expression::{Expression, Path};
+
+use super::{ProgramSpec, StepResult, TaskSpec};
+use crate::encoding::canonical::canonical;
+use crate::reason::{EndReason, SkipReason};
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ControlFlow {
+    /// The task is skipped unless this holds.
+    pub condition: Option<Predicate>,
+    /// The subset of [`TaskSpec::after`] that the array depends on item by item, in ascending order.
+    pub after_each: Vec<u16>,
+    pub allow_failure: Option<AllowFailure>,
+    /// The exit codes with which the task ends as skipped.
+    pub skip_exit_codes: Vec<i32>,
+}
+
+canonical!(ControlFlow { 1: condition, 2: after_each, 3: allow_failure, 4: skip_exit_codes });
+
+impl ControlFlow {
+    /// Returns true if the array's tasks become ready one by one, instead of all when the step opens.
+    pub fn is_per_item(&self) -> bool {
+        !self.after_each.is_empty() || self.condition.as_ref().is_some_and(|condition| condition.reads_item)
+    }
+
+    /// Returns true if each task depends on the task with the same index in the array at `position`.
+    pub fn follows_items_of(&self, position: u16) -> bool {
+        self.after_each.binary_search(&position).is_ok()
+    }
+}
+
+impl TaskSpec {
+    /// Returns why the task counts as skipped if an attempt ends with `reason`, or `None` if it does not.
+    pub fn skip_reason(&self, reason: &EndReason) -> Option<SkipReason> {
+        match (&self.program, reason) {
+            (ProgramSpec::Wait(wait), _) if wait.is_skipped_by(reason) => Some(SkipReason::Timeout),
+            (_, EndReason::FailedExit(code)) if self.flow.skip_exit_codes.contains(code) => {
+                Some(SkipReason::ExitCode)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// How many of a step's tasks may fail without failing the run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AllowFailure {
+    /// Any number. Unlike the other variants, this also lets a failed item continue through `after_each`.
+    Always,
+    Count(u32),
+    Percent(u32),
+}
+
+canonical!(enum AllowFailure { 1: Always, 2: Count(count), 3: Percent(percent) });
+
+impl AllowFailure {
+    /// Parses `true`, `3` or `10%`.
+    pub fn parse(text: &str) -> Option<AllowFailure> {
+        match text.strip_suffix('%') {
+            Some(percent) => percent.parse().ok().map(AllowFailure::Percent),
+            None if text == "true" => Some(AllowFailure::Always),
+            None => text.parse().ok().map(AllowFailure::Count),
+        }
+    }
+
+    /// Returns true if `failed` of `size` tasks may fail. A `size` of 0 means that the step failed as a whole.
+    pub fn covers(self, failed: u32, size: u32) -> bool {
+        match self {
+            AllowFailure::Always => true,
+            AllowFailure::Count(count) => size > 0 && failed <= count,
+            AllowFailure::Percent(percent) => {
+                size > 0 && u64::from(failed) * 100 <= u64::from(percent) * u64::from(size)
+            }
+        }
+    }
+}
+
+impl fmt::Display for AllowFailure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            AllowFailure::Always => f.write_str("true"),
+            AllowFailure::Count(count) => write!(f, "{count}"),
+            AllowFailure::Percent(percent) => write!(f, "{percent}%"),
+        }
+    }
+}
+
+/// The `if` of a task. What it reads is stored beside its text, so that `apply` never parses CEL.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Predicate {
+    text: String,
+    sources: BTreeSet<String>,
+    reads_item: bool,
+    reads_results: bool,
+}
+
+canonical!(Predicate { 1: text, 2: sources, 3: reads_item, 4: reads_results });
+
+impl Predicate {
+    /// # Errors
+    /// Returns a message if the text is not a supported expression, or reads a variable that no job has.
+    pub fn parse(text: &str) -> Result<Predicate, String> {
+        let expression = Expression::parse(text).map_err(|error| error.to_string())?;
+        let mut predicate = Predicate {
+            text: text.to_owned(),
+            sources: BTreeSet::new(),
+            reads_item: false,
+            reads_results: false,
+        };
+        for path in expression.paths() {
+            match Operand::of(path)? {
+                Operand::Task(name, field) => {
+                    predicate.sources.insert(name.to_owned());
+                    predicate.reads_results |= matches!(field, TaskField::Is(_));
+                }
+                Operand::ItemIndex | Operand::ItemValue => predicate.reads_item = true,
+                Operand::Param(_) | Operand::Cause | Operand::Date(_) => {}
+            }
+        }
+        Ok(predicate)
+    }
+
+    pub fn text(&self) -> &str {
+        &self.text
+    }
+
+    /// Returns the names of the tasks whose outputs or results are read.
+    pub fn sources(&self) -> impl Iterator<Item = &str> {
+        self.sources.iter().map(String::as_str)
+    }
+
+    /// Returns true if the expression tests whether a task succeeded, failed or was skipped.
+    pub fn reads_results(&self) -> bool {
+        self.reads_results
+    }
+}
+
+/// A variable of a [`Predicate`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Operand<'a> {
+    Param(&'a str),
+    Task(&'a str, TaskField<'a>),
+    ItemIndex,
+    ItemValue,
+    Cause,
+    /// The logical date in the run's time zone.
+    Date(DateField),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TaskField<'a> {
+    Is(StepResult),
+    /// An output as one string, as in a template.
+    Output(&'a str),
+    /// An output as a list.
+    Values(&'a str),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DateField {
+    Whole,
+    Month,
+    Day,
+    /// From 1 for Monday to 7 for Sunday.
+    Weekday,
+}
+
+impl DateField {
+    /// Returns this field of a date such as `2026-01-31` as a number.
+    pub fn number_in(self, date: &str) -> Option<u64> {
+        let mut numbers = date.split('-').map(|part| part.parse::<u64>().ok());
+        let (year, month, day) = (numbers.next()??, numbers.next()??, numbers.next()??);
+        match self {
+            DateField::Whole => None,
+            DateField::Month => Some(month),
+            DateField::Day => Some(day),
+            // Day 0 was a Thursday. Weekdays repeat every 400 years, which keeps a local date in 1969 in range.
+            DateField::Weekday => Some((crate::time::days_from_civil(year + 400, month, day) + 3) % 7 + 1),
+        }
+    }
+}
+
+impl Operand<'_> {
+    /// # Errors
+    /// Returns a message that lists the alternatives if the path is not a variable.
+    pub fn of(path: &Path) -> Result<Operand<'_>, String> {
+        let unknown = |remedy: &str| Err(format!("unknown variable `{path}`; {remedy}"));
+        Ok(match path.0.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+            ["params", name] => Operand::Param(name),
+            ["tasks", name, "succeeded"] => Operand::Task(name, TaskField::Is(StepResult::Succeeded)),
+            ["tasks", name, "failed"] => Operand::Task(name, TaskField::Is(StepResult::Failed)),
+            ["tasks", name, "skipped"] => Operand::Task(name, TaskField::Is(StepResult::Skipped)),
+            ["tasks", name, "outputs", key] => Operand::Task(name, TaskField::Output(key)),
+            ["tasks", name, "values", key] => Operand::Task(name, TaskField::Values(key)),
+            ["task", "index"] => Operand::ItemIndex,
+            ["task", "value"] => Operand::ItemValue,
+            ["run", "cause"] => Operand::Cause,
+            ["run", "date"] => Operand::Date(DateField::Whole),
+            ["run", "month"] => Operand::Date(DateField::Month),
+            ["run", "day"] => Operand::Date(DateField::Day),
+            ["run", "weekday"] => Operand::Date(DateField::Weekday),
+            ["tasks", ..] => {
+                return unknown(
+                    "a task has `succeeded`, `failed`, `skipped`, `outputs.KEY` and `values.KEY`, and a name \
+                     with a hyphen is written `tasks['a-b']`",
+                );
+            }
+            ["task", ..] => return unknown("use `task.index` or `task.value`"),
+            ["run", ..] => return unknown("a run has `cause`, `date`, `month`, `day` and `weekday`"),
+            _ => {
+                return unknown(
+                    "use `params.NAME`, `tasks.NAME`, `task` or `run`, put strings in quotes, and write a name \
+                     with a hyphen as `params['a-b']`",
+                );
+            }
+        })
+    }
+}

@@ -1,0 +1,66 @@
+//! Rules for the control flow of a single task.
+
+use berth_expression::{Expression, Type};
+
+use super::{Checked, distinct, ensure, in_range, no_error};
+use crate::job_spec::{
+    AllowFailure, ControlFlow, Count, DateField, Operand, Param, ParamKind, Predicate, TaskField, TaskSpec,
+    limits,
+};
+use crate::model::RootCause;
+
+pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
+    // `graph` checks the references to other tasks.
+    let ControlFlow { condition, after_each, allow_failure, skip_exit_codes } = &task.flow;
+    let is_array = task.count != Count::Single;
+    no_error("if", condition.as_ref().and_then(|condition| check_types(condition, task, params).err()))?;
+    ensure("after_each", is_array || after_each.is_empty(), "requires `count`")?;
+    let splits_gang = task.flow.is_per_item() && task.placement.gang.is_some();
+    ensure("gang", !splits_gang, "cannot be used if the array's tasks start one by one")?;
+    let limit = match *allow_failure {
+        None | Some(AllowFailure::Always) => None,
+        Some(AllowFailure::Count(count)) => Some((count, limits::ARRAY_SIZE)),
+        Some(AllowFailure::Percent(percent)) => Some((percent, limits::PERCENT)),
+    };
+    if let Some((limit, bounds)) = limit {
+        ensure("allow_failure", is_array, "a number or percentage requires `count`; use `true`")?;
+        in_range("allow_failure", Some(limit), bounds)?;
+    }
+    for code in skip_exit_codes {
+        in_range("skip_exit_codes", Some(code.cast_unsigned()), limits::RETRY_EXIT_CODE)?;
+    }
+    distinct("skip_exit_codes", skip_exit_codes)
+}
+
+fn check_types(condition: &Predicate, task: &TaskSpec, params: &[Param]) -> Result<(), String> {
+    let expression = Expression::parse(condition.text()).map_err(|error| error.to_string())?;
+    let types = expression.paths().iter().map(|path| type_of(Operand::of(path)?, task, params));
+    expression.check(&types.collect::<Result<Vec<_>, _>>()?).map_err(|error| error.to_string())
+}
+
+fn type_of(operand: Operand<'_>, task: &TaskSpec, params: &[Param]) -> Result<Type, String> {
+    Ok(match operand {
+        Operand::Param(name) => {
+            let param = params.iter().find(|param| param.name == name);
+            let param = param.ok_or_else(|| format!("the job has no parameter `{name}`"))?;
+            match param.kind {
+                ParamKind::Text | ParamKind::Date => Type::String,
+                ParamKind::Integer => Type::Int,
+                ParamKind::Bool => Type::Bool,
+            }
+        }
+        Operand::ItemIndex if task.count == Count::Single => {
+            return Err("`task.index` requires `count`".into());
+        }
+        Operand::ItemValue if matches!(task.count, Count::Single | Count::Fixed(_)) => {
+            return Err("`task.value` requires a `count` that is a list".into());
+        }
+        Operand::Task(_, TaskField::Is(_)) => Type::Bool,
+        Operand::Task(_, TaskField::Values(_)) => Type::List(Box::new(Type::String)),
+        Operand::Task(_, TaskField::Output(_)) | Operand::ItemValue | Operand::Date(DateField::Whole) => {
+            Type::String
+        }
+        Operand::ItemIndex | Operand::Date(_) => Type::Int,
+        Operand::Cause => Type::Choice(RootCause::ALL.map(|cause| cause.as_str().to_owned()).into()),
+    })
+}

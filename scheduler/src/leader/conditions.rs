@@ -1,0 +1,89 @@
+//! Each top-level tenant's share of the leader's time for evaluating the `if` of tasks. A tenant that exceeds its share
+//! has its conditional tasks start late. Costs are in bytes processed, each of which takes a few nanoseconds.
+
+use std::collections::BTreeMap;
+
+use berth_state::{State, conditions};
+use berth_types::command::ConditionResult;
+use berth_types::id::TenantHandle;
+use berth_types::time::Millis;
+
+/// The sustained rate per tenant.
+const COST_PER_MS: u64 = 32 << 10;
+/// How far a tenant may be ahead of that rate.
+const BURST: u64 = 32 << 20;
+/// The remaining conditions wait for the next command after this much.
+const PER_COMMAND_MAX: u64 = 4 << 20;
+/// The cost of any result, which also limits a command to 1,024 of them.
+const RESULT_COST: u64 = 4 << 10;
+
+#[derive(Debug, Default)]
+pub(super) struct ConditionEvaluator {
+    /// The time up to which each tenant has used its rate, as cost since the monotonic clock's origin.
+    paid_until: BTreeMap<TenantHandle, u64>,
+}
+
+impl ConditionEvaluator {
+    /// Returns the results for one command, serving the tenants that have used the least first. `now` is monotonic.
+    pub(super) fn evaluate(&mut self, state: &State, now: Millis) -> Vec<ConditionResult> {
+        let now = now.0.saturating_mul(COST_PER_MS);
+        let payer = |tenant| state.index().quotas.top(tenant);
+        let mut tenants: Vec<TenantHandle> = conditions::tenants(state).collect();
+        tenants.sort_by_cached_key(|tenant| self.paid_until.get(&payer(*tenant)).copied());
+        let (mut results, mut spent) = (Vec::new(), 0);
+        for tenant in tenants {
+            let paid_until = self.paid_until.entry(payer(tenant)).or_default();
+            let mut pending = conditions::evaluate(state, tenant, berth_calendar::day_in);
+            while spent < PER_COMMAND_MAX
+                && paid_until.saturating_sub(now) < BURST
+                && let Some((result, cost)) = pending.next()
+            {
+                results.push(result);
+                spent += RESULT_COST + cost;
+                *paid_until = now.max(*paid_until).saturating_add(RESULT_COST + cost);
+            }
+        }
+        results
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use berth_state::forecast::simulate;
+    use berth_types::command::{Command, Submit, TenantInTree, Verdict};
+    use berth_types::fixtures::{test_job, test_task};
+    use berth_types::id::RequestId;
+    use berth_types::job_spec::{Count, JobSpec, Predicate, TaskSpec};
+    use berth_types::time::Timestamp;
+
+    use super::*;
+
+    #[test]
+    fn expensive_conditions_delay_only_their_own_tenant() {
+        let (mut state, mut evaluator) = (State::new(), ConditionEvaluator::default());
+        let tenants = vec![TenantInTree::new("evil"), TenantInTree::new("good")];
+        simulate(&mut state, Command::ApplyTenants { tenants, force: false }, Timestamp(1));
+        for (tenant, text) in [("evil", format!("{:1000}", "task.index < 0")), ("good", "true".into())] {
+            let mut task = TaskSpec { count: Count::Fixed(100), ..test_task("a", &[]) };
+            task.flow.condition = Some(Predicate::parse(&text).unwrap());
+            let spec = Some(Arc::new(JobSpec { tenant: tenant.into(), ..test_job("j", vec![task]) }));
+            let submit = Submit {
+                tenant: tenant.into(),
+                job: "j".into(),
+                spec,
+                start: Some(RequestId(1)),
+                ..Submit::default()
+            };
+            simulate(&mut state, Command::Submit(submit), Timestamp(1));
+        }
+        let mut verdicts = |now| {
+            Vec::from_iter(evaluator.evaluate(&state, Millis(now)).into_iter().map(|result| result.verdict))
+        };
+        assert!(verdicts(0).len() < 100);
+        assert!((0..10).all(|_| verdicts(0)[0] == Verdict::True));
+        assert_eq!(verdicts(0), [Verdict::True]);
+        assert!(verdicts(1_000).contains(&Verdict::False), "the share is restored over time");
+    }
+}

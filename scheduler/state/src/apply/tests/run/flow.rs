@@ -1,0 +1,279 @@
+//! Tests of conditions, tolerated failures and per-item dependencies.
+
+mod model;
+
+use berth_types::command::reply::Reply;
+use berth_types::command::{Command, MarkTask, RetryRun};
+use berth_types::fixtures::{test_job, test_task};
+use berth_types::id::{AttemptHandle, NodeHandle, RunHandle};
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{
+    AllowFailure, Count, JobSpec, Param, ParamKind, Predicate, TaskRole, TaskSpec, Trigger,
+};
+use berth_types::model::Step;
+use berth_types::model::StepState::{self, Failed, Open, Skipped, Succeeded, Waiting};
+use berth_types::reason::EndReason;
+
+use crate::testing::Cluster;
+
+const OK: EndReason = EndReason::Succeeded;
+const BAD: EndReason = EndReason::FailedExit(1);
+const SKIP: EndReason = EndReason::FailedExit(99);
+
+struct Scenario {
+    cluster: Cluster,
+    run: RunHandle,
+    node: NodeHandle,
+}
+
+impl Scenario {
+    fn new(tasks: Vec<TaskSpec>) -> Scenario {
+        Scenario::on(Cluster::new(), test_job("j", tasks))
+    }
+
+    fn on(mut cluster: Cluster, spec: JobSpec) -> Scenario {
+        Scenario { node: cluster.node("n"), run: cluster.run(spec), cluster }
+    }
+
+    fn start(&mut self, position: u16, index: u32) -> Option<AttemptHandle> {
+        self.cluster.place(self.cluster.task(self.run, position, index), self.node)
+    }
+
+    #[track_caller]
+    fn finish(&mut self, position: u16, index: u32, reason: EndReason, output: &str) {
+        let attempt = self.start(position, index).expect("the task is ready");
+        self.cluster.end_with_output(attempt, reason, output);
+    }
+
+    fn step(&self, position: u16) -> &Step {
+        self.cluster.state.step(self.cluster.step(self.run, position))
+    }
+
+    fn states(&self) -> Vec<StepState> {
+        (0..self.cluster.state.run(self.run).steps).map(|position| self.step(position).state).collect()
+    }
+
+    fn result(&self) -> Option<EndReason> {
+        self.cluster.result_of(self.run)
+    }
+
+    fn cancel(&mut self) {
+        self.cluster
+            .execute(Command::CancelRun { run: self.cluster.state.run(self.run).id, skip_finally: false });
+    }
+
+    #[track_caller]
+    fn retry(&mut self, from: Option<&str>) {
+        let (run, from) =
+            (self.cluster.state.run(self.run).id, from.into_iter().map(str::to_owned).collect());
+        let retry = RetryRun { run, from, current: false, downstream: false, repair: None };
+        assert_eq!(self.cluster.execute(Command::RetryRun(retry)), Reply::Done);
+    }
+}
+
+fn only_if(condition: &str, mut task: TaskSpec) -> TaskSpec {
+    task.flow.condition = Some(Predicate::parse(condition).unwrap());
+    task
+}
+
+fn allow(allowed: &str, mut task: TaskSpec) -> TaskSpec {
+    task.flow.allow_failure = AllowFailure::parse(allowed);
+    task
+}
+
+fn when(trigger: Trigger, name: &str, after: &[u16]) -> TaskSpec {
+    TaskSpec { trigger, ..test_task(name, after) }
+}
+
+/// Returns a member of a group that is mapped over three items.
+fn member(name: &str, after: &[u16]) -> TaskSpec {
+    let mut task =
+        TaskSpec { count: Count::Each(["x", "y", "z"].map(str::to_owned).into()), ..test_task(name, after) };
+    (task.flow.after_each, task.flow.skip_exit_codes) = (after.to_vec(), vec![99]);
+    task
+}
+
+fn coin_flip() -> Scenario {
+    Scenario::new(vec![
+        test_task("flip", &[]),
+        only_if("tasks.flip.outputs.side == 'heads'", test_task("heads", &[0])),
+        only_if("tasks.flip.outputs.side == 'tails'", test_task("tails", &[0])),
+        when(Trigger::NoneFailedMinOneSuccess, "join", &[1, 2]),
+    ])
+}
+
+#[test]
+fn branch_ignores_a_verdict_from_before_a_retry() {
+    let mut run = coin_flip();
+    run.finish(0, 0, OK, "side=heads");
+    let outdated = run.cluster.evaluate_conditions();
+    run.cancel();
+    run.retry(Some("flip"));
+    run.finish(0, 0, OK, "side=tails");
+    run.cluster.execute(Command::ResolveConditions(outdated));
+    assert_eq!(run.states(), [Succeeded, Waiting, Waiting, Waiting]);
+    run.cluster.resolve_conditions();
+    run.finish(2, 0, OK, "");
+    assert_eq!(run.states(), [Succeeded, Skipped, Succeeded, Open]);
+}
+
+#[test]
+fn evaluation_error_fails_the_task() {
+    let mut run = coin_flip();
+    run.finish(0, 0, OK, "");
+    run.cluster.resolve_conditions();
+    assert!(
+        run.result()
+            .unwrap()
+            .text()
+            .starts_with("cannot evaluate `if`: `tasks.flip.outputs.side` has no value")
+    );
+}
+
+#[test]
+fn condition_reads_typed_parameters_and_the_run() {
+    let param = |name: &str, kind, default| Param {
+        name: name.into(),
+        kind,
+        default: Template::parse(default).ok(),
+        description: String::new(),
+    };
+    let params = vec![
+        param("n", ParamKind::Integer, "10"),
+        param("dry", ParamKind::Bool, "false"),
+        param("day", ParamKind::Date, "${run.date}"),
+    ];
+    let text = "params.n > 9 && !params.dry && params.day == '1970-01-01' && run.date == params.day \
+                && run.weekday == 4 && run.cause == 'manual'";
+    let mut run = Scenario::on(
+        Cluster::new(),
+        JobSpec { params, ..test_job("j", vec![only_if(text, test_task("a", &[]))]) },
+    );
+    run.cluster.resolve_conditions();
+    assert_eq!(run.states(), [Open]);
+}
+
+#[test]
+fn condition_waits_for_the_tasks_that_it_reads() {
+    let last = only_if("tasks.b.failed", when(Trigger::OneSuccess, "c", &[0, 1]));
+    let mut run = Scenario::new(vec![test_task("a", &[]), test_task("b", &[]), last]);
+    for (position, reason, expected) in [(0, OK, Waiting), (1, BAD, Open)] {
+        run.finish(position, 0, reason, "");
+        run.cluster.resolve_conditions();
+        assert_eq!(run.step(2).state, expected);
+    }
+}
+
+#[test]
+fn skipped_task_is_neither_retried_nor_failed() {
+    let mut first = test_task("a", &[]);
+    (first.flow.skip_exit_codes, first.retry.max_attempts) = (vec![99], 3);
+    let mut run = Scenario::new(vec![first, test_task("b", &[0])]);
+    run.finish(0, 0, SKIP, "");
+    assert_eq!((run.states(), run.step(0).failed, run.result()), (vec![Skipped; 2], 0, Some(OK)));
+}
+
+#[test]
+fn mirror_replaces_primary() {
+    let handler =
+        TaskSpec { role: TaskRole::OnFailure, ..when(Trigger::AllDoneMinOneFailed, "alert", &[0, 1, 2]) };
+    let mut run = Scenario::new(vec![
+        allow("true", test_task("primary", &[])),
+        allow("true", when(Trigger::AllFailed, "mirror", &[0])),
+        when(Trigger::OneSuccess, "use", &[0, 1]),
+        handler,
+    ]);
+    for (position, reason) in [(0, BAD), (1, BAD), (3, OK)] {
+        run.finish(position, 0, reason, "");
+    }
+    assert_eq!(run.result(), Some(EndReason::UpstreamFailed));
+    run.retry(None);
+    assert_eq!(run.states(), [Open, Waiting, Waiting, Waiting]);
+    for (position, reason) in [(0, BAD), (1, OK), (2, OK)] {
+        run.finish(position, 0, reason, "");
+    }
+    assert_eq!((run.states(), run.result()), (vec![Failed, Succeeded, Succeeded, Skipped], Some(OK)));
+}
+
+#[test]
+fn array_tolerates_failures_up_to_its_limit() {
+    for (allowed, expected) in [("2", Open), ("1", Failed), ("67%", Open), ("66%", Failed)] {
+        let next = TaskSpec { count: Count::LengthOf { task: 0, key: "k".into() }, ..test_task("b", &[0]) };
+        let mut run = Scenario::new(vec![allow(allowed, member("a", &[])), next]);
+        for (index, reason) in (0..).zip([BAD, OK, BAD]) {
+            run.finish(0, index, reason, "k=v");
+        }
+        assert_eq!(
+            (run.step(1).state, run.step(1).size),
+            (expected, u32::from(expected == Open)),
+            "{allowed}"
+        );
+    }
+}
+
+#[test]
+fn cancellation_is_not_tolerated() {
+    let mut run = Scenario::new(vec![allow("true", test_task("a", &[]))]);
+    run.cancel();
+    assert!(matches!(run.result(), Some(EndReason::Cancelled(_))));
+}
+
+#[test]
+fn tolerated_failure_is_retried_once_nothing_else_has_failed() {
+    let mut run = Scenario::new(vec![allow("true", test_task("a", &[])), test_task("b", &[0])]);
+    run.finish(0, 0, BAD, "");
+    run.finish(1, 0, BAD, "");
+    run.retry(None);
+    run.finish(1, 0, OK, "");
+    run.retry(None);
+    assert_eq!(run.states(), [Open, Waiting]);
+}
+
+#[test]
+fn item_overtakes_others_and_only_the_failed_one_is_retried() {
+    let last = only_if("tasks.a.outputs.k == task.value", member("c", &[1]));
+    let mut run = Scenario::new(vec![member("a", &[]), member("b", &[0]), last]);
+    let slow = run.start(0, 0).unwrap();
+    for (index, value) in [(1, "k=y"), (2, "k=z")] {
+        run.finish(0, index, OK, value);
+        run.finish(1, index, OK, "");
+        run.cluster.resolve_conditions();
+        run.finish(2, index, OK, "");
+    }
+    assert_eq!(run.start(1, 0), None);
+    run.cluster.end(slow, BAD);
+    assert_eq!(run.result(), Some(BAD));
+    run.retry(None);
+    run.finish(0, 0, OK, "k=other");
+    run.finish(1, 0, OK, "");
+    run.cluster.resolve_conditions();
+    assert_eq!((run.result(), run.step(2).attempts, run.step(2).skipped), (Some(OK), 2, 1));
+}
+
+#[test]
+fn marking_an_array_as_succeeded_resumes_its_stopped_items() {
+    let mut run = Scenario::new(vec![member("a", &[]), member("b", &[0])]);
+    for (index, reason) in (0..).zip([SKIP, BAD, SKIP]) {
+        run.finish(0, index, reason, "");
+    }
+    let id = run.cluster.state.run(run.run).id;
+    run.cluster.execute(Command::MarkTask(MarkTask {
+        run: id,
+        task: "a".into(),
+        succeeded: true,
+        note: String::new(),
+    }));
+    run.finish(1, 1, OK, "");
+    assert_eq!(run.result(), Some(OK));
+}
+
+#[test]
+fn blocked_tasks_are_limited_by_the_budget_and_the_share_of_memory() {
+    let mut cluster = Cluster::new();
+    (cluster.state.limits.transitions, cluster.state.tables.header.state_memory) = (200, Some(96 << 10));
+    let huge = |task| TaskSpec { count: Count::Fixed(1_000_000), ..task };
+    let mut run = Scenario::on(cluster, test_job("j", vec![huge(member("a", &[])), huge(member("b", &[0]))]));
+    assert!(run.step(1).opened < 200);
+    run.cluster.advance_all();
+    assert!(run.step(1).opened < 2_000 && run.step(1).failed == 1_000_000, "{:?}", run.step(1));
+}

@@ -1,0 +1,184 @@
+//! Evaluates the `if` of tasks. Only the leader does so, and `apply` sees just the results (`docs/adr/0099`).
+
+use berth_expression::{COST_MAX, Error, Expression, VALUE_COST, Value};
+use berth_types::command::{ConditionResult, Verdict};
+use berth_types::id::{StepHandle, TenantHandle};
+use berth_types::job_spec::{Count, DateField, Operand, ParamKind, TaskField};
+use berth_types::model::{Run, Step};
+
+use crate::assignment::{DateFormatter, run_value};
+use crate::outputs::StepOutput;
+use crate::{State, Tables};
+
+/// The cost of parsing one byte of an expression, in the unit of [`COST_MAX`].
+const PARSE_COST: u64 = 128;
+/// The maximum length of an error message, in bytes. Each task of an array can store one.
+const MESSAGE_BYTES_MAX: usize = 256;
+
+/// A condition whose inputs are complete.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Pending {
+    tenant: TenantHandle,
+    step: StepHandle,
+    index: Option<u32>,
+}
+
+impl Pending {
+    pub(crate) fn new(tables: &Tables, step: StepHandle, index: Option<u32>) -> Pending {
+        let run = tables.steps.get(step).and_then(|step| tables.runs.get(step.run));
+        let job = run.and_then(|run| tables.jobs.get(run.job)).expect("a step's run and job exist");
+        Pending { tenant: job.tenant, step, index }
+    }
+
+    fn first_of(tenant: TenantHandle) -> Pending {
+        Pending { tenant, step: StepHandle(0), index: None }
+    }
+}
+
+/// Returns the tenants that have pending conditions.
+pub fn tenants(state: &State) -> impl Iterator<Item = TenantHandle> {
+    let first_from = |tenant| {
+        state.index.conditions.get_next(&Pending::first_of(TenantHandle(tenant))).map(|next| next.tenant)
+    };
+    std::iter::successors(first_from(0), move |tenant| first_from(tenant.0 + 1))
+}
+
+/// Lazily evaluates a tenant's pending conditions, oldest step first. Yields each result with its cost.
+pub fn evaluate(
+    state: &State,
+    tenant: TenantHandle,
+    format_date: DateFormatter,
+) -> impl Iterator<Item = (ConditionResult, u64)> {
+    let pending = state.index.conditions.range(Pending::first_of(tenant)..);
+    pending.take_while(move |pending| pending.tenant == tenant).map(
+        move |&Pending { step: handle, index, .. }| {
+            let step = state.step(handle);
+            let run = state.run(step.run);
+            let mut evaluation =
+                Evaluation { state, run, step, index: index.unwrap_or(0), format_date, cost: 0 };
+            let verdict = match evaluation.holds() {
+                Ok(true) => Verdict::True,
+                Ok(false) => Verdict::False,
+                Err(error) => {
+                    let message = format!("cannot evaluate `if`: {error}");
+                    Verdict::Error(message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned())
+                }
+            };
+            // An evaluation that would exceed the limit is not carried out.
+            (
+                ConditionResult { step: handle, index, retries: run.times_retried(), verdict },
+                evaluation.cost.min(COST_MAX),
+            )
+        },
+    )
+}
+
+struct Evaluation<'a> {
+    state: &'a State,
+    run: &'a Run,
+    step: &'a Step,
+    index: u32,
+    format_date: DateFormatter,
+    cost: u64,
+}
+
+impl Evaluation<'_> {
+    fn holds(&mut self) -> Result<bool, Error> {
+        let Some(condition) = &self.state.task_spec(self.step).flow.condition else { return Ok(true) };
+        self.charge(PARSE_COST * condition.text().len() as u64)?;
+        let expression = Expression::parse(condition.text())?;
+        let values =
+            expression.paths().iter().map(|path| self.value(Operand::of(path).map_err(Error::Evaluation)?));
+        expression.evaluate(values.collect::<Result<_, _>>()?, &mut self.cost)
+    }
+
+    fn charge(&mut self, cost: u64) -> Result<(), Error> {
+        self.cost += cost;
+        if self.cost > COST_MAX { Err(Error::TooExpensive) } else { Ok(()) }
+    }
+
+    fn value(&mut self, operand: Operand<'_>) -> Result<Option<Value>, Error> {
+        Ok(match operand {
+            Operand::Param(name) => self.param(name)?,
+            Operand::Task(name, field) => self.task_field(name, field)?,
+            Operand::ItemIndex => Some(Value::Int(self.index.into())),
+            Operand::ItemValue => self.item_value()?.map(Value::String),
+            Operand::Cause => Some(Value::String(self.run.cause.root().as_str().to_owned())),
+            Operand::Date(DateField::Whole) => Some(Value::String(self.date())),
+            Operand::Date(field) => {
+                field.number_in(&self.date()).map(|number| Value::Int(number.cast_signed()))
+            }
+        })
+    }
+
+    fn date(&self) -> String {
+        (self.format_date)(self.run.timezone.as_ref().map_or("", |zone| zone), self.run.logical_date)
+    }
+
+    fn param(&mut self, name: &str) -> Result<Option<Value>, Error> {
+        let Some(param) = self.state.spec(self.run.spec).params.iter().find(|param| param.name == name)
+        else {
+            return Ok(None);
+        };
+        let text = match (self.run.params.as_ref().and_then(|params| params.get(name)), &param.default) {
+            (Some(text), _) => text.clone(),
+            (None, None) => return Ok(None),
+            (None, Some(default)) => default.render(|variable| {
+                self.charge(16 * VALUE_COST)?;
+                run_value(self.state, self.run, variable, self.format_date)
+                    .map_err(|error| Error::Evaluation(error.to_string()))
+            })?,
+        };
+        self.charge(text.len() as u64)?;
+        Ok(match param.kind {
+            ParamKind::Text | ParamKind::Date => Some(Value::String(text)),
+            ParamKind::Integer => text.parse().ok().map(Value::Int),
+            ParamKind::Bool => text.parse().ok().map(Value::Bool),
+        })
+    }
+
+    fn item_value(&mut self) -> Result<Option<String>, Error> {
+        Ok(match &self.state.task_spec(self.step).count {
+            Count::Each(values) => values.get(self.index as usize).cloned(),
+            Count::LengthOf { task, key } => {
+                let source = self.state.step(self.run.step(*task));
+                self.charge(VALUE_COST * u64::from(source.succeeded))?;
+                let output = StepOutput::new(self.state, source, key);
+                output.position(self.index).and_then(|position| output.value_at(position)).ok().cloned()
+            }
+            Count::Single | Count::Fixed(_) => None,
+        })
+    }
+
+    fn task_field(&mut self, name: &str, field: TaskField<'_>) -> Result<Option<Value>, Error> {
+        let record = self.state.spec_record(self.run.spec);
+        let Some((position, _)) = record.spec.task(name) else { return Ok(None) };
+        self.charge(4 * u64::from(position))?;
+        let source = self.state.step(self.run.step(position));
+        let item = record.reads_own_item(self.step.position, position).then_some(self.index);
+        Ok(match field {
+            TaskField::Is(expected) => {
+                let result = item.map_or(source.result(), |index| self.state.item_result(source, index));
+                Some(Value::Bool(result == Some(expected)))
+            }
+            TaskField::Output(key) => {
+                self.output(source, item, key)?.map(|values| Value::String(values.join(" ")))
+            }
+            TaskField::Values(key) => self.output(source, item, key)?.map(Value::List),
+        })
+    }
+
+    /// Returns the values of one item or of the whole step, or `None` if the key was not written.
+    fn output(&mut self, source: &Step, item: Option<u32>, key: &str) -> Result<Option<Vec<String>>, Error> {
+        let output = StepOutput::new(self.state, source, key);
+        let lists: Vec<&[String]> = match item {
+            Some(index) => output.of_task(index).into_iter().collect(),
+            None => {
+                self.charge(VALUE_COST * u64::from(source.succeeded))?;
+                output.lists().map(|(_, values)| values).collect()
+            }
+        };
+        lists.iter().copied().flatten().try_for_each(|value| self.charge(VALUE_COST + value.len() as u64))?;
+        Ok((!lists.is_empty()).then(|| lists.concat()))
+    }
+}

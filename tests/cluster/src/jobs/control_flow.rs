@@ -1,0 +1,24 @@
+//! Conditions, tolerated failures and mapped groups.
+
+use std::fs;
+
+use crate::cli::command_line::check_output;
+use crate::harness::cluster::with_cluster;
+
+#[test]
+fn example_tolerates_one_item_and_takes_one_branch() {
+    with_cluster(1, async |cluster| {
+        cluster.add_agent("a", "1")?;
+        cluster.wait_for_node("a").await?;
+        fs::write(cluster.path().join("job.yaml"), include_str!("../../../../examples/control-flow.yaml"))?;
+        for (command, expected) in [
+            ("job run job.yaml --wait", "tolerated"),
+            ("logs control-flow/report", "loaded de.csv fr.csv."),
+            ("logs control-flow/append", "appending"),
+            ("why control-flow", "rebuild: skipped: `params.full` is false"),
+        ] {
+            check_output(&cluster.berth(&Vec::from_iter(command.split(' ')))?, 0, &[expected])?;
+        }
+        Ok(())
+    });
+}
