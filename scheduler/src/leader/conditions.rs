@@ -33,7 +33,7 @@ impl ConditionEvaluator {
         let (mut results, mut spent) = (Vec::new(), 0);
         for tenant in tenants {
             let paid_until = self.paid_until.entry(payer(tenant)).or_default();
-            let mut pending = conditions::evaluate(state, tenant, berth_calendar::day_in);
+            let mut pending = conditions::evaluate(state, tenant, berth_calendar::format_date);
             while spent < PER_COMMAND_MAX
                 && paid_until.saturating_sub(now) < BURST
                 && let Some((result, cost)) = pending.next()

@@ -3,7 +3,8 @@
 use berth_expression::{COST_MAX, Error, Expression, VALUE_COST, Value};
 use berth_types::command::{ConditionResult, Verdict};
 use berth_types::id::{StepHandle, TenantHandle};
-use berth_types::job_spec::{Count, DateField, Operand, ParamKind, TaskField};
+use berth_types::job_spec::template::Variable;
+use berth_types::job_spec::{Count, DateField, Operand, ParamKind, TaskField, json};
 use berth_types::model::{Run, Step};
 
 use crate::assignment::{DateFormatter, run_value};
@@ -12,6 +13,8 @@ use crate::{State, Tables};
 
 /// The cost of parsing one byte of an expression, in the unit of [`COST_MAX`].
 const PARSE_COST: u64 = 128;
+/// The cost of parsing one byte of JSON.
+const JSON_COST: u64 = 8;
 /// The maximum length of an error message, in bytes. Each task of an array can store one.
 const MESSAGE_BYTES_MAX: usize = 256;
 
@@ -102,22 +105,27 @@ impl Evaluation<'_> {
             Operand::Param(name) => self.param(name)?,
             Operand::Task(name, field) => self.task_field(name, field)?,
             Operand::ItemIndex => Some(Value::Int(self.index.into())),
-            Operand::ItemValue => self.item_value()?.map(Value::String),
-            Operand::Cause => Some(Value::String(self.run.cause.root().as_str().to_owned())),
-            Operand::Date(DateField::Whole) => Some(Value::String(self.date())),
-            Operand::Date(field) => {
-                field.number_in(&self.date()).map(|number| Value::Int(number.cast_signed()))
+            Operand::ItemValue([]) => self.item_value()?.map(Value::String),
+            Operand::ItemValue(fields) => {
+                let item = self.item_value()?.unwrap_or_default();
+                self.charge(JSON_COST * (item.len() * fields.len()) as u64)?;
+                json::field(&item, &fields.join(".")).map(Value::String)
             }
+            Operand::Cause => Some(Value::String(self.run.cause.root().as_str().to_owned())),
+            Operand::Date(DateField::Whole) => Some(Value::String(self.run_value(&Variable::RunDate)?)),
+            Operand::Date(field) => field
+                .number_in(&self.run_value(&Variable::RunDate)?)
+                .map(|number| Value::Int(number.cast_signed())),
         })
     }
 
-    fn date(&self) -> String {
-        (self.format_date)(self.run.timezone.as_ref().map_or("", |zone| zone), self.run.logical_date)
+    fn run_value(&self, variable: &Variable) -> Result<String, Error> {
+        run_value(self.state, self.run, variable, self.format_date)
+            .map_err(|error| Error::Evaluation(error.to_string()))
     }
 
     fn param(&mut self, name: &str) -> Result<Option<Value>, Error> {
-        let Some(param) = self.state.spec(self.run.spec).params.iter().find(|param| param.name == name)
-        else {
+        let Some(param) = self.state.spec(self.run.spec).param(name) else {
             return Ok(None);
         };
         let text = match (self.run.params.as_ref().and_then(|params| params.get(name)), &param.default) {
@@ -125,13 +133,19 @@ impl Evaluation<'_> {
             (None, None) => return Ok(None),
             (None, Some(default)) => default.render(|variable| {
                 self.charge(16 * VALUE_COST)?;
-                run_value(self.state, self.run, variable, self.format_date)
-                    .map_err(|error| Error::Evaluation(error.to_string()))
+                self.run_value(variable)
             })?,
         };
         self.charge(text.len() as u64)?;
         Ok(match param.kind {
-            ParamKind::Text | ParamKind::Date => Some(Value::String(text)),
+            ParamKind::Text | ParamKind::Date | ParamKind::Timestamp | ParamKind::Choice => {
+                Some(Value::String(text))
+            }
+            ParamKind::List => {
+                self.charge(JSON_COST * text.len() as u64)?;
+                json::items(&text).map(Value::List)
+            }
+            ParamKind::Float => text.parse().ok().map(Value::Double),
             ParamKind::Integer => text.parse().ok().map(Value::Int),
             ParamKind::Bool => text.parse().ok().map(Value::Bool),
         })
@@ -146,14 +160,17 @@ impl Evaluation<'_> {
                 let output = StepOutput::new(self.state, source, key);
                 output.position(self.index).and_then(|position| output.value_at(position)).ok().cloned()
             }
+            Count::Param(name) => match self.param(name)? {
+                Some(Value::List(items)) => items.into_iter().nth(self.index as usize),
+                _ => None,
+            },
             Count::Single | Count::Fixed(_) => None,
         })
     }
 
     fn task_field(&mut self, name: &str, field: TaskField<'_>) -> Result<Option<Value>, Error> {
         let record = self.state.spec_record(self.run.spec);
-        let Some((position, _)) = record.spec.task(name) else { return Ok(None) };
-        self.charge(4 * u64::from(position))?;
+        let Some(position) = record.position_of(name) else { return Ok(None) };
         let source = self.state.step(self.run.step(position));
         let item = record.reads_own_item(self.step.position, position).then_some(self.index);
         Ok(match field {

@@ -118,7 +118,7 @@ impl Predicate {
                     predicate.sources.insert(name.to_owned());
                     predicate.reads_results |= matches!(field, TaskField::Is(_));
                 }
-                Operand::ItemIndex | Operand::ItemValue => predicate.reads_item = true,
+                Operand::ItemIndex | Operand::ItemValue(_) => predicate.reads_item = true,
                 Operand::Param(_) | Operand::Cause | Operand::Date(_) => {}
             }
         }
@@ -146,7 +146,8 @@ pub enum Operand<'a> {
     Param(&'a str),
     Task(&'a str, TaskField<'a>),
     ItemIndex,
-    ItemValue,
+    /// The item, or the field with this path if the item is a JSON object.
+    ItemValue(&'a [String]),
     Cause,
     /// The logical date in the run's time zone.
     Date(DateField),
@@ -198,7 +199,7 @@ impl Operand<'_> {
             ["tasks", name, "outputs", key] => Operand::Task(name, TaskField::Output(key)),
             ["tasks", name, "values", key] => Operand::Task(name, TaskField::Values(key)),
             ["task", "index"] => Operand::ItemIndex,
-            ["task", "value"] => Operand::ItemValue,
+            ["task", "value", ..] => Operand::ItemValue(&path.0[2..]),
             ["run", "cause"] => Operand::Cause,
             ["run", "date"] => Operand::Date(DateField::Whole),
             ["run", "month"] => Operand::Date(DateField::Month),

@@ -44,7 +44,10 @@ fn type_of(operand: Operand<'_>, task: &TaskSpec, params: &[Param]) -> Result<Ty
             let param = params.iter().find(|param| param.name == name);
             let param = param.ok_or_else(|| format!("the job has no parameter `{name}`"))?;
             match param.kind {
-                ParamKind::Text | ParamKind::Date => Type::String,
+                ParamKind::Text | ParamKind::Date | ParamKind::Timestamp => Type::String,
+                ParamKind::Choice => Type::Choice(param.options.clone()),
+                ParamKind::List => Type::List(Box::new(Type::String)),
+                ParamKind::Float => Type::Double,
                 ParamKind::Integer => Type::Int,
                 ParamKind::Bool => Type::Bool,
             }
@@ -52,12 +55,12 @@ fn type_of(operand: Operand<'_>, task: &TaskSpec, params: &[Param]) -> Result<Ty
         Operand::ItemIndex if task.count == Count::Single => {
             return Err("`task.index` requires `count`".into());
         }
-        Operand::ItemValue if matches!(task.count, Count::Single | Count::Fixed(_)) => {
+        Operand::ItemValue(_) if !super::task::has_values(&task.count, params) => {
             return Err("`task.value` requires a `count` that is a list".into());
         }
         Operand::Task(_, TaskField::Is(_)) => Type::Bool,
         Operand::Task(_, TaskField::Values(_)) => Type::List(Box::new(Type::String)),
-        Operand::Task(_, TaskField::Output(_)) | Operand::ItemValue | Operand::Date(DateField::Whole) => {
+        Operand::Task(_, TaskField::Output(_)) | Operand::ItemValue(_) | Operand::Date(DateField::Whole) => {
             Type::String
         }
         Operand::ItemIndex | Operand::Date(_) => Type::Int,

@@ -85,13 +85,21 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     no_error("count", task.shard_error())
 }
 
-fn check_templates(task: &TaskSpec, params: &[Param]) -> Checked {
-    let is_list = |name: &str| params.iter().any(|param| param.name == name && param.kind == ParamKind::List);
-    let has_values = match &task.count {
+/// Returns true if each task of the array has a `task.value`.
+pub(super) fn has_values(count: &Count, params: &[Param]) -> bool {
+    match count {
         Count::Single | Count::Fixed(_) => false,
         Count::LengthOf { .. } | Count::Each(_) => true,
-        Count::Param(name) => is_list(name),
-    };
+        Count::Param(name) => is_list(name, params),
+    }
+}
+
+fn is_list(name: &str, params: &[Param]) -> bool {
+    params.iter().any(|param| param.name == name && param.kind == ParamKind::List)
+}
+
+fn check_templates(task: &TaskSpec, params: &[Param]) -> Checked {
+    let has_values = has_values(&task.count, params);
     for template in task.templates() {
         let too_long = format_args!("has an argument, variable or file of more than {TEXT_BYTES_MAX} bytes");
         ensure("", template.plain_len() <= TEXT_BYTES_MAX, too_long)?;
@@ -99,7 +107,7 @@ fn check_templates(task: &TaskSpec, params: &[Param]) -> Checked {
         for variable in template.variables() {
             let is_defined = match variable {
                 Variable::Param(name) => params.iter().any(|param| param.name == *name),
-                Variable::ParamItems(name) => is_list(name),
+                Variable::ParamItems(name) => is_list(name, params),
                 Variable::TaskValue | Variable::TaskField(_) => has_values,
                 _ => true,
             };

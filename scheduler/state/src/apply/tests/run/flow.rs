@@ -136,15 +136,17 @@ fn condition_reads_typed_parameters_and_the_run() {
         name: name.into(),
         kind,
         default: Template::parse(default).ok(),
-        description: String::new(),
+        ..Param::default()
     };
     let params = vec![
         param("n", ParamKind::Integer, "10"),
+        param("share", ParamKind::Float, "0.5"),
+        param("zones", ParamKind::List, r#"["a"]"#),
         param("dry", ParamKind::Bool, "false"),
         param("day", ParamKind::Date, "${run.date}"),
     ];
     let text = "params.n > 9 && !params.dry && params.day == '1970-01-01' && run.date == params.day \
-                && run.weekday == 4 && run.cause == 'manual'";
+                && params.share < 1 && 'a' in params.zones && run.weekday == 4 && run.cause == 'manual'";
     let mut run = Scenario::on(
         Cluster::new(),
         JobSpec { params, ..test_job("j", vec![only_if(text, test_task("a", &[]))]) },
