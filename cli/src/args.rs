@@ -17,7 +17,7 @@ use crate::commands::access::{audit, channel, context, login, secret, tenant, to
 use crate::commands::cluster::{node, operator, pool, ui};
 use crate::commands::daemon::{agent, config, dev, server};
 use crate::commands::data::{connection, cp, lineage, repair, transfer, volume};
-use crate::commands::jobs::{batch, calendar, event, explain, import, job, schedule};
+use crate::commands::jobs::{batch, calendar, event, explain, import, job, schedule, semaphore};
 use crate::commands::runs::{exec, logs, notify, progress, queue, run, search, top, why};
 
 /// Berth is a multi-tenant cluster scheduler for batch jobs and data pipelines
@@ -102,6 +102,9 @@ pub(crate) enum Command {
     /// Manage a tenant's notification channels
     #[command(subcommand)]
     Channel(channel::Channel),
+    /// Manage semaphores, which limit concurrency across jobs
+    #[command(subcommand)]
+    Semaphore(semaphore::Semaphore),
     /// Manage secrets for tasks
     #[command(subcommand)]
     Secret(secret::Secret),

@@ -2,6 +2,7 @@
 //! and the current time.
 
 pub(crate) mod batch;
+pub(crate) mod control;
 pub(crate) mod job;
 pub(crate) mod lineage;
 pub(crate) mod node;

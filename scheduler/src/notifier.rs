@@ -29,7 +29,7 @@ use std::time::Duration;
 use berth_daemon::tasks::with_causes;
 use berth_types::command::{Command, Delivery, DeliveryResult};
 use berth_types::id::{ClusterId, NotificationHandle};
-use berth_types::model::Notification;
+use berth_types::model::{Notification, NotificationEvent};
 use berth_types::time::Millis;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
@@ -169,7 +169,8 @@ impl Notifier {
             } else {
                 FailureExcerpt::first_failure
             };
-            let excerpt = notification.event.run().and_then(|run| find(state, run));
+            let is_request = matches!(notification.event, NotificationEvent::ApprovalRequested { .. });
+            let excerpt = notification.event.run().filter(|_| !is_request).and_then(|run| find(state, run));
             let run = notification.event.run().and_then(|run| state.run_with_id(run));
             let mask = run.map_or_else(
                 || Some(Mask::default()),

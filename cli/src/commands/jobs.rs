@@ -7,3 +7,4 @@ pub(crate) mod explain;
 pub(crate) mod import;
 pub(crate) mod job;
 pub(crate) mod schedule;
+pub(crate) mod semaphore;

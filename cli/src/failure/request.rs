@@ -112,6 +112,7 @@ fn not_found_help(what: ObjectKind) -> Option<&'static str> {
         ObjectKind::Calendar => Some("list calendars with `berth calendar list`"),
         ObjectKind::Token => Some("list tokens with `berth token list`"),
         ObjectKind::Volume => Some("list volumes with `berth volume list`"),
+        ObjectKind::Semaphore => Some("list semaphores with `berth semaphore list`"),
         ObjectKind::File => Some("list files with `berth run files ls RUN`"),
         // The message for an unknown batch includes the remedy.
         ObjectKind::Batch | ObjectKind::Other => None,

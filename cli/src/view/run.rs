@@ -91,6 +91,7 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
             }
         }
     }
+    text.push_str(&super::control::paragraphs(run, now_ms));
     let mut after_lines = true;
     for failed in failed {
         if after_lines || failed.lines.is_some() {
@@ -117,9 +118,13 @@ fn tolerated(run: &RunView) -> String {
 
 /// Describes what started a run, such as `schedule` or `after run ID (backfill)`.
 fn cause(run: &RunView) -> String {
-    let upstream =
-        if run.upstream_run.is_empty() { String::new() } else { format!(" run {}", run.upstream_run) };
-    let root = if run.cause == "after" { format!(" ({})", run.root_cause) } else { String::new() };
+    let source = [&run.upstream_run, &run.parent_run].into_iter().find(|id| !id.is_empty());
+    let upstream = source.map(|id| format!(" run {id}")).unwrap_or_default();
+    let root = if matches!(&*run.cause, "after" | "parent") {
+        format!(" ({})", run.root_cause)
+    } else {
+        String::new()
+    };
     format!("{}{upstream}{root}", run.cause)
 }
 
@@ -175,6 +180,11 @@ pub(crate) fn done(step: &StepView) -> String {
 /// Returns the state of a step. For an unfinished step, it is derived from the step's tasks.
 pub(crate) fn step_state(step: &StepView) -> &'static str {
     match step.state() {
+        StepState::Open
+            if step.wait.as_ref().is_some_and(|wait| wait.kind() == wait_reason::Kind::Approval) =>
+        {
+            "waiting"
+        }
         StepState::Open if step.live > 0 => "running",
         StepState::Open if step.backoff > 0 && step.ready == 0 => "retrying",
         StepState::Open => "waiting",

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    CatchUp, Container, ControlFlow, Count, EVENTS_PARAM, Events, FailureKind, FakeProgram, GANG_TIMEOUT,
-    JobSpec, Metadata, Missed, Overlap, Param, PlacementOptions, ProgramSpec, Retry, RuntimeOptions,
-    Schedule, Spread, TaskRole, TaskSpec, Trigger, UpstreamJobs, Wait,
+    CatchUp, Container, Control, ControlFlow, Count, EVENTS_PARAM, Events, FailureKind, FakeProgram,
+    GANG_TIMEOUT, JobSpec, Metadata, Missed, Overlap, Param, PlacementOptions, ProgramSpec, Retry,
+    RuntimeOptions, Schedule, Spread, TaskRole, TaskSpec, Trigger, UpstreamJobs, Wait,
 };
 use berth_types::resources::{CPU, MEMORY, NamedResources};
 
@@ -70,6 +70,7 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
         tasks: expand(conditionals),
         timeout: fields.timeout.value().map(|timeout| timeout.0),
         queue_timeout: fields.queue_timeout.value().map(|timeout| timeout.0),
+        semaphores: fields.semaphores.value().map(|permits| permits.0.clone()).unwrap_or_default(),
         cleanup_timeout: fields.cleanup_timeout.value().map(|timeout| timeout.0),
         after: fields.after.value().map(|after| UpstreamJobs {
             on: after.on,
@@ -160,6 +161,8 @@ fn task(
         program: program.clone(),
         resources: if only_polls && !has_resources {
             Wait::default_resources()
+        } else if matches!(program, ProgramSpec::Control(_)) && !has_resources {
+            NamedResources::new()
         } else {
             resources(fields.resources.value()?)?
         },
@@ -228,6 +231,7 @@ fn placing(fields: &TaskFields) -> PlacementOptions {
         gang: fields.gang.value().is_some_and(|gang| gang.0).then_some(timeout),
         spread,
         max_parallel: fields.max_parallel.value().and_then(|limit| u32::try_from(limit.0).ok()),
+        semaphores: fields.semaphores.value().map(|permits| permits.0.clone()).unwrap_or_default(),
     }
 }
 
@@ -254,6 +258,12 @@ fn program(fields: &TaskFields) -> Option<ProgramSpec> {
     }
     if let Some(sql) = fields.sql.value() {
         return Some(ProgramSpec::Sql(sql.0.clone()));
+    }
+    if let Some(approval) = fields.approval.value() {
+        return Some(ProgramSpec::Control(Control::Approval(approval.build()?)));
+    }
+    if let Some(job) = fields.job.value() {
+        return Some(ProgramSpec::Control(Control::Job(job.build()?)));
     }
     fake(fields.fake.value()?).map(ProgramSpec::Fake)
 }

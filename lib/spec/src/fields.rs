@@ -2,6 +2,7 @@
 //! only here.
 
 mod transfer;
+mod control;
 mod data;
 mod defaults;
 mod program;
@@ -10,6 +11,7 @@ mod task;
 use crate::reader::Spanned;
 use crate::reader::object::{Layout, Object, object};
 use crate::shape::collection::OneOrMore;
+use crate::shape::control::Semaphores;
 use crate::shape::data::{InputShape, OutputShape, WindowShape};
 use crate::shape::job::{ApiVersion, Kind, Labels, NotifyList, Params, TaskList};
 use crate::shape::schedule::{
@@ -23,6 +25,7 @@ use crate::shape::text::{
 use crate::shape::value::{Literal, ParamDefault};
 use crate::shape::{integer, millis};
 
+pub(crate) use control::{ApprovalFields, ChildJobFields};
 pub(crate) use data::{EventsFields, InputFields, OutputFields, WindowFields};
 pub(crate) use defaults::DefaultsFields;
 pub(crate) use program::{DockerFields, ExecFields, FakeFields, FileFields, RightsFields, VolumeFields};
@@ -58,6 +61,9 @@ object! {
         /// Maximum number of runs in progress, whatever started them, including backfills and retries. Other
         /// runs wait for their turn. No job-wide limit by default.
         optional max_active_runs: integer!(ACTIVE_RUNS), aka "max_parallel", aka "max_runs", aka "parallelism";
+        /// Semaphores that each run holds from its start until it has finished: `[deploy]`, or `{ deploy: 2 }` for
+        /// several permits. Unlike `max_active_runs`, they limit the runs of several jobs together.
+        optional semaphores: Semaphores, aka "synchronization", aka "mutex", aka "lock", aka "pool";
         /// Channel or list of channels to notify when the job starts failing and when it recovers. Defaults
         /// to the tenant's channels. Use `[]` to disable notifications.
         optional notify: NotifyList, aka "notifications", aka "alerts", aka "email", aka "mailto";
@@ -252,7 +258,8 @@ object! {
         /// by then. `succeeded`: every successful run, with the tail of its output. `stale`: windows became
         /// stale. `rebuilt`: windows were rebuilt. `repair_ended`: a repair of the job finished.
         /// `every_failure`: any run failed. `resolved`: a run that was reported as failed or late has
-        /// succeeded after all. Defaults to all except `every_failure`, `succeeded` and `rebuilt`.
+        /// succeeded after all. `approval_requested`: a task is waiting for approval. Defaults to all except
+        /// `every_failure`, `succeeded` and `rebuilt`.
         optional on: Vec<Spanned<OccasionWord>>, aka "when", aka "events", aka "if";
     }
 }
@@ -292,6 +299,8 @@ pub(crate) fn layouts() -> Vec<Layout> {
         RemoteFields::LAYOUT,
         TransferFields::LAYOUT,
         CsvFields::LAYOUT,
+        ApprovalFields::LAYOUT,
+        ChildJobFields::LAYOUT,
         FakeFields::LAYOUT,
         FileFields::LAYOUT,
         SecretFields::LAYOUT,

@@ -82,8 +82,10 @@ fn scripts(task: &TaskSpec) -> Vec<Script<'_>> {
             let first = words.len();
             words.extend(command.iter().map(Template::to_string));
             for (position, language) in inline_scripts(&words) {
-                if let Some(index) = position.checked_sub(first) {
-                    add(&command[index], language, &format!("{}.command[{index}]", task.executor().as_str()));
+                if let Some(index) = position.checked_sub(first)
+                    && let Some(executor) = task.executor()
+                {
+                    add(&command[index], language, &format!("{}.command[{index}]", executor.as_str()));
                 }
             }
         }
@@ -104,7 +106,7 @@ fn scripts(task: &TaskSpec) -> Vec<Script<'_>> {
                 add(&condition.subject, Language::Shell, "wait");
             }
         }
-        ProgramSpec::Remote(_) | ProgramSpec::Sql(_) | ProgramSpec::Fake(_) => {}
+        ProgramSpec::Remote(_) | ProgramSpec::Sql(_) | ProgramSpec::Fake(_) | ProgramSpec::Control(_) => {}
     }
     for file in &task.files {
         if let FileContent::Text(text) = &file.content

@@ -4,6 +4,7 @@ pub(crate) mod amount;
 pub(crate) mod builtin;
 pub(crate) mod collection;
 pub(crate) mod connections;
+pub(crate) mod control;
 pub(crate) mod data;
 pub(crate) mod duration;
 pub(crate) mod flow;

@@ -9,9 +9,10 @@ use std::fmt::Write;
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    CatchUp, Container, ControlFlow, Count, Deadline, Events, FailureKind, FakeProgram, FileContent, JobKind,
-    JobSpec, Metadata, Notify, OnDisconnect, Param, Port, Predicate, ProgramSpec, Retry, SecurityOptions,
-    StopScope, StopSignal, TaskFile, TaskRole, TaskSpec, Trigger, UpstreamJobs, UpstreamResult, VolumeMount,
+    Approval, CatchUp, ChildJob, Container, Control, ControlFlow, Count, Deadline, Events, FailureKind,
+    FakeProgram, FileContent, JobKind, JobSpec, Metadata, Notify, OnDisconnect, Param, Permits, Port,
+    Predicate, ProgramSpec, Retry, SecurityOptions, StopScope, StopSignal, TaskFile, TaskRole, TaskSpec,
+    Trigger, UpstreamJobs, UpstreamResult, VolumeMount,
 };
 use berth_types::resources::{CPU, MEMORY};
 use berth_types::time::Millis;
@@ -65,6 +66,9 @@ pub fn to_yaml(job: &JobSpec) -> String {
     }
     if let Some(timeout) = job.timeout {
         line(0, &format!("timeout: {timeout}"));
+    }
+    if !job.semaphores.is_empty() {
+        line(0, &format!("semaphores: {}", semaphores(&job.semaphores)));
     }
     if let Some(timeout) = job.queue_timeout {
         line(0, &format!("queue_timeout: {timeout}"));
@@ -152,8 +156,10 @@ pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, 
             }
         },
         task.placement.max_parallel.map(|limit| ("max_parallel", limit.to_string())),
+        (!task.placement.semaphores.is_empty())
+            .then(|| ("semaphores", semaphores(&task.placement.semaphores))),
         Some(program(task)),
-        some("resources", resources(task)),
+        task.executor().map(|_| ("resources", resources(task))),
         (!task.env.is_empty()).then(|| {
             let variables = task.env.iter();
             (
@@ -165,7 +171,7 @@ pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, 
         }),
         (task.retry != task.program.default_retry()).then(|| ("retry", retry(&task.retry))),
         task.runtime.timeout.map(|timeout| ("timeout", timeout.to_string())),
-        some("stop_grace", task.runtime.stop_grace.to_string()),
+        task.executor().map(|_| ("stop_grace", task.runtime.stop_grace.to_string())),
         (stop.signal != StopSignal::default()).then(|| ("stop_signal", stop.signal.as_str().to_owned())),
         (stop.scope != StopScope::default()).then(|| ("stop_scope", stop.scope.as_str().to_owned())),
         task.runtime.network.map(|network| ("network", network.as_str().to_owned())),
@@ -236,6 +242,10 @@ fn security(security: &SecurityOptions) -> String {
         privileged.then(|| "privileged: true".to_owned()),
     ];
     map(parts.into_iter().flatten())
+}
+
+fn semaphores(permits: &Permits) -> String {
+    map(permits.iter().map(|(name, count)| format!("{}: {count}", double_quote(name))))
 }
 
 fn volume(volume: &VolumeMount) -> String {
@@ -312,6 +322,23 @@ fn program(task: &TaskSpec) -> (&'static str, String) {
         ProgramSpec::Remote(remote) => ("remote", transfer::remote(remote)),
         ProgramSpec::Sql(sql) => ("sql", transfer::sql(sql)),
         ProgramSpec::Wait(wait) => ("wait", transfer::wait(wait)),
+        ProgramSpec::Control(Control::Approval(Approval { message, role, on_timeout })) => {
+            let message = (!message.is_empty()).then(|| format!("message: {}", template(message)));
+            (
+                "approval",
+                map(message
+                    .into_iter()
+                    .chain([format!("role: {role}, on_timeout: {}", on_timeout.as_str())])),
+            )
+        }
+        ProgramSpec::Control(Control::Job(ChildJob { name, params, outputs_from })) => {
+            let values =
+                params.iter().map(|(name, value)| format!("{}: {}", double_quote(name), template(value)));
+            let mut fields = vec![format!("name: {}", double_quote(name))];
+            fields.extend((!params.is_empty()).then(|| format!("params: {}", map(values))));
+            fields.extend(outputs_from.as_ref().map(|task| format!("outputs_from: {}", double_quote(task))));
+            ("job", map(fields))
+        }
     }
 }
 

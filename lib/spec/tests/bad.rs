@@ -69,6 +69,32 @@ fn messages_do_not_leak_internals() {
 }
 
 #[test]
+fn options_that_cannot_apply_to_control_tasks_or_semaphores_are_rejected() {
+    for (fields, expected) in [
+        ("approval: {}, resources: { cpu: 1 }", "resources: cannot be used with `approval`"),
+        ("approval: { on_timeout: skip }", "requires the task to set `timeout`"),
+        ("approval: {}, retry: { max_attempts: 2 }", "`berth run retry` asks again"),
+        ("approval: { message: '${secrets.key}' }", "secret"),
+        ("job: { name: b }, semaphores: [db]", "semaphores: cannot be used with `job`"),
+        ("job: { name: b, params: { dir: '${run.dir}' } }", "available only on a node"),
+        ("job: { name: b }, retry: { max_attempts: 2, on: [3] }", "never ends with `3`"),
+        ("job: { name: b }, count: 10001", "at most 10000"),
+        ("job: { name: a }", "cannot run itself"),
+        ("fake: {}, semaphores: [lock]", "the run already holds `lock`"),
+    ] {
+        let text = format!(
+            "apiVersion: berth/v1\nkind: Job\nname: a\nsemaphores: lock\ntasks: [{{ name: t, {fields} }}]"
+        );
+        let report = parse(text.as_bytes(), "a").map(|parsed| parsed.job).expect_err(fields);
+        assert!(
+            report.diagnostics.iter().any(|error| error.message.contains(expected)),
+            "{}",
+            report.render(false)
+        );
+    }
+}
+
+#[test]
 fn secrets_are_masked() {
     let path = files("bad").into_iter().find(|path| name(path).starts_with("e207")).unwrap();
     let report = parse(&fs::read(&path).unwrap(), "e207").map(|parsed| parsed.job).unwrap_err();

@@ -101,6 +101,7 @@ fn random_job(rng: &mut Rng) -> JobSpec {
                 ..UpstreamJobs::from_entries(["import", "clean"])
             }
         }),
+        semaphores: [].into(),
         max_active_runs: rng.maybe(|rng| 1 + u32::try_from(rng.below(3)).unwrap()),
         timeout: rng.maybe(|rng| rng.millis(1, 86_400_000)),
         queue_timeout: rng.maybe(|rng| rng.millis(1, 86_400_000)),
@@ -279,6 +280,7 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
         },
         one_per_node: rng.index(4) == 0,
         placement: berth_types::job_spec::PlacementOptions {
+            semaphores: rng.maybe(|_| ("db".to_owned(), 2)).into_iter().collect(),
             gang: None,
             max_parallel: length_of.and(rng.maybe(|_| 2)),
             spread: (rng.index(4) == 0).then(|| berth_types::job_spec::Spread {

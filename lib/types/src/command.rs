@@ -1,6 +1,7 @@
 //! Commands: every entry that can be appended to the Raft log.
 
 mod condition;
+mod control;
 mod data;
 mod envelope;
 pub mod event;
@@ -24,6 +25,7 @@ use crate::time::business::BusinessCalendar;
 use crate::time::{Millis, Timestamp};
 
 pub use condition::{ConditionResult, Verdict};
+pub use control::{ControlInput, ControlStart, DecideApproval};
 pub use data::{BatchAction, Emit, RepairRequest, ResolvedData, WindowSelector};
 pub use envelope::{Envelope, Origin};
 pub use fire::{Fire, FireDecision, RunInterval};
@@ -159,6 +161,20 @@ pub enum Command {
     RetryRun(RetryRun),
     /// Marks a task of a finished run as succeeded or failed.
     MarkTask(MarkTask),
+    /// Starts control tasks. Those that are outdated or exceed the entry's budget are left as they are.
+    StartControlTasks(Vec<ControlStart>),
+    DecideApproval(DecideApproval),
+    /// Creates or updates a semaphore. A `description` of `None` leaves it unchanged.
+    SetSemaphore {
+        tenant: String,
+        name: String,
+        permits: u32,
+        description: Option<String>,
+    },
+    DeleteSemaphore {
+        tenant: String,
+        name: String,
+    },
     /// Runs a job for past logical dates.
     Backfill(BackfillRequest),
     /// Rebuilds time windows of a dataset, and everything downstream of them.
@@ -312,6 +328,10 @@ canonical!(enum Command {
     122: Accept(windows),
     123: Emit(emit),
     130: ResolveConditions(results),
+    140: StartControlTasks(starts),
+    141: DecideApproval(decision),
+    142: SetSemaphore { 1: tenant, 2: name, 3: permits, 4: description },
+    143: DeleteSemaphore { 1: tenant, 2: name },
     150: SetCalendar { 1: tenant, 2: name, 3: calendar },
     151: DeleteCalendar { 1: tenant, 2: name },
 });

@@ -48,6 +48,7 @@ pub fn test_job(name: &str, tasks: Vec<TaskSpec>) -> JobSpec {
         notify: None,
         deadline: None,
         upload: None,
+        semaphores: [].into(),
         max_active_runs: None,
     }
 }

@@ -2,6 +2,7 @@
 
 pub mod address;
 mod builtin;
+mod control;
 mod data;
 mod dependency;
 mod flow;
@@ -28,6 +29,7 @@ use crate::time::Millis;
 
 pub use berth_transfer_spec::connection::fields::IN_ENVIRONMENT as CONNECTION_FIELDS;
 pub use builtin::{CONDITIONS_MAX, CONNECTION_PREFIX, Condition, ConditionKind, OPTIONS_MAX, Transfer, Wait};
+pub use control::{Approval, ApprovalTimeout, CONTROL_ARRAY_MAX, ChildJob, Control};
 pub use data::{
     BACK_MAX, DATA_ITEMS_MAX, Data, EVENTS_PARAM, Events, Input, Output, POLLER_SUFFIXES, Queue, Uri,
 };
@@ -39,8 +41,8 @@ pub use metadata::{Metadata, ParseSelectorError, Selector};
 pub use notify::{CHANNEL_PREFIX, CHANNELS_MAX, NotificationTrigger, Notify};
 pub use params::{PARAM_BYTES_MAX, PARAMS_MAX, Param, ParamKind, Values, params_error};
 pub use placement::{
-    CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, Constraint, ConstraintOp, GANG_MAX, GANG_TIMEOUT,
-    PlacementOptions, SHARES_MAX, Spread,
+    CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, Constraint, ConstraintOp, GANG_MAX, GANG_TIMEOUT, Permits,
+    PlacementOptions, SEMAPHORES_MAX, SHARES_MAX, Spread,
 };
 pub use remote::Remote;
 pub use retry::{CAUSES_MAX, FailureKind, Retry};
@@ -104,6 +106,8 @@ pub struct JobSpec {
     pub timeout: Option<Millis>,
     /// The maximum time from the creation of a run until its first task is placed.
     pub queue_timeout: Option<Millis>,
+    /// The permits that each run holds from its start until it has finished.
+    pub semaphores: Permits,
     /// The maximum time that each step may stay open after its run was cancelled or timed out. `None` means
     /// [`CLEANUP_TIMEOUT`].
     pub cleanup_timeout: Option<Millis>,
@@ -138,6 +142,7 @@ canonical!(JobSpec {
     31: deadline,
     40: data,
     41: events,
+    45: semaphores,
     50: cleanup_timeout,
     60: upload,
     61: metadata,
@@ -281,6 +286,8 @@ pub enum ProgramSpec {
     Remote(Remote),
     /// SQL statements, sent to a database by `berth-transfer`.
     Sql(Sql),
+    /// An approval or a child job.
+    Control(Control),
 }
 
 canonical!(enum ProgramSpec {
@@ -291,6 +298,7 @@ canonical!(enum ProgramSpec {
     5: Wait(wait),
     6: Remote(remote),
     7: Sql(sql),
+    140: Control(control),
 });
 
 /// Simulated work: attempts 1 to `fail_first` exit with 1, later ones with `exit_code`.
@@ -344,6 +352,11 @@ impl JobSpec {
         self.schedule.as_ref()?.when.calendar()
     }
 
+    /// Returns the semaphore names and permits of the job and of each of its tasks.
+    pub fn all_semaphores(&self) -> impl Iterator<Item = (&String, &u32)> {
+        self.semaphores.iter().chain(self.tasks.iter().flat_map(|task| &task.placement.semaphores))
+    }
+
     /// Returns the task with this name, and its position in [`JobSpec::tasks`].
     pub fn task(&self, name: &str) -> Option<(u16, &TaskSpec)> {
         (0u16..).zip(&self.tasks).find(|(_, task)| task.name == name)
@@ -358,14 +371,34 @@ impl ProgramSpec {
             ProgramSpec::Wait(_) => Wait::default_retry(),
             ProgramSpec::Remote(_) => Remote::default_retry(),
             ProgramSpec::Sql(sql) => sql.default_retry(),
-            ProgramSpec::Exec { .. } | ProgramSpec::Docker { .. } | ProgramSpec::Fake(_) => Retry::default(),
+            ProgramSpec::Exec { .. }
+            | ProgramSpec::Docker { .. }
+            | ProgramSpec::Fake(_)
+            | ProgramSpec::Control(_) => Retry::default(),
         }
     }
 }
 
 impl TaskSpec {
-    pub fn executor(&self) -> ExecutorKind {
-        match &self.program {
+    /// Returns the task's workload if it is a control task.
+    pub fn control(&self) -> Option<&Control> {
+        if let ProgramSpec::Control(control) = &self.program { Some(control) } else { None }
+    }
+
+    /// Returns the task's workload if it is an approval.
+    pub fn approval(&self) -> Option<&Approval> {
+        if let Some(Control::Approval(approval)) = self.control() { Some(approval) } else { None }
+    }
+
+    /// Returns the task's workload if it runs another job.
+    pub fn child_job(&self) -> Option<&ChildJob> {
+        if let Some(Control::Job(job)) = self.control() { Some(job) } else { None }
+    }
+
+    /// Returns the executor that runs the task on a node, or `None` for a control task.
+    pub fn executor(&self) -> Option<ExecutorKind> {
+        Some(match &self.program {
+            ProgramSpec::Control(_) => return None,
             ProgramSpec::Exec { .. } => ExecutorKind::Exec,
             ProgramSpec::Docker { .. } => ExecutorKind::Docker,
             ProgramSpec::Fake(_) => ExecutorKind::Fake,
@@ -373,7 +406,7 @@ impl TaskSpec {
             | ProgramSpec::Wait(_)
             | ProgramSpec::Remote(_)
             | ProgramSpec::Sql(_) => ExecutorKind::Transfer,
-        }
+        })
     }
 
     /// Returns the templates in the program, the environment and the files.
@@ -388,6 +421,7 @@ impl TaskSpec {
             ProgramSpec::Wait(wait) => wait.conditions.iter().map(|condition| &condition.subject).collect(),
             ProgramSpec::Remote(remote) => remote.settings.iter().map(|(_, value)| value).collect(),
             ProgramSpec::Sql(sql) => sql.statements.iter().collect(),
+            ProgramSpec::Control(control) => control.templates(),
         };
         in_program
             .into_iter()
@@ -405,6 +439,7 @@ impl TaskSpec {
             ProgramSpec::Exec { .. }
             | ProgramSpec::Docker { .. }
             | ProgramSpec::Fake(_)
+            | ProgramSpec::Control(_)
             | ProgramSpec::Remote(_) => Vec::new(),
         };
         let mask_key = match &self.program {
@@ -429,6 +464,7 @@ impl TaskSpec {
             }
             ProgramSpec::Wait(wait) => wait.conditions.iter().any(|condition| has_secret(&condition.subject)),
             ProgramSpec::Sql(sql) => sql.statements.iter().any(has_secret),
+            ProgramSpec::Control(control) => control.templates().into_iter().any(has_secret),
         };
         let is_fetched = |file: &TaskFile| matches!(file.content, FileContent::Download { .. });
         if program {

@@ -3,6 +3,7 @@
 mod access;
 mod batch;
 mod cluster;
+mod control;
 mod identity;
 mod job;
 mod lineage;
@@ -10,6 +11,7 @@ mod node;
 mod notification;
 mod pool;
 mod run;
+mod semaphore;
 mod step;
 mod task;
 mod tenant;
@@ -25,6 +27,7 @@ pub use cluster::{
     ClockHistory, Counters, Header, MaintenanceWindow, RecoveryState, RequestRecord, Restore, RestorePhase,
     Retention, STOP_AFTER_S, SkippedEntry, TimeGap, UserIds,
 };
+pub use control::{ChildStop, ControlAttempt, ControlSubject, Decision};
 pub use identity::{
     CertificateClaims, CertificateSerial, JoinTerms, NodeBinding, NodeCertificate, NodeIdentity,
 };
@@ -48,6 +51,7 @@ pub use run::{
     FileLocation, Interval, Labels, Mark, PreviousTasks, RootCause, Run, RunCause, RunOrigin, RunRetries,
     RunState, RunSummary, RunWait, StepRetries,
 };
+pub use semaphore::Semaphore;
 pub use step::{MISSING_ON_MAX, Step, StepState, StepTimes};
 pub use task::{
     Attempt, AttemptState, BlockedOn, DoneTask, OUTPUT_BYTES_MAX, Outputs, Previous, Progress, PublishedPort,

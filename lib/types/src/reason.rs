@@ -39,6 +39,10 @@ pub enum EndReason {
     /// The process exited with code 0, but the postcondition named in the detail failed. Every task has the
     /// implicit postcondition that its output file is valid.
     PostconditionFailed(Detail),
+    /// The user named in the detail rejected an approval.
+    Rejected(Detail),
+    /// The child run named in the detail did not succeed.
+    ChildFailed(Detail),
     /// An upstream task did not succeed.
     UpstreamFailed,
     Skipped(SkipReason),
@@ -58,6 +62,8 @@ canonical!(enum EndReason {
     12: PostconditionFailed(what),
     14: UpstreamFailed,
     15: Skipped(reason),
+    140: Rejected(by),
+    141: ChildFailed(run),
 });
 
 /// The reason a scheduled time or a task was skipped.
@@ -156,6 +162,8 @@ impl EndReason {
         match self {
             EndReason::Cancelled(text)
             | EndReason::StartFailed(text)
+            | EndReason::Rejected(text)
+            | EndReason::ChildFailed(text)
             | EndReason::PostconditionFailed(text) => text,
             EndReason::Succeeded
             | EndReason::FailedExit(_)
@@ -175,6 +183,8 @@ impl EndReason {
     pub fn truncate_text(mut self, bytes_max: usize) -> EndReason {
         if let EndReason::Cancelled(text)
         | EndReason::StartFailed(text)
+        | EndReason::Rejected(text)
+        | EndReason::ChildFailed(text)
         | EndReason::PostconditionFailed(text) = &mut self
             && text.len() > bytes_max
         {
@@ -196,6 +206,8 @@ impl EndReason {
             EndReason::NodeLost => "node_lost",
             EndReason::StartFailed(_) => "start_failed",
             EndReason::PostconditionFailed(_) => "postcondition_failed",
+            EndReason::Rejected(_) => "rejected",
+            EndReason::ChildFailed(_) => "child_failed",
             EndReason::UpstreamFailed => "upstream_failed",
             EndReason::Skipped(_) => "skipped",
         }
@@ -209,6 +221,8 @@ impl fmt::Display for EndReason {
             EndReason::FailedSignal(signal) => write!(f, "failed(signal {signal})"),
             EndReason::Cancelled(by) => write!(f, "cancelled(by {by})"),
             EndReason::StartFailed(cause) => write!(f, "start_failed({cause})"),
+            EndReason::Rejected(by) => write!(f, "rejected(by {by})"),
+            EndReason::ChildFailed(run) => write!(f, "child_failed({run})"),
             EndReason::PostconditionFailed(what) if !what.is_empty() => {
                 write!(f, "postcondition_failed({what})")
             }
@@ -238,6 +252,12 @@ pub enum WaitReason {
     Quota { what: String },
     /// The array already has as many running tasks as its `max_parallel` allows.
     MaxParallel { limit: u32 },
+    /// A semaphore has too few free permits. The text names its holders.
+    Semaphore { what: String },
+    /// A user must approve or reject the task.
+    Approval { what: String },
+    /// The run that the task started must finish.
+    ChildRun { what: String },
     /// No node can run the task now. The text groups the nodes by the reason why they cannot.
     Placement { what: String },
     /// The task failed with the end reason `after` and will be retried at `at`. `message` is the last status
@@ -260,6 +280,9 @@ impl WaitReason {
             WaitReason::Window { .. } => "window",
             WaitReason::Quota { .. } => "quota",
             WaitReason::MaxParallel { .. } => "max_parallel",
+            WaitReason::Semaphore { .. } => "semaphore",
+            WaitReason::Approval { .. } => "approval",
+            WaitReason::ChildRun { .. } => "child_run",
             WaitReason::Placement { .. } => "placement",
             WaitReason::Retry { .. } => "retry",
             WaitReason::Fire { .. } => "scheduled",
@@ -276,6 +299,9 @@ impl fmt::Display for WaitReason {
             WaitReason::Condition => f.write_str("its `if` is about to be evaluated"),
             WaitReason::Window { what }
             | WaitReason::Quota { what }
+            | WaitReason::Semaphore { what }
+            | WaitReason::Approval { what }
+            | WaitReason::ChildRun { what }
             | WaitReason::Placement { what }
             | WaitReason::Overlap { what }
             | WaitReason::Paused { what } => f.write_str(what),

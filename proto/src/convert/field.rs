@@ -115,7 +115,7 @@ choice!(JobKind: Job, Service);
 choice!(JoinPolicy: SameRun, Latest, Window);
 choice!(InstanceState: Requested, Starting, Up, Terminating, Off);
 choice!(Missed: Latest, Skip, All);
-choice!(NotificationTrigger: Failed, EveryFailure, Recovered, Resolved, Late, NeverStarted, Succeeded, Stale, Rebuilt, RepairEnded);
+choice!(NotificationTrigger: Failed, EveryFailure, Recovered, Resolved, Late, NeverStarted, Succeeded, Stale, Rebuilt, RepairEnded, ApprovalRequested);
 choice!(Overlap: Skip, AllowAll, BufferOne, BufferAll, CancelOther);
 choice!(ParamKind: Text, Integer, Bool, Date, Float, List, Choice, Timestamp);
 choice!(Role: Viewer, Submitter, Admin, Operator, Node, Server);

@@ -57,6 +57,7 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
         after: spec.after.map(after::from_proto).transpose().map_err(|error| error.in_field("after"))?,
         timeout: spec.timeout_ms.map(Millis),
         queue_timeout: spec.queue_timeout_ms.map(Millis),
+        semaphores: spec.semaphores,
         cleanup_timeout: spec.cleanup_timeout_ms.map(Millis),
         data: spec.data.map(data::from_proto).transpose().map_err(|error| error.in_field("data"))?,
         events: spec
@@ -81,7 +82,7 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
 /// Returns the first error, with its field path.
 pub fn from_client(spec: v1::JobSpec) -> Result<JobSpec, Error> {
     let mut spec = from_proto(spec)?;
-    for task in &mut spec.tasks {
+    for task in spec.tasks.iter_mut().filter(|task| task.control().is_none()) {
         for (name, amount) in DEFAULT_REQUESTS {
             task.resources.entry(name.to_owned()).or_insert(amount);
         }
@@ -108,6 +109,7 @@ pub fn to_proto(spec: &JobSpec) -> v1::JobSpec {
         after: spec.after.as_ref().map(after::to_proto),
         timeout_ms: spec.timeout.map(|ms| ms.0),
         queue_timeout_ms: spec.queue_timeout.map(|ms| ms.0),
+        semaphores: spec.semaphores.clone(),
         max_active_runs: spec.max_active_runs,
         depends_on_past: spec.depends_on_past,
         cleanup_timeout_ms: spec.cleanup_timeout.map(|ms| ms.0),

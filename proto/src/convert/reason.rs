@@ -26,6 +26,8 @@ pub fn from_proto(reason: v1::EndReason) -> Result<EndReason, Error> {
         Kind::Cancelled => EndReason::Cancelled(reason.text.into()),
         Kind::Preempted => EndReason::Preempted,
         Kind::NodeLost => EndReason::NodeLost,
+        Kind::Rejected => EndReason::Rejected(reason.text.into()),
+        Kind::ChildFailed => EndReason::ChildFailed(reason.text.into()),
         Kind::StartFailed => EndReason::StartFailed(reason.text.into()),
         Kind::PostconditionFailed => EndReason::PostconditionFailed(reason.text.into()),
         Kind::UpstreamFailed => EndReason::UpstreamFailed,
@@ -51,6 +53,8 @@ pub fn to_proto(reason: &EndReason) -> v1::EndReason {
         EndReason::Cancelled(_) => Kind::Cancelled,
         EndReason::Preempted => Kind::Preempted,
         EndReason::NodeLost => Kind::NodeLost,
+        EndReason::Rejected(_) => Kind::Rejected,
+        EndReason::ChildFailed(_) => Kind::ChildFailed,
         EndReason::StartFailed(_) => Kind::StartFailed,
         EndReason::PostconditionFailed(_) => Kind::PostconditionFailed,
         EndReason::UpstreamFailed => Kind::UpstreamFailed,
@@ -101,6 +105,9 @@ pub fn wait_to_proto(wait: &WaitReason) -> v1::WaitReason {
         WaitReason::Window { what: detail } => message(Kind::Window, detail.clone()),
         WaitReason::Quota { what: detail } => message(Kind::Quota, detail.clone()),
         WaitReason::MaxParallel { .. } => message(Kind::MaxParallel, wait.to_string()),
+        WaitReason::Semaphore { what } => message(Kind::Semaphore, what.clone()),
+        WaitReason::Approval { what } => message(Kind::Approval, what.clone()),
+        WaitReason::ChildRun { what } => message(Kind::ChildRun, what.clone()),
         WaitReason::Placement { what: detail } => message(Kind::Placement, detail.clone()),
         WaitReason::Retry { at, after, message: note } => {
             let note = if note.is_empty() { String::new() } else { format!(": {note}") };

@@ -86,6 +86,7 @@ pub fn from_rejection(rejection: &Rejection) -> ErrorDetail {
         }
         Rejection::UnknownCalendar { .. } => ErrorCode::UnknownCalendar,
         Rejection::UnknownVolume { .. } => ErrorCode::UnknownVolume,
+        Rejection::UnknownSemaphore(_) => ErrorCode::UnknownSemaphore,
         Rejection::UnknownToken(_) => ErrorCode::UnknownToken,
         Rejection::UnknownPool(_) => ErrorCode::UnknownPool,
         Rejection::UnknownSecret(_) => ErrorCode::UnknownSecret,
@@ -133,6 +134,7 @@ fn codes(error: ErrorCode) -> (Code, Grpc) {
         | ErrorCode::UnknownNotification
         | ErrorCode::UnknownCalendar
         | ErrorCode::UnknownVolume
+        | ErrorCode::UnknownSemaphore
         | ErrorCode::UnknownFile
         | ErrorCode::UnknownToken
         | ErrorCode::UnknownPool

@@ -192,6 +192,7 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
                 },
                 one_per_node: index == 1,
                 placement: berth_types::job_spec::PlacementOptions {
+                    semaphores: [("db".to_owned(), 2)].into(),
                     max_parallel,
                     gang: (index == 2).then_some(Millis(90_000)),
                     spread: (index == 1).then(|| berth_types::job_spec::Spread {
@@ -362,6 +363,10 @@ pub(crate) fn spec() -> impl Strategy<Value = JobSpec> {
                 timeout: None,
                 queue_timeout: None,
                 cleanup_timeout: None,
+                semaphores: max_active_runs
+                    .map(|permits| ("deploy".to_owned(), permits))
+                    .into_iter()
+                    .collect(),
                 max_active_runs,
                 data: None,
                 events: None,
@@ -428,6 +433,8 @@ pub(crate) fn end_reason() -> impl Strategy<Value = EndReason> {
         any::<i32>().prop_map(EndReason::FailedSignal),
         Just(EndReason::OomKilled),
         Just(EndReason::DiskExceeded),
+        name().prop_map(|by| EndReason::Rejected(by.into())),
+        name().prop_map(|run| EndReason::ChildFailed(run.into())),
         Just(EndReason::TimedOut),
         ".{0,20}".prop_map(|by| EndReason::Cancelled(by.into())),
         Just(EndReason::Preempted),

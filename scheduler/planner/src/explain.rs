@@ -46,7 +46,10 @@ pub fn step_wait_reason(state: &State, handle: StepHandle) -> Option<WaitReason>
     match step.state {
         StepState::Waiting if step.awaits_condition => Some(WaitReason::Condition),
         StepState::Waiting => Some(dependency(state, run, step)),
-        StepState::Open if step.ready() > 0 => Some(ready(state, run, step)),
+        StepState::Open if step.live > 0 && state.task_spec(step).control().is_some() => {
+            state.index().open_tasks_of(step).find_map(|task| state.control_wait_reason(task))
+        }
+        StepState::Open if step.ready() > 0 => ready(state, run, step),
         StepState::Open if step.backoff > 0 => first_retry(state, step),
         StepState::Open if step.blocked > 0 => Some(blocked(state, run, step, None)),
         StepState::Open | StepState::Succeeded | StepState::Failed | StepState::Skipped => None,
@@ -67,9 +70,10 @@ pub fn task_wait_reason(state: &State, handle: TaskHandle) -> Option<WaitReason>
             Some(blocked(state, run, step, Some(state.task(handle).index)))
         }
         None if step.blocked > 0 => Some(blocked(state, run, step, None)),
-        None | Some(TaskState::Ready) => Some(ready(state, run, step)),
+        None | Some(TaskState::Ready) => ready(state, run, step),
         Some(TaskState::Backoff { until }) => Some(retry(state, handle, *until)),
-        Some(TaskState::Live | TaskState::Ended(_)) => None,
+        Some(TaskState::Live) => state.control_wait_reason(handle),
+        Some(TaskState::Ended(_)) => None,
     }
 }
 
@@ -129,13 +133,20 @@ fn blocked(state: &State, run: &Run, step: &Step, index: Option<u32>) -> WaitRea
     if steps.is_empty() { WaitReason::Condition } else { WaitReason::Dependency { steps } }
 }
 
-fn ready(state: &State, run: &Run, step: &Step) -> WaitReason {
+fn ready(state: &State, run: &Run, step: &Step) -> Option<WaitReason> {
     if state.is_frozen() {
-        return WaitReason::Placement { what: AWAITING_RESUME.to_owned() };
+        return Some(WaitReason::Placement { what: AWAITING_RESUME.to_owned() });
     }
     if let Some(limit) = state.task_spec(step).placement.max_parallel.filter(|_| state.placeable(step) == 0) {
-        return WaitReason::MaxParallel { limit };
+        return Some(WaitReason::MaxParallel { limit });
     }
+    if state.task_spec(step).control().is_some() {
+        return state.control_start_wait_reason(step);
+    }
+    state.permit_wait_reason(step).or_else(|| Some(unplaced(state, run, step)))
+}
+
+fn unplaced(state: &State, run: &Run, step: &Step) -> WaitReason {
     let handle = run.step(step.position);
     if let Some(what) =
         state.tables().reservations.get(&handle).and_then(|own| reserved::describe(state, own))
@@ -164,6 +175,9 @@ fn first_retry(state: &State, step: &Step) -> Option<WaitReason> {
 }
 
 fn retry(state: &State, task: TaskHandle, at: Timestamp) -> WaitReason {
+    if let Some((after, _)) = state.control_attempt(task).and_then(|attempt| attempt.ended.clone()) {
+        return WaitReason::Retry { at, after, message: String::new() };
+    }
     let latest = state.task(task).latest;
     let message =
         state.tables().progress.get(&latest).map(|message| message.note.clone()).unwrap_or_default();

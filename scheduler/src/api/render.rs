@@ -2,6 +2,7 @@
 
 mod batch;
 mod cluster;
+mod control;
 mod event;
 mod explanation;
 mod job;

@@ -1,5 +1,6 @@
 //! The `Runs` service: reads, lists, watches, cancels and retries runs.
 
+mod approval;
 pub(super) mod list;
 mod watch;
 
@@ -138,12 +139,26 @@ impl Runs for Api {
         let view = admitted.read(false).await?;
         let run = resolve_run(&view.state, &request.run, &admitted, key)?;
         if let Some(handle) = view.state.run_with_id(run) {
-            find_steps(&view.state, handle, &request.task)?;
+            approval::check_may_decide(&view.state, &admitted, handle, &request.task)?;
         }
         let v1::MarkTaskRequest { task, succeeded, note, .. } = request;
         let (index, _) =
             admitted.write(key, Command::MarkTask(MarkTask { run, task, succeeded, note })).await?;
         Ok(Response::new(v1::MarkTaskReply { run: run.to_string(), index }))
+    }
+
+    async fn approve(
+        &self,
+        request: Request<v1::ApprovalRequest>,
+    ) -> Result<Response<v1::ApprovalReply>, Status> {
+        approval::decide(self, request, true).await
+    }
+
+    async fn reject(
+        &self,
+        request: Request<v1::ApprovalRequest>,
+    ) -> Result<Response<v1::ApprovalReply>, Status> {
+        approval::decide(self, request, false).await
     }
 
     type WatchStream = ReplyStream<v1::WatchRunsReply>;

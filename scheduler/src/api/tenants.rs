@@ -1,9 +1,10 @@
-//! The `Tenants` service. Its submodules serve the queues, tokens, secrets, calendars and audit events of tenants.
+//! The `Tenants` service. Its submodules serve the queues, tokens, secrets, calendars, semaphores and audit events of tenants.
 
 mod audit;
 mod calendars;
 mod queue;
 mod secrets;
+mod semaphores;
 mod sso;
 mod tokens;
 

@@ -133,6 +133,8 @@ pub(super) fn node_of(event: &StateEvent) -> Option<NodeHandle> {
         | StateEvent::RunCompacted { .. }
         | StateEvent::RunRetried { .. }
         | StateEvent::RunUpdated(_)
+        | StateEvent::StepUpdated(_)
+        | StateEvent::SemaphoreChanged
         | StateEvent::StepOpened(_)
         | StateEvent::StepEnded(_)
         | StateEvent::TaskReady(_)

@@ -4,7 +4,7 @@
 use berth_planner::explain::AWAITING_RESUME;
 use berth_planner::placement::Planner;
 use berth_raft::entry::EntryId;
-use berth_state::{State, due};
+use berth_state::{State, control, due};
 use berth_types::command::event::StateEvent;
 use berth_types::command::{Command, Fire, TRANSITIONS_MAX};
 use berth_types::id::NodeHandle;
@@ -47,7 +47,18 @@ macro_rules! leader_tasks {
     };
 }
 
-leader_tasks!(Adopt, Place, Fire, SetIntervals, ResolveConditions, Advance, LoseNode, GiveUp, CheckHash);
+leader_tasks!(
+    Adopt,
+    Place,
+    StartControlTasks,
+    Fire,
+    SetIntervals,
+    ResolveConditions,
+    Advance,
+    LoseNode,
+    GiveUp,
+    CheckHash
+);
 
 /// The proposal state of a leader task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -204,6 +215,7 @@ impl LeaderTasks {
             // Until a restored cluster is resumed, its state lacks the attempts that nodes are running, so
             // these leader tasks could duplicate or kill work.
             LeaderTask::Place
+            | LeaderTask::StartControlTasks
             | LeaderTask::Fire
             | LeaderTask::SetIntervals
             | LeaderTask::ResolveConditions
@@ -216,6 +228,10 @@ impl LeaderTasks {
             }
             LeaderTask::Place => self.preempt(view, now).or_else(|| self.place(view, now)),
             LeaderTask::Fire => self.fire(view, now),
+            LeaderTask::StartControlTasks => {
+                let starts = control::starts(&view.state, berth_calendar::day_in);
+                (!starts.is_empty()).then_some(Command::StartControlTasks(starts))
+            }
             LeaderTask::SetIntervals => {
                 let intervals = self
                     .calendar

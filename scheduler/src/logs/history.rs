@@ -170,10 +170,12 @@ fn from_event(state: &State, event: StateEvent, vault: Option<&Vault>) -> Option
         | StateEvent::NodeDrainChanged(_)
         | StateEvent::NodeRemoved(_)
         | StateEvent::PoolApplied
+        | StateEvent::SemaphoreChanged
         | StateEvent::VolumeRemoved(_) => return None,
         // These events are too frequent to record in the history.
         StateEvent::StepOpened(_)
         | StateEvent::StepEnded(_)
+        | StateEvent::StepUpdated(_)
         | StateEvent::TaskReady(_)
         | StateEvent::TaskBackoff { .. }
         | StateEvent::TaskEnded(_)

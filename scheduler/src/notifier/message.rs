@@ -31,6 +31,7 @@ impl Message<'_> {
             | NotificationEvent::Late { .. }
             | NotificationEvent::NeverStarted { .. }
             | NotificationEvent::Data(_)
+            | NotificationEvent::ApprovalRequested { .. }
             | NotificationEvent::Succeeded { .. } => {
                 format!("{}/{}", self.notification.tenant, self.notification.job)
             }
@@ -51,6 +52,9 @@ impl Message<'_> {
                 format!("{subject}: a run that had failed or was late has succeeded")
             }
             NotificationEvent::Succeeded { .. } => format!("{subject} has succeeded"),
+            NotificationEvent::ApprovalRequested { task, .. } => {
+                format!("{subject} is waiting for approval of task {task}")
+            }
             NotificationEvent::Late { logical_date, .. } => {
                 format!("{subject} is late: its run for {} has not finished", format_time(*logical_date))
             }
@@ -94,6 +98,11 @@ impl Message<'_> {
             let index = excerpt.index.map(|index| format!(" --index {index}")).unwrap_or_default();
             commands.push(format!("berth logs {run} --task {}{index}", excerpt.task));
         }
+        if let NotificationEvent::ApprovalRequested { task, index, .. } = &self.notification.event {
+            let index = index.map(|index| format!(" --index {index}")).unwrap_or_default();
+            commands
+                .extend(["approve", "reject"].map(|verb| format!("berth run {verb} {run} {task}{index}")));
+        }
         if let NotificationEvent::Failed { .. } = self.notification.event {
             commands.push(format!("berth run retry {run}"));
         }
@@ -118,6 +127,9 @@ impl Message<'_> {
             }
             NotificationEvent::Late { due, .. } => field("was due", format_time(*due)),
             NotificationEvent::Resolved { .. } | NotificationEvent::Succeeded { .. } => {}
+            NotificationEvent::ApprovalRequested { message, .. } => {
+                message.lines().for_each(|line| field("message", line.to_owned()))
+            }
             NotificationEvent::NeverStarted { due, skipped, .. } => {
                 field("was due", format_time(*due));
                 if let Some(reason) = skipped {

@@ -62,6 +62,7 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
             NotificationEvent::Succeeded { .. }
             | NotificationEvent::Resolved { .. }
             | NotificationEvent::Data(_)
+            | NotificationEvent::ApprovalRequested { .. }
             | NotificationEvent::Test { .. } => (None, None, None),
         };
     let excerpt = message.excerpt.as_ref().map(|excerpt| {
@@ -76,6 +77,12 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
         })
     });
     let succeeded = notification.event.is_success();
+    let approval = match &notification.event {
+        NotificationEvent::ApprovalRequested { task, index, message, .. } => {
+            Some(json!({ "task": task, "index": index, "message": message }))
+        }
+        _ => None,
+    };
     let windows = match &notification.event {
         NotificationEvent::Data(windows) => Some(
             json!({ "from": windows.from.rfc3339(), "until": windows.until.rfc3339(), "outputs": windows.outputs }),
@@ -104,6 +111,7 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
             "failure": excerpt.as_ref().filter(|_| !succeeded),
             "result": excerpt.as_ref().filter(|_| succeeded),
             "windows": windows,
+            "approval": approval,
             "link": message.link(),
             "commands": message.commands(),
         },

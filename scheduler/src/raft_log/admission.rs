@@ -2,6 +2,7 @@
 //! its text alone.
 
 pub(crate) mod data;
+mod references;
 mod upstream;
 mod schedule;
 
@@ -43,6 +44,8 @@ pub(crate) fn violations(state: &State, spec: &JobSpec) -> (Vec<FieldViolation>,
     }
     violations.extend(forbidden(state, spec));
     violations.extend(missing_secret(state, &spec.tenant, spec));
+    violations.extend(references::missing_semaphore(state, spec));
+    violations.extend(references::warnings(state, tenant, spec));
     let known = state.job_named(tenant, &spec.name);
     let changes = known.is_none_or(|job| !state.job(job).enabled || state.spec_of(job) != *spec);
     (violations, changes)
@@ -52,10 +55,10 @@ pub(crate) fn violations(state: &State, spec: &JobSpec) -> (Vec<FieldViolation>,
 pub(crate) fn check_start(state: &State, tenant: &str, job: &str) -> Option<ErrorDetail> {
     let owner = state.tenant_named(tenant)?;
     let spec = state.spec(state.job(state.job_named(owner, job)?).spec);
-    Some(missing_secret_error(missing_secret(state, tenant, spec)?))
+    Some(missing_object_error(missing_secret(state, tenant, spec)?))
 }
 
-fn missing_secret_error(violation: FieldViolation) -> ErrorDetail {
+fn missing_object_error(violation: FieldViolation) -> ErrorDetail {
     let (code, message) = (violation.code.clone(), violation.message.clone());
     ErrorDetail { code, violations: vec![violation], ..detail(ErrorCode::Invalid, message) }
 }
@@ -101,8 +104,10 @@ pub(crate) fn check_spec(state: &State, spec: &JobSpec) -> Option<ErrorDetail> {
         let message = violation.message.clone();
         return Some(ErrorDetail { violations: vec![violation], ..detail(ErrorCode::NeverFits, message) });
     }
-    if let Some(violation) = missing_secret(state, &spec.tenant, spec) {
-        return Some(missing_secret_error(violation));
+    if let Some(violation) =
+        missing_secret(state, &spec.tenant, spec).or_else(|| references::missing_semaphore(state, spec))
+    {
+        return Some(missing_object_error(violation));
     }
     let too_large = |misfit: &UnschedulableTask| matches!(misfit.obstacle, Obstacle::Nodes(_));
     let misfits: Vec<UnschedulableTask> =

@@ -62,6 +62,19 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             let lines = [marked].into_iter().chain(quoted_note(&mark.note));
             as_work_event(run_event(state, "mark task", mark.run, lines))
         }
+        Command::DecideApproval(decision) => {
+            let action = if decision.approved { "approve task" } else { "reject task" };
+            let index = decision.index.map(|index| format!("[{index}]")).unwrap_or_default();
+            let lines =
+                [format!("task {}{index}", decision.task)].into_iter().chain(quoted_note(&decision.comment));
+            as_work_event(run_event(state, action, decision.run, lines))
+        }
+        Command::SetSemaphore { tenant, name, permits, .. } => {
+            as_work_event(audit_event(tenant, "set semaphore", name, [format!("permits: {permits}")]))
+        }
+        Command::DeleteSemaphore { tenant, name } => {
+            as_work_event(audit_event(tenant, "delete semaphore", name, []))
+        }
         Command::Backfill(backfill) => {
             let count = [format!("{} runs", backfill.logical_dates.len())];
             as_work_event(audit_event(&backfill.tenant, "backfill", &backfill.job, count))
@@ -175,6 +188,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         | Command::Adopt
         | Command::MarkNodeLost { .. }
         | Command::Place(_)
+        | Command::StartControlTasks(_)
         | Command::Reserve(_)
         | Command::Report(_)
         | Command::Fire(_)

@@ -69,6 +69,10 @@ impl DiskSpace {
             | Command::DrainNode { .. }
             | Command::RemoveNode { .. }
             | Command::Place(_)
+            | Command::StartControlTasks(_)
+            | Command::DecideApproval(_)
+            | Command::SetSemaphore { .. }
+            | Command::DeleteSemaphore { .. }
             | Command::Reserve(_)
             | Command::DeleteTenant { .. }
             | Command::Report(_)

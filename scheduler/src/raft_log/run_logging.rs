@@ -23,6 +23,7 @@ pub(crate) fn run_of_command(command: &Command) -> Option<RunId> {
         Command::CancelRun { run, .. } | Command::KillRun { run } => Some(*run),
         Command::RetryRun(retry) => Some(retry.run),
         Command::MarkTask(mark) => Some(mark.run),
+        Command::DecideApproval(decision) => Some(decision.run),
         _ => None,
     }
 }

@@ -16,6 +16,7 @@ use berth_types::time::Timestamp;
 use crate::State;
 use crate::lineage::Blocker;
 use crate::outcomes::DateStatus;
+use crate::semaphores::Shortage;
 
 pub(crate) use past::is_regular;
 
@@ -54,6 +55,8 @@ pub enum Hold {
     MaxActiveRuns(usize),
     /// The job has as many runs in progress as its schedule's `overlap` policy allows.
     Overlap(Overlap),
+    /// One of the run's semaphores has too few free permits.
+    Semaphore,
 }
 
 impl Hold {
@@ -69,7 +72,7 @@ impl Hold {
             | Hold::BatchLimit(_) => RunWait::Runs,
             Hold::Inputs(_) => RunWait::Inputs,
             Hold::JobPaused | Hold::BatchPaused(_) => RunWait::Paused,
-            Hold::MaxActiveRuns(_) | Hold::Overlap(_) => RunWait::Queued,
+            Hold::MaxActiveRuns(_) | Hold::Overlap(_) | Hold::Semaphore => RunWait::Queued,
         }
     }
 }
@@ -90,7 +93,7 @@ impl State {
     /// Returns everything that keeps a run from starting. Concurrency limits come last, so that a run joins its
     /// job's queue only when nothing else holds it.
     pub(crate) fn holds<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = Hold> + 'a {
-        let checks: [fn(&State, &Run) -> Option<Hold>; 8] = [
+        let checks: [fn(&State, &Run) -> Option<Hold>; _] = [
             |_, run| match run.state {
                 RunState::Waiting(RunWait::Until(until)) => Some(Hold::Jitter(until)),
                 _ => None,
@@ -102,6 +105,7 @@ impl State {
             State::pause_hold,
             State::batch_hold,
             State::concurrency_hold,
+            |state, run| state.run_shortage(run).map(|_| Hold::Semaphore),
         ];
         checks.into_iter().filter_map(move |check| check(self, run))
     }
@@ -121,6 +125,7 @@ impl State {
             RunCause::Inputs { .. }
             | RunCause::Repair { .. }
             | RunCause::Manual(_)
+            | RunCause::Parent { .. }
             | RunCause::TriggerEvents { .. } => false,
         }
     }
@@ -153,7 +158,7 @@ impl State {
                 last.map_or(same_date, |((_, date), _)| std::slice::from_ref(date))
             }
             (JoinPolicy::SameRun, RunCause::After(_)) | (_, RunCause::Backfill { .. }) => same_date,
-            (JoinPolicy::SameRun, RunCause::Manual(_)) if !run.ad_hoc => same_date,
+            (JoinPolicy::SameRun, RunCause::Manual(_) | RunCause::Parent { .. }) if !run.ad_hoc => same_date,
             // No upstream run corresponds to the logical date of the remaining runs.
             (JoinPolicy::SameRun | JoinPolicy::Latest, _) => &[],
         }
@@ -227,7 +232,7 @@ impl State {
         };
         // A user who asks for a run gets one.
         run.retries.is_none()
-            && !matches!(run.cause, RunCause::Manual(_))
+            && !run.cause.is_explicit()
             && !after.jobs.iter().zip(&interval.times).any(has_result)
     }
 
@@ -236,7 +241,9 @@ impl State {
             RunCause::Schedule { .. } | RunCause::Backfill { .. } => true,
             RunCause::After(_) => self.joins_on_date(run),
             // Runs with explicit parameters do different work, for example one for each customer.
-            RunCause::Manual(_) => !run.ad_hoc && run.params.is_none() && !run.is_forced_start(),
+            RunCause::Manual(_) | RunCause::Parent { .. } => {
+                !run.ad_hoc && run.params.is_none() && !run.is_forced_start()
+            }
             RunCause::Inputs { .. } | RunCause::Repair { .. } | RunCause::TriggerEvents { .. } => false,
         };
         if !covers_date {
@@ -274,6 +281,17 @@ impl State {
             return None;
         }
         self.limit_reached(run.job, run.cause.root().is_batch(), 0)
+    }
+
+    /// Returns a semaphore that the run cannot acquire. Even a forced run must, because other jobs rely on it.
+    fn run_shortage(&self, run: &Run) -> Option<Shortage<'_>> {
+        self.shortages(self.job(run.job).tenant, &self.spec(run.spec).semaphores, 1).next()
+    }
+
+    /// Returns the first run in the queue that `run` is in. It may need other semaphores than the runs behind it.
+    pub(crate) fn queue_head(&self, run: &Run) -> Option<&Run> {
+        let head = self.index.queued_runs_of(run.job, run.cause.root().is_batch()).next()?;
+        (run.state == RunState::Waiting(RunWait::Queued)).then(|| self.run(head))
     }
 
     /// Returns the limit that one more run of a job would exceed, if `ahead` queued runs start before it.

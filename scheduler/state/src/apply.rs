@@ -20,6 +20,7 @@ pub mod poison;
 mod restore;
 mod retention;
 mod run;
+mod semaphore;
 mod task;
 mod tenant;
 mod trigger;
@@ -183,6 +184,12 @@ impl Change<'_> {
             Command::DeleteJob { tenant, job } => self.delete_job(&tenant, &job),
             Command::RetryRun(retry) => self.retry_run(&retry),
             Command::MarkTask(mark) => self.mark_task(&mark),
+            Command::StartControlTasks(starts) => Ok(self.start_control_tasks(starts)),
+            Command::DecideApproval(request) => self.decide_approval(&request),
+            Command::SetSemaphore { tenant, name, permits, description } => {
+                self.set_semaphore(&tenant, name, permits, description)
+            }
+            Command::DeleteSemaphore { tenant, name } => self.delete_semaphore(&tenant, name),
             Command::RaiseLevel(level) => Ok(self.raise_level(level)),
             Command::SetRetention(change) => self.set_retention(change),
             Command::SetStateMemory { bytes } => self.set_state_memory(bytes),

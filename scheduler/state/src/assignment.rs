@@ -9,8 +9,9 @@ mod syntax;
 mod tests;
 
 use berth_types::assignment::{Assignment, Intent, LAUNCH_BYTES_MAX};
+use berth_types::command::ControlInput;
 use berth_types::id::AttemptHandle;
-use berth_types::model::AttemptState;
+use berth_types::model::{AttemptState, Step};
 use berth_types::reason::{EndReason, REASON_TEXT_MAX};
 use berth_types::time::date_math::DateExpression;
 use berth_types::time::{Millis, Timestamp};
@@ -36,6 +37,10 @@ pub enum Error {
     Output(#[from] outputs::Error),
     #[error("cannot expand a window variable: the run has no time window")]
     NoWindow,
+    #[error("cannot use `run.dir` or `node.name`: the task runs on no node")]
+    NoNode,
+    #[error("`{what}` exceeds {max} bytes after substitution")]
+    InputTooLong { what: &'static str, max: usize },
     #[error("parameter `{name}` has no value")]
     NoParam { name: String },
     #[error("a parameter's default uses `{variable}`, which has no value before the task is placed")]
@@ -119,6 +124,29 @@ pub(crate) struct Trial {
 pub(crate) fn try_launch(state: &State, handle: AttemptHandle) -> Trial {
     let context = LaunchContext::new(state, state.attempt(handle), date_in_utc);
     Trial { error: context.launch().err(), work: context.budget.spent() }
+}
+
+/// Renders the templates for the next attempt of a control task. Also returns the work, as in [`Trial::work`].
+pub(crate) fn control_input(
+    state: &State,
+    step: &Step,
+    index: u32,
+    format_date: DateFormatter,
+) -> (Result<ControlInput, Error>, usize) {
+    let task = state
+        .tables
+        .tasks
+        .get(step.task(index))
+        .filter(|task| task.attempts > 0)
+        .or_else(|| state.previous_task(step, index));
+    let context = LaunchContext::without_node(
+        state,
+        step,
+        index,
+        task.map_or(0, |task| task.attempts) + 1,
+        format_date,
+    );
+    (context.control_input(), context.budget.spent())
 }
 
 impl Error {

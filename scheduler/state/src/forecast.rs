@@ -127,7 +127,10 @@ fn pending_run(before: &State, after: &State, run: &Run) -> Option<PendingRun> {
     let starting = |step: &Step| {
         let open = after.index.open_tasks_of(step).map(|task| after.task(task));
         let unrecovered = open.filter(|task| {
-            task.state == TaskState::Live && before.tables.recovered.get(&task.latest).is_none()
+            task.state == TaskState::Live
+                && task
+                    .latest_attempt()
+                    .is_some_and(|attempt| before.tables.recovered.get(&attempt).is_none())
         });
         let count = step.ready() + step.blocked + step.backoff + unrecovered.map(|_| 1).sum::<u32>();
         (count > 0 || step.state == StepState::Waiting).then(|| (after.task_spec(step).name.clone(), count))

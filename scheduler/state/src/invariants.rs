@@ -1,6 +1,7 @@
 //! Invariants for every state and every state transition. The property tests and the simulation check them
 //! after each command. Each function is named after its invariant.
 
+mod control;
 mod details;
 mod flow;
 mod lineage;
@@ -43,6 +44,7 @@ pub fn check(state: &State) -> Check {
     steps_can_progress(state)?;
     flow::blocked_tasks_have_causes(state)?;
     flow::only_allowed_failures_are_tolerated(state)?;
+    control::control_tasks_can_progress(state)?;
     waiting_runs_are_held(state)?;
     lineage::data_waits_have_blockers(state)?;
     node_names_are_unique(state)?;
@@ -65,6 +67,7 @@ pub fn check_transition(before: &State, after: &State) -> Check {
     if !before.restore().is_some_and(|restore| restore.is_adopting()) {
         shares::usage_grows_only_within_limits(before, after)?;
         shares::only_borrowers_are_preempted(before, after)?;
+        permits_are_acquired_within_limits(before, after)?;
     }
     epochs_and_reports_are_monotonic(before, after)?;
     cursors_are_monotonic(before, after)?;
@@ -220,6 +223,15 @@ fn waiting_runs_are_held(state: &State) -> Check {
         let RunState::Waiting(wait) = run.state else { continue };
         let is_held = match wait {
             RunWait::Until(at) => state.tables.timers.get(&(at, Timer::Start(handle))).is_some(),
+            // Runs with semaphores also wait for the runs ahead of them, which may be held for another reason.
+            RunWait::Queued
+                if state.queue_head(run).is_some_and(|head| {
+                    [head, run].iter().any(|run| !state.spec(run.spec).semaphores.is_empty())
+                        && state.holds(head).any(|hold| hold.wait() == wait)
+                }) =>
+            {
+                true
+            }
             _ => state.holds(run).any(|hold| hold.wait() == wait) || state.job(run.job).stopping.is_some(),
         };
         ensure("a waiting run is held", is_held, || format!("{handle:?} {run:?}"))?;
@@ -311,6 +323,20 @@ fn audit_log_is_bounded(state: &State) -> Check {
             .map(|log| log.iter().map(|(_, record)| record.memory()).sum::<u64>());
     let fits = known.iter().all(|known| *known <= limit);
     ensure("the audit log is bounded", fits, || format!("{known:?}, limit {limit}"))
+}
+
+fn permits_are_acquired_within_limits(before: &State, after: &State) -> Check {
+    for ((tenant, name), semaphore) in after.tables.semaphores.iter() {
+        let earlier: BTreeSet<_> = before.semaphore_holders(*tenant, name).collect();
+        let has_new_holder = after.semaphore_holders(*tenant, name).any(|holder| !earlier.contains(&holder));
+        let held = after.held_permits(*tenant, name);
+        ensure(
+            "permits are acquired only while they are free",
+            !has_new_holder || held <= semaphore.permits.into(),
+            || format!("{name} {semaphore:?}: {held} held"),
+        )?;
+    }
+    Ok(())
 }
 
 fn time_is_monotonic(before: &State, after: &State) -> Check {

@@ -23,6 +23,7 @@ pub mod invariants;
 pub mod admission;
 pub mod assignment;
 pub mod conditions;
+pub mod control;
 pub mod due;
 pub mod forecast;
 pub mod event_queue;
@@ -32,6 +33,7 @@ pub mod outcomes;
 pub mod outputs;
 pub mod quota;
 mod results;
+pub mod semaphores;
 pub mod shares;
 
 pub mod injected_bugs;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunId};
 use berth_types::job_spec::{ProgramSpec, TaskRole};
-use berth_types::model::{OutcomeKind, Run, RunCause, RunState, StepState, Window};
+use berth_types::model::{OutcomeKind, Run, RunState, StepState, Window};
 use berth_types::time::Timestamp;
 
 use crate::State;
@@ -51,13 +51,11 @@ impl State {
         }
     }
 
-    /// Returns true if a user gave the run other parameters than the job's automatic runs get. It may do different
+    /// Returns true if the run was given other parameters than the job's automatic runs get. It may do different
     /// work, such as that of a single customer, so its result says nothing about its logical date.
     pub(crate) fn is_variant(&self, run: &Run) -> bool {
         let spec = self.spec(run.spec);
-        matches!(run.cause, RunCause::Manual(_))
-            && run.params.is_some()
-            && (spec.schedule.is_some() || spec.after.is_some())
+        run.cause.is_explicit() && run.params.is_some() && (spec.schedule.is_some() || spec.after.is_some())
     }
 
     /// Returns true if a date has succeeded, or if its data is fresh because a run for another date produced it.

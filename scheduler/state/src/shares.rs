@@ -239,6 +239,8 @@ impl State {
             | Command::SetCalendar { tenant, .. }
             | Command::DeleteCalendar { tenant, .. }
             | Command::DeleteVolume { tenant, .. }
+            | Command::SetSemaphore { tenant, .. }
+            | Command::DeleteSemaphore { tenant, .. }
             | Command::RevokeToken { tenant, .. }
             | Command::SetSecret { tenant, .. }
             | Command::DeleteSecret { tenant, .. }
@@ -248,6 +250,7 @@ impl State {
             Command::CancelRun { run, .. } | Command::KillRun { run } => return self.tenant_of_run(*run),
             Command::RetryRun(retry) => return self.tenant_of_run(retry.run),
             Command::MarkTask(mark) => return self.tenant_of_run(mark.run),
+            Command::DecideApproval(decision) => return self.tenant_of_run(decision.run),
             // The other commands concern the cluster. Clients that send them have one rate limit in common.
             _ => return None,
         };

@@ -244,7 +244,7 @@ impl State {
         let latest = self.index.open_tasks_of(step).filter_map(|task| self.tables.tasks.get(task));
         latest
             .filter(|task| task.state == TaskState::Live)
-            .map(|task| self.attempt(task.latest))
+            .filter_map(|task| Some(self.attempt(task.latest_attempt()?)))
             .filter(|attempt| attempt.is_live())
             .map(|attempt| attempt.node)
     }

@@ -128,6 +128,29 @@ impl Cluster {
         }
     }
 
+    /// Starts all ready control tasks and processes the due timers, as the leader does.
+    pub fn start_control_tasks(&mut self) {
+        for _ in 0..10_000 {
+            self.advance_all();
+            let starts = crate::control::starts(&self.state, crate::assignment::date_in_utc);
+            if starts.is_empty() {
+                return;
+            }
+            self.execute(Command::StartControlTasks(starts));
+        }
+        panic!("control tasks are still ready after 10,000 rounds");
+    }
+
+    /// Creates or resizes a semaphore of the default tenant.
+    pub fn set_semaphore(&mut self, name: &str, permits: u32) -> Reply {
+        self.execute(Command::SetSemaphore {
+            tenant: "default".into(),
+            name: name.into(),
+            permits,
+            description: None,
+        })
+    }
+
     /// Rebuilds the state from its tables, as loading a snapshot does.
     pub fn restore(&mut self) {
         let limits = self.state.limits;

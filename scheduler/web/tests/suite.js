@@ -7,5 +7,6 @@ import "./manage.js";
 import "./params.js";
 import "./sso.js";
 import "./lineage.js";
+import "./control.js";
 import "./scale.js";
 import "./failover.js";

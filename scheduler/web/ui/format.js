@@ -58,7 +58,7 @@ const CAUSES = { inputs: "new inputs" };
 /** Returns the label for a run's trigger, such as "schedule" or "after (backfill)". */
 export function runCause({ cause, root_cause }) {
   const root = CAUSES[root_cause] ?? root_cause;
-  return cause === "after" ? `after (${root})` : root;
+  return ["after", "parent"].includes(cause) ? `${cause} (${root})` : root;
 }
 
 export function stepState(step) {
@@ -66,7 +66,7 @@ export function stepState(step) {
   const isPartial = step.state === "open" || step.succeeded > 0;
   if (step.first_failure?.kind === "upstream_failed" && !isPartial) return "upstream_failed";
   if (step.state !== "open") return step.state;
-  return step.live ? "running" : "waiting";
+  return step.live && step.wait?.kind !== "approval" ? "running" : "waiting";
 }
 
 /** Returns the state of a task or attempt, or its result if it has finished. */
@@ -79,7 +79,7 @@ export function nodeState(node) {
 }
 
 const TONES = {
-  good: ["succeeded", "ready", "delivered", "reachable", "live"],
+  good: ["succeeded", "approved", "ready", "delivered", "reachable", "live"],
   busy: ["running", "starting"],
   wait: ["waiting", "cancelling", "stopping", "draining", "paused", "unhealthy", "reconnecting", "tolerated"],
   idle: ["pending", "cancelled", "skipped", "stale", "stopped", "drained", "upstream_failed", "preempted", "unknown"],

@@ -15,6 +15,7 @@ import { Run } from "./pages/run.js";
 import { Runs } from "./pages/runs.js";
 import { Search } from "./pages/search.js";
 import { Secrets } from "./pages/secrets.js";
+import { Semaphores } from "./pages/semaphores.js";
 import { Servers } from "./pages/servers.js";
 import { Tenants } from "./pages/tenants.js";
 import { Tokens } from "./pages/tokens.js";
@@ -36,6 +37,7 @@ export const SECTIONS = [
     isVisible: canViewCluster,
     icon: "M2 2h4v4H2zM10 2h4v4h-4zM2 10h4v4H2zM10 10h4v4h-4z",
   },
+  { name: "semaphores", title: "Semaphores", key: "p", page: Semaphores, icon: "M5 1h6v14H5zM8 4v1M8 8v1M8 11v1" },
   { name: "tenants", title: "Tenants", key: "t", page: Tenants, icon: "M8 2a6 6 0 1 0 .1 0M8 2v6l5 3" },
   { name: "notifications", title: "Notifications", key: "m", page: Notifications, icon: "M2 3h12v10H2zM2 4l6 5 6-5" },
   {

@@ -1,5 +1,6 @@
 import asyncio
 import pickle
+import time
 from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 
@@ -41,6 +42,22 @@ def test_server_side_validation(client: berth.Client) -> None:
         client.validate(job)
     with pytest.warns(berth.SpecWarning, match="E207"):
         client.validate(shell("literal-secret", "true", env={"DB_PASSWORD": "hunter2hunter2"}))
+
+
+def test_approval_and_semaphores(client: berth.Client) -> None:
+    client.set_semaphore("lock", 1)
+    job = berth.Job("gated", semaphores=["lock"])
+    job.add("gate", approval={"message": "Go?"})
+    run = client.start(job)
+    while not client.get(run).view.approvals:
+        time.sleep(0.05)
+    assert [holder.run for view in client.semaphores() for holder in view.holders] == [run]
+    with pytest.raises(berth.Conflict, match="gated"):
+        client.delete_semaphore("lock")
+    client.approve(run, "gate", comment="fine")
+    assert client.outputs(client.wait(run), "gate")["comment"] == ["fine"]
+    with pytest.raises(berth.Invalid, match="already approved"):
+        client.reject(run, "gate")
 
 
 def test_failed_run_reports_reason_and_can_be_retried(client: berth.Client, cluster: Cluster) -> None:

@@ -117,6 +117,7 @@ pub enum ObjectKind {
     Notification,
     Calendar,
     Volume,
+    Semaphore,
     Token,
     Secret,
     /// A task's file.

@@ -50,6 +50,7 @@ mod nodes;
 mod notifications;
 mod operator;
 mod runs;
+mod semaphores;
 mod sso;
 mod tasks;
 mod tenants;
@@ -75,7 +76,7 @@ pub use operator::{AddedMember, RetentionUpdate};
 pub use runs::RunRef;
 pub use runs::follow::{RunResult, RunUpdates};
 pub use runs::watch::{RunWatch, WatchFilter, WatchMessage};
-pub use runs::{Cancel, Retry, RunFilter, TaskFilter};
+pub use runs::{Cancel, Decision, Retry, RunFilter, TaskFilter};
 pub use sso::{SsoRedirect, SsoToken};
 pub use tasks::{AttemptRef, Exec, FileItem, FileOptions, Files, Process, ProcessInput, ProcessOutput};
 

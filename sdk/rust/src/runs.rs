@@ -8,8 +8,8 @@ use berth_proto::convert::job_spec;
 use berth_proto::v1::placement_client::PlacementClient;
 use berth_proto::v1::runs_client::RunsClient;
 use berth_proto::v1::{
-    CancelRunRequest, GetRunRequest, ListRunsRequest, ListTasksRequest, MarkTaskRequest, PlanReply,
-    PlanRequest, RetryRunRequest, RunStatus, RunView, TaskState, TaskView, WhyReply, WhyRequest,
+    ApprovalRequest, CancelRunRequest, GetRunRequest, ListRunsRequest, ListTasksRequest, MarkTaskRequest,
+    PlanReply, PlanRequest, RetryRunRequest, RunStatus, RunView, TaskState, TaskView, WhyReply, WhyRequest,
 };
 use berth_types::job_spec::JobSpec;
 
@@ -70,6 +70,17 @@ pub struct Cancel {
     pub skip_finally: bool,
     /// Kill the running tasks without their grace period. Implies `skip_finally`.
     pub force: bool,
+}
+
+/// The approval that [`Client::approve`] or [`Client::reject`] decides.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Decision {
+    /// The task's name. [`RunView::approvals`] lists the pending approvals.
+    pub task: String,
+    /// The task's index. Required if the step has several tasks.
+    pub index: Option<u32>,
+    /// The reason for the decision, at most 1,000 bytes.
+    pub comment: String,
 }
 
 impl Client {
@@ -204,6 +215,38 @@ impl Client {
         let (task, note) = (task.to_owned(), note.to_owned());
         let request = MarkTaskRequest { run, tenant, idempotency_key: key.wire(), task, succeeded, note };
         Ok(self.write(key, call!(RunsClient::mark_task, request)).await?.run)
+    }
+
+    /// Approves a task, so that its run continues. Returns the run's full ID.
+    ///
+    /// # Errors
+    /// Fails if the task is not waiting for approval, or if the caller lacks the role that it names.
+    pub async fn approve(
+        &self,
+        run: impl Into<RunRef>,
+        decision: Decision,
+        key: impl Into<Option<IdempotencyKey>>,
+    ) -> Result<String, Error> {
+        let key = WriteKey::or_random(key);
+        let (RunRef { run, tenant }, Decision { task, index, comment }) = (run.into(), decision);
+        let request = ApprovalRequest { run, tenant, idempotency_key: key.wire(), task, index, comment };
+        Ok(self.write(key, call!(RunsClient::approve, request)).await?.run)
+    }
+
+    /// Rejects a task, which fails it. Returns the run's full ID.
+    ///
+    /// # Errors
+    /// Fails if the task is not waiting for approval, or if the caller lacks the role that it names.
+    pub async fn reject(
+        &self,
+        run: impl Into<RunRef>,
+        decision: Decision,
+        key: impl Into<Option<IdempotencyKey>>,
+    ) -> Result<String, Error> {
+        let key = WriteKey::or_random(key);
+        let (RunRef { run, tenant }, Decision { task, index, comment }) = (run.into(), decision);
+        let request = ApprovalRequest { run, tenant, idempotency_key: key.wire(), task, index, comment };
+        Ok(self.write(key, call!(RunsClient::reject, request)).await?.run)
     }
 
     /// Explains why a run's tasks (or one task) are waiting, and reports any preemptions.

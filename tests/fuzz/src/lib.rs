@@ -10,11 +10,12 @@ pub mod message;
 use std::env;
 
 /// Job specs that together use every field.
-pub const SPECS: [&str; 4] = [
+pub const SPECS: [&str; 5] = [
     include_str!("../corpus/graph.yaml"),
     include_str!("../corpus/programs.yaml"),
     include_str!("../corpus/producer.yaml"),
     include_str!("../corpus/consumer.yaml"),
+    include_str!("../corpus/control.yaml"),
 ];
 
 /// `BERTH_TEST_SIZE=long` runs this many times as many cases.

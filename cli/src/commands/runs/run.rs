@@ -1,5 +1,6 @@
-//! `berth run list | show | wait | cancel | retry | mark | files`
+//! `berth run list | show | wait | cancel | retry | mark | approve | reject | files`
 
+mod approval;
 mod control;
 mod failures;
 mod files;
@@ -58,6 +59,10 @@ pub(crate) enum Run {
     Retry(control::Retry),
     /// Mark a task of a finished run as succeeded or failed, and resume its downstream tasks
     Mark(control::Mark),
+    /// Approve a task that is waiting for approval
+    Approve(approval::Decide),
+    /// Reject a task that is waiting for approval, which fails it
+    Reject(approval::Decide),
     /// List, print and download the files of a task or run
     #[command(subcommand)]
     Files(files::Files),
@@ -98,6 +103,8 @@ impl Run {
             Run::Cancel(cancel) => Box::pin(cancel.run(session, &client)).await,
             Run::Retry(retry) => Box::pin(retry.run(session, &client)).await,
             Run::Mark(mark) => Box::pin(mark.run(session, &client)).await,
+            Run::Approve(decide) => Box::pin(decide.run(session, &client, true)).await,
+            Run::Reject(decide) => Box::pin(decide.run(session, &client, false)).await,
             Run::Files(files) => Box::pin(files.run(session, &client)).await,
         }
     }

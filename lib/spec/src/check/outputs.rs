@@ -109,6 +109,14 @@ impl TaskFields {
                 sql.value.0.statements.iter().map(|statement| (statement, sql.span, sql.path.as_str())),
             );
         }
+        if let Some(message) = self.approval.value().and_then(|approval| approval.message.valid()) {
+            found.push((&message.value.0, message.span, message.path.as_str()));
+        }
+        for (_, value) in
+            self.job.value().and_then(|job| job.params.value()).into_iter().flat_map(|params| &params.0)
+        {
+            found.push((&value.value.0, value.span, value.path.as_str()));
+        }
         for (_, value) in self.env.value().into_iter().flat_map(|env| &env.0) {
             found.push((&value.value.0, value.span, value.path.as_str()));
         }

@@ -174,12 +174,14 @@ fn check_executor(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
         present(&fields.wait, "wait"),
         present(&fields.remote, "remote"),
         present(&fields.sql, "sql"),
+        present(&fields.approval, "approval"),
+        present(&fields.job, "job"),
         present(&fields.fake, "fake"),
     ]
     .into_iter()
     .flatten()
     .collect();
-    let names = list(["exec", "docker", "transfer", "wait", "remote", "sql", "fake"]);
+    let names = list(["exec", "docker", "transfer", "wait", "remote", "sql", "approval", "job", "fake"]);
     if given.is_empty() && !fields.incomplete {
         let span = fields.name.valid().map_or(task.span, |name| name.span);
         let message = format!("{} has no executor", describe_task(fields));

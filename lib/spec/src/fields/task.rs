@@ -2,13 +2,14 @@
 
 use berth_types::job_spec::StopOptions;
 
-use super::{DockerFields, ExecFields, FakeFields, RightsFields, Timeout};
+use super::{ApprovalFields, ChildJobFields, DockerFields, ExecFields, FakeFields, RightsFields, Timeout};
 use crate::reader::Spanned;
 use crate::reader::object::object;
 use crate::shape::amount::{Amount, Cpu, Memory};
 use crate::shape::builtin::{RemoteShape, SqlShape, TransferShape, WaitShape};
 use crate::shape::collection::OneOrMore;
 use crate::shape::connections::Connections;
+use crate::shape::control::Semaphores;
 use crate::shape::data::{InputShape, OutputShape};
 use crate::shape::duration::DisconnectTimeout;
 use crate::shape::flow::{AllowFailureShape, Members, PredicateText};
@@ -61,6 +62,9 @@ object! {
         /// for a retry does not count. No limit by default. Requires `count`, and cannot be used with `gang`.
         optional max_parallel: integer!(ARRAY_SIZE), aka "concurrency", aka "max_concurrency", aka "throttle",
             aka "max_active_tis_per_dagrun";
+        /// Semaphores that each attempt holds while it runs: `[db]`, or `{ db: 2 }` for several permits. They apply
+        /// across all jobs of the tenant, like Airflow's pools. Create them with `berth semaphore set`.
+        optional semaphores: Semaphores, aka "pool", aka "pool_slots", aka "synchronization", aka "mutex", aka "lock";
         /// Runs a command on the node, in a sandbox.
         executor exec: ExecFields, aka "command", aka "cmd", aka "run", aka "script", aka "shell", aka "process";
         /// Runs a Docker container.
@@ -75,6 +79,10 @@ object! {
         executor remote: RemoteShape, aka "http_job", aka "submit", aka "external";
         /// Runs SQL statements on a PostgreSQL or MySQL connection, in one transaction by default.
         executor sql: SqlShape, aka "query", aka "postgres", aka "mysql";
+        /// Waits until a user approves or rejects the task. It runs on no node and holds no resources.
+        executor approval: ApprovalFields, aka "suspend", aka "manual", aka "approve", aka "gate";
+        /// Runs another job of the tenant and waits for it. The task runs on no node and holds no resources.
+        executor job: ChildJobFields, aka "trigger_dag_id", aka "templateref", aka "workflow", aka "uses";
         /// Simulates work, for testing. Runs only on nodes that enable this executor.
         executor fake: FakeFields;
         /// Makes this entry a group of tasks, which `after` can refer to by its name. A group can set `after`,

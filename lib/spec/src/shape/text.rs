@@ -3,9 +3,10 @@
 use std::convert::identity;
 
 use berth_types::job_spec::{
-    Dst, JoinPolicy, Missed, Network, NotificationTrigger, Overlap, ParamKind, Remote, StopScope, StopSignal,
-    Trigger, UpstreamResult,
+    Approval, ApprovalTimeout, Dst, JoinPolicy, Missed, Network, NotificationTrigger, Overlap, ParamKind,
+    Remote, StopScope, StopSignal, Trigger, UpstreamResult,
 };
+use berth_types::model::Role;
 use berth_types::name::{NAME_MAX, NameKind};
 use berth_types::time::business::Roll;
 use berth_types::time::window::Size;
@@ -125,6 +126,8 @@ word!(StopScopeWord(StopScope), StopScope::ALL, StopScope::as_str);
 word!(DistinctWord(&'static str), ["node"], identity);
 word!(RemoteKindWord(&'static str), Remote::KINDS, identity);
 word!(OnTimeoutWord(&'static str), ["fail", "run", "skip"], identity);
+word!(ApproverWord(Role), Approval::ROLES, Role::as_str);
+word!(ApprovalTimeoutWord(ApprovalTimeout), ApprovalTimeout::ALL, ApprovalTimeout::as_str);
 
 word!(OverwriteWord(&'static str), ["changed", "never"], identity);
 word!(VerifyWord(&'static str), ["listed", "read_back", "none"], identity);

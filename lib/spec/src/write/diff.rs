@@ -113,6 +113,11 @@ pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
             after.depends_on_past.to_string(),
         ),
         Change::between("max_active_runs", max_active_runs(before), max_active_runs(after)),
+        Change::between(
+            "semaphores",
+            super::semaphores(&before.semaphores),
+            super::semaphores(&after.semaphores),
+        ),
         Change::between("notify", notify(before.notify.as_deref()), notify(after.notify.as_deref())),
         Change::between("deadline", deadline(before), deadline(after)),
         Change::between("timeout", duration(before.timeout), duration(after.timeout)),

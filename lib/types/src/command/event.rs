@@ -39,6 +39,8 @@ pub enum StateEvent {
     /// A step's tasks became eligible for placement.
     StepOpened(StepHandle),
     StepEnded(StepHandle),
+    /// A control task of the step started or finished.
+    StepUpdated(StepHandle),
     /// A task was requeued for placement.
     TaskReady(TaskHandle),
     /// A task will be retried at `until`.
@@ -80,6 +82,8 @@ pub enum StateEvent {
     NodeRemoved(NodeHandle),
     /// A pool was created, updated or deleted.
     PoolApplied,
+    /// A semaphore was created, updated or deleted.
+    SemaphoreChanged,
     /// A volume on this node was deleted.
     VolumeRemoved(NodeHandle),
     /// The steps and tasks of a run were replaced by its summary.

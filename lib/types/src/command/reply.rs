@@ -160,6 +160,8 @@ pub enum Rejection {
     InUse(String),
     #[error("token `{0}` not found")]
     UnknownToken(String),
+    #[error("semaphore `{0}` not found")]
+    UnknownSemaphore(String),
     #[error("secret `{0}` not found")]
     UnknownSecret(String),
 }
@@ -199,5 +201,6 @@ canonical!(enum Rejection {
     61: InUse(what),
     70: UnknownToken(name),
     71: UnknownSecret(name),
+    140: UnknownSemaphore(name),
     150: UnknownCalendar { 1: tenant, 2: name },
 });

@@ -379,6 +379,7 @@ impl JobSpec {
             deadline: None,
             upload: None,
             // Each run continues from the checkpoint of the previous one.
+            semaphores: [].into(),
             max_active_runs: events.queue.as_ref().map(|_| 1),
         })
     }

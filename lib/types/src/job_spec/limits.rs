@@ -75,6 +75,8 @@ pub const AMOUNT_MILLI: Bounds = Bounds::number(1, 1_000_000_000 * 1000);
 // Tasks.
 /// The size of an array, and its `max_parallel`.
 pub const ARRAY_SIZE: Bounds = Bounds::number(1, COUNT_MAX as u64);
+/// The permits that a task or a run acquires from one semaphore.
+pub const PERMITS: Bounds = Bounds::number(1, 1_000_000);
 /// Processes and threads. The minimum leaves room for the sandbox's own.
 pub const PROCESSES: Bounds = Bounds::number(8, 1_000_000);
 pub const STOP_GRACE: Bounds = Bounds::duration(0, HOUR);

@@ -43,12 +43,14 @@ pub enum NotificationTrigger {
     Rebuilt,
     /// A repair of the job succeeded, failed or was cancelled.
     RepairEnded,
+    /// A task is waiting for approval.
+    ApprovalRequested,
 }
 
-canonical!(enum NotificationTrigger { 1: Failed, 2: Recovered, 3: Late, 4: NeverStarted, 5: Succeeded, 6: Stale, 7: Rebuilt, 8: RepairEnded, 170: EveryFailure, 171: Resolved });
+canonical!(enum NotificationTrigger { 1: Failed, 2: Recovered, 3: Late, 4: NeverStarted, 5: Succeeded, 6: Stale, 7: Rebuilt, 8: RepairEnded, 140: ApprovalRequested, 170: EveryFailure, 171: Resolved });
 
 impl NotificationTrigger {
-    pub const ALL: [NotificationTrigger; 10] = [
+    pub const ALL: [NotificationTrigger; 11] = [
         NotificationTrigger::Failed,
         NotificationTrigger::EveryFailure,
         NotificationTrigger::Recovered,
@@ -59,6 +61,7 @@ impl NotificationTrigger {
         NotificationTrigger::Stale,
         NotificationTrigger::Rebuilt,
         NotificationTrigger::RepairEnded,
+        NotificationTrigger::ApprovalRequested,
     ];
 
     /// Returns the name used in specs and notifications.
@@ -74,6 +77,7 @@ impl NotificationTrigger {
             NotificationTrigger::Stale => "stale",
             NotificationTrigger::Rebuilt => "rebuilt",
             NotificationTrigger::RepairEnded => "repair_ended",
+            NotificationTrigger::ApprovalRequested => "approval_requested",
         }
     }
 }

@@ -186,6 +186,11 @@ pub const GANG_MAX: u32 = 1_000;
 pub const GANG_TIMEOUT: Millis = Millis::from_secs(3600);
 /// The maximum number of attribute values in [`Spread::shares`].
 pub const SHARES_MAX: usize = 100;
+/// The maximum number of semaphores that a task or a run acquires.
+pub const SEMAPHORES_MAX: usize = 8;
+
+/// Numbers of permits, by semaphore name.
+pub type Permits = BTreeMap<String, u32>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PlacementOptions {
@@ -195,9 +200,11 @@ pub struct PlacementOptions {
     pub spread: Option<Spread>,
     /// The maximum number of the array's tasks that have a live attempt at the same time. At least 1.
     pub max_parallel: Option<u32>,
+    /// The permits that each live attempt holds.
+    pub semaphores: Permits,
 }
 
-canonical!(PlacementOptions { 1: gang, 2: spread, 3: max_parallel });
+canonical!(PlacementOptions { 1: gang, 2: spread, 3: max_parallel, 4: semaphores });
 
 impl PlacementOptions {
     /// Returns an error message if a task of this kind cannot set `max_parallel`.

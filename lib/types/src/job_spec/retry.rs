@@ -87,7 +87,8 @@ impl FailureKind {
     fn includes(self, reason: &EndReason) -> bool {
         match (self, reason) {
             (FailureKind::Exit(code), EndReason::FailedExit(ended)) => code == *ended,
-            (FailureKind::Signal, EndReason::FailedSignal(_)) => true,
+            (FailureKind::Signal, EndReason::FailedSignal(_))
+            | (FailureKind::Failed, EndReason::ChildFailed(_)) => true,
             (FailureKind::Exit(_) | FailureKind::Signal, _) => false,
             _ => self.as_str() == reason.as_str(),
         }

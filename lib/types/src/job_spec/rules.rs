@@ -4,6 +4,7 @@
 //! reports many of them earlier, with the line and a suggestion, but a rule that is missing here is not enforced.
 //! Rules that need the cluster's state or the time zone database are in the server's admission checks.
 
+mod control;
 mod flow;
 mod graph;
 mod program;
@@ -18,8 +19,8 @@ use super::template::{Template, Variable};
 use super::upload::is_name_of;
 use super::{
     AFTER_MAX, CHANNELS_MAX, Data, Events, JobKind, JobSpec, JoinPolicy, Metadata, NotificationTrigger,
-    Notify, PARAM_BYTES_MAX, PARAMS_MAX, PATTERN_BYTES_MAX, PATTERNS_MAX, Param, ParamKind, Pattern,
-    Schedule, TASKS_MAX, UpstreamJobs, UpstreamResult,
+    Notify, PARAM_BYTES_MAX, PARAMS_MAX, PATTERN_BYTES_MAX, PATTERNS_MAX, Param, ParamKind, Pattern, Permits,
+    SEMAPHORES_MAX, Schedule, TASKS_MAX, TaskSpec, UpstreamJobs, UpstreamResult,
 };
 use crate::name::{NAME_MAX, NameKind};
 use crate::time::Millis;
@@ -85,6 +86,7 @@ impl JobSpec {
             depends_on_past,
             timeout,
             queue_timeout,
+            semaphores,
             cleanup_timeout,
             data,
             events,
@@ -101,6 +103,7 @@ impl JobSpec {
         in_range("max_active_runs", *max_active_runs, limits::ACTIVE_RUNS)?;
         duration("timeout", *timeout, limits::TIMEOUT)?;
         duration("queue_timeout", *queue_timeout, limits::TIMEOUT)?;
+        check_permits(semaphores)?;
         duration("cleanup_timeout", *cleanup_timeout, limits::TIMEOUT)?;
         duration("deadline", deadline.map(|deadline| deadline.after), limits::TIMEOUT)?;
         let is_own_upload = upload.as_ref().is_none_or(|upload| is_name_of(tenant, upload));
@@ -122,7 +125,9 @@ impl JobSpec {
         ensure("tasks", !tasks.is_empty(), "must not be empty")?;
         at_most("tasks", tasks.len(), TASKS_MAX)?;
         for (position, task) in tasks.iter().enumerate() {
-            task::check(task, params).map_err(|violation| Violation { task: Some(position), ..violation })?;
+            task::check(task, params)
+                .and_then(|()| check_self_deadlock(self, task))
+                .map_err(|violation| Violation { task: Some(position), ..violation })?;
         }
         graph::check(tasks)?;
 
@@ -155,6 +160,24 @@ fn check_metadata(Metadata { description, owner, labels }: &Metadata) -> Checked
         "labels",
         invalid.map(|text| format!("invalid key or value `{text:.64}`: expected {LABEL_RULE}")),
     )
+}
+
+fn check_permits(permits: &Permits) -> Checked {
+    at_most("semaphores", permits.len(), SEMAPHORES_MAX)?;
+    permits.iter().try_for_each(|(name, count)| {
+        valid_name("semaphores", name, NameKind::Object)?;
+        in_range(format_args!("semaphores.{name}"), Some(*count), limits::PERMITS)
+    })
+}
+
+/// Rejects a task that could wait for its own run.
+fn check_self_deadlock(job: &JobSpec, task: &TaskSpec) -> Checked {
+    let held = task.placement.semaphores.keys().find(|name| job.semaphores.contains_key(*name));
+    no_error(
+        "semaphores",
+        held.map(|name| format!("the run already holds `{name}`; remove it from the task or from the job")),
+    )?;
+    ensure("job.name", task.child_job().is_none_or(|child| child.name != job.name), "a job cannot run itself")
 }
 
 fn check_schedule(Schedule { when, overlap: _, catch_up, jitter, count }: &Schedule) -> Checked {

@@ -22,6 +22,11 @@ pub struct RuntimeOptions {
 
 canonical!(RuntimeOptions { 1: timeout, 2: stop_grace, 3: network, 4: stop });
 
+impl RuntimeOptions {
+    /// The `stop_grace` of a task that does not set it.
+    pub const STOP_GRACE: Millis = Millis::from_secs(10);
+}
+
 /// How a task is asked to stop, whatever the reason for the stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct StopOptions {

@@ -54,6 +54,8 @@ pub enum NotificationEvent {
     NeverStarted { run: Option<RunId>, logical_date: Timestamp, due: Timestamp, skipped: Option<SkipReason> },
     /// A run succeeded, as did the previous one.
     Succeeded { run: RunId },
+    /// A task is waiting for approval. `index` is set if it belongs to an array.
+    ApprovalRequested { run: RunId, task: String, index: Option<u32>, message: String },
     /// Time windows of the job's dataset changed state, for example by becoming stale.
     Data(Arc<DatasetEvent>),
     /// A test of the channel, requested by `by`.
@@ -68,6 +70,7 @@ canonical!(enum NotificationEvent {
     5: Succeeded { 1: run },
     10: Test { 1: by },
     40: Data(windows),
+    140: ApprovalRequested { 1: run, 2: task, 3: index, 4: message },
     170: Resolved { 1: run },
 });
 
@@ -95,6 +98,7 @@ impl NotificationEvent {
             NotificationEvent::Recovered { .. } => Some(NotificationTrigger::Recovered),
             NotificationEvent::Resolved { .. } => Some(NotificationTrigger::Resolved),
             NotificationEvent::Late { .. } => Some(NotificationTrigger::Late),
+            NotificationEvent::ApprovalRequested { .. } => Some(NotificationTrigger::ApprovalRequested),
             NotificationEvent::NeverStarted { .. } => Some(NotificationTrigger::NeverStarted),
             NotificationEvent::Succeeded { .. } => Some(NotificationTrigger::Succeeded),
             NotificationEvent::Data(event) => Some(event.trigger),
@@ -119,6 +123,7 @@ impl NotificationEvent {
             | NotificationEvent::Recovered { run, .. }
             | NotificationEvent::Resolved { run }
             | NotificationEvent::Late { run, .. }
+            | NotificationEvent::ApprovalRequested { run, .. }
             | NotificationEvent::Succeeded { run } => Some(*run),
             NotificationEvent::NeverStarted { run, .. } => *run,
             NotificationEvent::Data(_) | NotificationEvent::Test { .. } => None,

@@ -39,7 +39,7 @@ pub struct Run {
     pub files: Option<FileLocation>,
     /// The total size of the outputs of the run's tasks.
     pub output_bytes: u32,
-    /// The sum of [`crate::model::Outputs::memory`] over the run's tasks.
+    /// The sum of [`crate::model::Outputs::memory`] over the run's tasks, plus the memory of its control attempts.
     pub output_memory: u64,
     /// Explicit parameter values. `None` if all parameters use their defaults.
     pub params: Option<Arc<Values>>,
@@ -143,6 +143,11 @@ pub enum RunCause {
     },
     /// An upstream run finished. The run inherits that run's root cause.
     After(RootCause),
+    /// A `job` task of the parent run `run` requested the run, which inherits its root cause.
+    Parent {
+        run: RunId,
+        root: RootCause,
+    },
     /// `id` identifies the batch, and `round` distinguishes repeated runs for the same logical date.
     Backfill {
         id: u64,
@@ -170,6 +175,7 @@ canonical!(enum RunCause {
     40: Inputs { 1: at },
     41: Repair { 1: id, 2: at },
     42: TriggerEvents { 1: at },
+    140: Parent { 1: run, 2: root },
 });
 
 impl RunCause {
@@ -177,12 +183,21 @@ impl RunCause {
         match self {
             RunCause::Manual(_) => RootCause::Manual,
             RunCause::Schedule { .. } => RootCause::Schedule,
-            RunCause::After(root) => root,
+            RunCause::After(root) | RunCause::Parent { root, .. } => root,
             RunCause::Backfill { .. } => RootCause::Backfill,
             RunCause::Inputs { .. } => RootCause::Inputs,
             RunCause::Repair { .. } => RootCause::Repair,
             RunCause::TriggerEvents { .. } => RootCause::TriggerEvents,
         }
+    }
+
+    pub fn parent(self) -> Option<RunId> {
+        if let RunCause::Parent { run, .. } = self { Some(run) } else { None }
+    }
+
+    /// Returns true if a user or a parent run asked for this very run, and chose its parameters.
+    pub fn is_explicit(self) -> bool {
+        matches!(self, RunCause::Manual(_) | RunCause::Parent { .. })
     }
 
     /// Returns the ID of the batch that requested the run directly.
@@ -192,6 +207,7 @@ impl RunCause {
             RunCause::Manual(_)
             | RunCause::Schedule { .. }
             | RunCause::After(_)
+            | RunCause::Parent { .. }
             | RunCause::Inputs { .. }
             | RunCause::TriggerEvents { .. } => None,
         }
@@ -264,7 +280,7 @@ canonical!(enum RunState { 1: Active, 2: Cancelling { 1: by, 2: timed_out, 3: ru
 /// The kind of change after which a waiting run is considered for admission again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RunWait {
-    /// Other runs of the job must finish, because it is at a concurrency limit.
+    /// Other runs of the job must finish, because it is at a concurrency limit, or permits must be released.
     Queued,
     /// The run's jitter delay ends at this time.
     Until(Timestamp),

@@ -44,8 +44,8 @@ canonical!(Task {
 });
 
 impl Task {
-    /// Handles count up from zero and never reach this one.
-    const NO_ATTEMPT: AttemptHandle = AttemptHandle(u64::MAX);
+    /// The `latest` of a task that was never placed, such as a control task. Handles never reach this value.
+    pub const NO_ATTEMPT: AttemptHandle = AttemptHandle(u64::MAX);
 
     /// Creates the record of a task that has not been placed.
     pub fn new(step: StepHandle, index: u32, state: TaskState) -> Task {

@@ -41,6 +41,8 @@ pub enum Timer {
     Timeout(RunHandle),
     /// A run has reached its `queue_timeout`.
     QueueTimeout(RunHandle),
+    /// A control task has reached its `timeout`.
+    ControlTimeout(TaskHandle),
     /// Fails a gang-scheduled step that is still waiting for capacity. Does nothing if the step's attempt
     /// count or its run's retry count has changed since the timer was set.
     GangTimeout { step: StepHandle, attempts: u32, retried: u32 },
@@ -82,4 +84,5 @@ canonical!(enum Timer {
     45: Postponed(work),
     50: ExpireDetails,
     51: CompactArray { 1: step, 2: from },
+    140: ControlTimeout(task),
 });

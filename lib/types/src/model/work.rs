@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::encoding::canonical::canonical;
-use crate::id::{DatasetHandle, JobHandle, RunHandle, RunId, StepHandle, TenantHandle};
+use crate::id::{DatasetHandle, JobHandle, RunHandle, RunId, StepHandle, TaskHandle, TenantHandle};
 use crate::model::{RevisionId, RootCause, Window};
 use crate::time::Timestamp;
 
@@ -20,6 +20,8 @@ pub enum WorkItem {
     Release { step: StepHandle, from: u32, until: u32 },
     /// Cancels those of a job's runs in `from..until` to which `cause` applies.
     CancelRuns { job: JobHandle, from: RunHandle, until: RunHandle, cause: CancelCause },
+    /// Passes a child run's result on to its `job` task, or the task's stop request on to the child run.
+    SyncChild(TaskHandle),
     /// Skips a logical date in the downstream jobs of a job that had no run for it.
     SkipDownstream { logical_date: Timestamp, job: JobHandle },
     /// Creates a run that an upstream run's result has triggered.
@@ -47,6 +49,8 @@ pub enum WorkItem {
     Check(Window),
     /// Decides again whether a waiting run may start.
     Admit(RunHandle),
+    /// Offers a semaphore's free permits to the runs that are queued for it, from the queue rank and run in `from`.
+    OfferPermits { tenant: TenantHandle, semaphore: Arc<String>, from: (u8, RunHandle) },
     /// Starts the next of a job's queued runs, if the job's concurrency limits allow it.
     Dispatch(JobHandle),
     /// Requests a batch's next run, or finishes the batch.
@@ -76,6 +80,8 @@ canonical!(enum WorkItem {
     16: Recheck { 1: from, 2: until },
     17: WakeRuns { 1: job, 2: date, 3: from, 4: until },
     130: Release { 1: step, 2: from, 3: until },
+    140: SyncChild(task),
+    141: OfferPermits { 1: tenant, 2: semaphore, 3: from },
     150: Reschedule { 1: tenant, 2: calendar, 3: from },
 });
 

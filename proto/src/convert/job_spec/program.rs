@@ -2,13 +2,14 @@
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    Condition, ConditionKind, Container, FakeProgram, Port, ProgramSpec, Remote, Sql, TaskSpec, Transfer,
-    Wait,
+    Approval, ApprovalTimeout, ChildJob, Condition, ConditionKind, Container, Control, FakeProgram, Port,
+    ProgramSpec, Remote, Sql, TaskSpec, Transfer, Wait,
 };
+use berth_types::model::Role;
 use berth_types::time::Millis;
 
 use super::parse_template;
-use crate::convert::field::{convert_each, narrow};
+use crate::convert::field::{convert_each, narrow, parse_keyword};
 use crate::convert::{Error, ErrorKind};
 use crate::v1;
 
@@ -45,6 +46,23 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
             statements: templates(sql.statements, "sql.statements")?,
             transaction: !sql.autocommit,
         }),
+        v1::task_spec::Program::Approval(approval) => ProgramSpec::Control(Control::Approval(Approval {
+            message: parse_template(&approval.message, "approval.message")?,
+            role: parse_keyword(&approval.role, &Approval::ROLES, Role::as_str, "approval.role")?
+                .unwrap_or(Role::Submitter),
+            on_timeout: parse_keyword(
+                &approval.on_timeout,
+                &ApprovalTimeout::ALL,
+                ApprovalTimeout::as_str,
+                "approval.on_timeout",
+            )?
+            .unwrap_or_default(),
+        })),
+        v1::task_spec::Program::Job(job) => ProgramSpec::Control(Control::Job(ChildJob {
+            name: job.name,
+            params: settings_from_proto(job.params, "job.params")?,
+            outputs_from: job.outputs_from,
+        })),
         v1::task_spec::Program::Remote(remote) => {
             ProgramSpec::Remote(Remote { settings: settings_from_proto(remote.settings, "remote.settings")? })
         }
@@ -139,6 +157,18 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
             connection: sql.connection.clone(),
             statements: to_strings(&sql.statements),
             autocommit: !sql.transaction,
+        }),
+        ProgramSpec::Control(Control::Approval(approval)) => {
+            v1::task_spec::Program::Approval(v1::ApprovalProgram {
+                message: approval.message.to_string(),
+                role: approval.role.as_str().to_owned(),
+                on_timeout: approval.on_timeout.as_str().to_owned(),
+            })
+        }
+        ProgramSpec::Control(Control::Job(job)) => v1::task_spec::Program::Job(v1::JobProgram {
+            name: job.name.clone(),
+            params: settings_to_proto(&job.params),
+            outputs_from: job.outputs_from.clone(),
         }),
         ProgramSpec::Wait(wait) => {
             let setting =

@@ -25,6 +25,8 @@ pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
         | v1::task_spec::Program::Transfer(_)
         | v1::task_spec::Program::Wait(_)
         | v1::task_spec::Program::Sql(_)
+        | v1::task_spec::Program::Approval(_)
+        | v1::task_spec::Program::Job(_)
         | v1::task_spec::Program::Remote(_) => Container::default(),
     };
     Ok(TaskSpec {
@@ -73,6 +75,7 @@ pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
             gang: task.gang_timeout_ms.map(Millis),
             spread: task.spread.map(spread_from_proto).transpose()?,
             max_parallel: task.max_parallel,
+            semaphores: task.semaphores,
         },
     })
 }
@@ -147,6 +150,7 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         gang_timeout_ms: task.placement.gang.map(|duration| duration.0),
         spread: task.placement.spread.clone().map(|Spread { over, shares }| v1::Spread { over, shares }),
         max_parallel: task.placement.max_parallel,
+        semaphores: task.placement.semaphores.clone(),
         cpu_max_milli: task.cpu_max,
         disk_max_bytes: task.disk_max,
         processes: task.processes,

@@ -26,7 +26,7 @@ pub struct Explanation {
 
 /// Explains a step, or returns `None` if it is not waiting for placement.
 pub fn explain_step(state: &State, handle: StepHandle) -> Option<Explanation> {
-    let key = state.queue_key(handle)?;
+    let key = state.queue_key(handle).filter(|_| state.permit_wait_reason(state.step(handle)).is_none())?;
     let (step, reserved, quotas) =
         (state.step(handle), ReservedCapacity::for_step(state, handle), &state.index().quotas);
     let ahead = state.queue_of(key.tenant).take_while(|other| **other < key);

@@ -57,7 +57,7 @@ fn no_node(state: &State, task: &TaskSpec) -> Option<Obstacle> {
     if state.tables().nodes.is_empty() {
         return None;
     }
-    let executor = task.executor();
+    let executor = task.executor()?;
     if !size::any_node(state, |facts| facts.executors.contains_key(&executor)) {
         return Some(Obstacle::Executor(executor));
     }

@@ -5,6 +5,7 @@ mod capacity;
 pub(super) mod demand;
 pub(super) mod hosts;
 pub(super) mod node_set;
+mod permits;
 mod spread;
 
 use std::collections::BTreeMap;
@@ -19,6 +20,7 @@ use berth_types::time::Millis;
 use demand::{Affinity, Demand, Group};
 use hosts::{Hosts, Requirement};
 use node_set::{NodeSet, Slot};
+use permits::FreePermits;
 use spread::Spreader;
 
 /// The cluster as it would be after the decisions made so far in this pass.
@@ -27,6 +29,7 @@ pub(super) struct ClusterModel<'a> {
     pub(super) demand: &'a Demand,
     pub(super) hosts: &'a mut Hosts,
     pub(super) quotas: QuotaTree,
+    pub(super) permits: FreePermits<'a>,
     /// Steps that were considered ahead of their queue position because they have a reservation.
     pub(super) served_early: BTreeMap<StepHandle, PendingStep<'a>>,
     /// The sum of all used and free resources in the cluster. It is needed to enforce lending limits.
@@ -115,6 +118,7 @@ impl<'a> ClusterModel<'a> {
             demand,
             hosts,
             quotas,
+            permits: FreePermits::new(state),
             served_early: BTreeMap::new(),
             cluster,
             pins: BTreeMap::new(),
@@ -134,12 +138,13 @@ impl<'a> ClusterModel<'a> {
         self.served_early.remove(&handle).unwrap_or_else(|| PendingStep::new(self.state, handle, group))
     }
 
-    /// Returns the step's pending tasks, or `None` if the step is no longer pending. Such a step may still be
-    /// in `demand`, because no event is emitted when a timeout ends tasks that were never placed.
+    /// Returns the step's pending tasks, or `None` if the step lacks permits or is no longer pending. It may then
+    /// still be in `demand`, because no event is emitted when a timeout ends tasks that were never placed.
     pub(super) fn try_pending(&mut self, handle: StepHandle) -> Option<PendingStep<'a>> {
         self.state.queue_key(handle)?;
-        Some(self.pending(handle, self.demand.group_of(handle)?))
-            .filter(|pending| pending.remaining >= pending.group.gang_size)
+        Some(self.pending(handle, self.demand.group_of(handle)?)).filter(|pending| {
+            pending.remaining >= pending.group.gang_size && self.permits.allows(pending.group)
+        })
     }
 
     /// Returns the first limit that the next task or gang would exceed.
@@ -252,9 +257,10 @@ impl<'a> ClusterModel<'a> {
         }
     }
 
-    /// Charges `tasks` tasks to the tenant's quota.
+    /// Charges `tasks` tasks to the tenant's quota and semaphores.
     pub(super) fn charge(&mut self, pending: &PendingStep<'_>, tasks: u32) {
         self.quotas.allocate(pending.group.tenant, pending.group.claim(), tasks);
+        self.permits.acquire(pending.group, tasks);
     }
 }
 

@@ -41,7 +41,14 @@ pub(super) fn serve_all<'a>(
         let cursor = &mut cursors[at].1;
         let (position, pending) = cursor.first.as_mut().expect("a queued tenant has a pending task");
         let mut granted = 0;
-        match serve(model, *position, pending) {
+        // A task that lacks permits is not demand for nodes, so it must not reserve or preempt anything.
+        let result = if model.permits.allows(pending.group) {
+            serve(model, *position, pending)
+        } else {
+            model.permits.keep_for(pending.group);
+            ServeResult::Blocked
+        };
+        match result {
             ServeResult::Stop => return,
             ServeResult::Blocked if model.is_narrowed(pending) => cursor.skip_step(model),
             ServeResult::Blocked => cursor.skip_group(model),

@@ -77,7 +77,12 @@ impl<'a> Pass<'a> {
             if reservation.kind == ReservationKind::Preempts {
                 nodes.iter().for_each(|node| model.hosts.release(*node, pending.request));
             }
-            let mut tasks = reservation.tasks(pending.group.gang_size).min(pending.remaining);
+            // An earlier reservation may have taken the permits.
+            if !model.permits.allows(pending.group) {
+                continue;
+            }
+            let allowed = model.permits.tasks_allowed(pending.group).min(pending.remaining);
+            let mut tasks = reservation.tasks(pending.group.gang_size).min(allowed);
             while tasks > 0 && matches!(self.serve(model, &mut pending, &nodes), ServeResult::Assigned) {
                 tasks = tasks.saturating_sub(pending.group.gang_size);
                 if !nodes.is_empty() {

@@ -73,6 +73,8 @@ impl Planner {
                 StateEvent::RunCreated { .. }
                 | StateEvent::RunRetried { .. }
                 | StateEvent::RunUpdated(_)
+                | StateEvent::StepUpdated(_)
+                | StateEvent::SemaphoreChanged
                 | StateEvent::TenantApplied(_)
                 | StateEvent::JobApplied { .. }
                 | StateEvent::JobStopped(_)

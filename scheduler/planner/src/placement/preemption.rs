@@ -75,7 +75,10 @@ impl PreemptionPass {
         }
         let mut to_renew = Vec::new();
         for (step, reservation) in model.state.reservations() {
-            let Some(mut pending) = model.try_pending(step) else { continue };
+            let Some(mut pending) = model.try_pending(step) else {
+                self.set(step, None);
+                continue;
+            };
             match reservation.kind {
                 ReservationKind::Preempts if reassign(model, &mut pending, reservation) => {
                     drop(model.served_early.insert(step, pending))
@@ -202,7 +205,7 @@ impl PreemptionPass {
 /// the tasks no longer fit there.
 fn reassign(model: &mut ClusterModel<'_>, pending: &mut PendingStep<'_>, reservation: &Reservation) -> bool {
     let tasks = reservation.tasks(pending.group.gang_size);
-    let fits = tasks <= pending.remaining
+    let fits = tasks <= pending.remaining.min(model.permits.tasks_allowed(pending.group))
         && tasks as usize == reservation.nodes.len()
         && model.quota(pending.group.tenant).excess(pending.group.claim(), tasks).is_none()
         && reservation.nodes.iter().all(|node| {

@@ -8,6 +8,7 @@ mod planner;
 mod preemption;
 mod quota;
 mod random;
+mod semaphores;
 mod week;
 
 use berth_state::State;

@@ -23,6 +23,7 @@ pub(in crate::api) fn run_event(
         StateEvent::RunCompacted { id, .. } => (Kind::RunCompacted, Subject::Summary(id)),
         StateEvent::StepOpened(step) => (Kind::StepOpened, Subject::Step(step)),
         StateEvent::StepEnded(step) => (Kind::StepEnded, Subject::Step(step)),
+        StateEvent::StepUpdated(step) => (Kind::StepUpdated, Subject::Step(step)),
         StateEvent::TaskReady(task) => (Kind::TaskReady, Subject::Task(task)),
         StateEvent::TaskBackoff { task, .. } => (Kind::TaskBackoff, Subject::Task(task)),
         StateEvent::TaskEnded(task) => (Kind::TaskEnded, Subject::Task(task)),
@@ -42,6 +43,7 @@ pub(in crate::api) fn run_event(
         | StateEvent::NodeHealthChanged(_)
         | StateEvent::NodeRemoved(_)
         | StateEvent::PoolApplied
+        | StateEvent::SemaphoreChanged
         | StateEvent::VolumeRemoved(_) => return None,
     };
     if !with_tasks && matches!(subject, Subject::Task(_) | Subject::Attempt(_)) {

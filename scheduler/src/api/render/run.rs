@@ -7,6 +7,7 @@ use berth_types::job_spec::{Count, TaskSpec, UpstreamResult};
 use berth_types::model::{RunCause, RunState, RunSummary, Step, StepState};
 use berth_types::reason::{EndReason, SkipReason};
 
+use super::control;
 use super::task::disconnection;
 use crate::api::runs::list::FoundRun;
 
@@ -37,6 +38,7 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
         cancelled_by,
         cause: cause(run.cause).to_owned(),
         root_cause: run.cause.root().as_str().to_owned(),
+        parent_run: run.cause.parent().map(|id| id.to_string()).unwrap_or_default(),
         timezone: run.timezone.as_deref().cloned().unwrap_or_default(),
         logical_date_ms: run.logical_date.0,
         created_ms: run.created.0,
@@ -70,7 +72,13 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
 pub(in crate::api) fn run_with_steps(state: &State, handle: RunHandle) -> v1::RunView {
     let steps = state.run(handle).step_handles().filter(|handle| state.tables().steps.get(*handle).is_some());
     let steps = steps.map(|handle| step(state, handle)).collect();
-    v1::RunView { steps, blocked_jobs: blocked_jobs(state, handle), ..run(state, handle) }
+    v1::RunView {
+        steps,
+        approvals: control::approvals(state, handle),
+        child_runs: control::child_runs(state, handle),
+        blocked_jobs: blocked_jobs(state, handle),
+        ..run(state, handle)
+    }
 }
 
 /// Returns the downstream jobs, direct or transitive, that are blocked because this run failed.
@@ -124,6 +132,7 @@ pub(in crate::api) fn summary(state: &State, id: RunId, summary: &RunSummary) ->
         reason: Some(reason::to_proto(&summary.reason)),
         cause: cause(summary.cause).to_owned(),
         root_cause: summary.cause.root().as_str().to_owned(),
+        parent_run: summary.cause.parent().map(|id| id.to_string()).unwrap_or_default(),
         logical_date_ms: summary.logical_date.0,
         created_ms: summary.created.0,
         started_by: summary.started_by.as_deref().cloned().unwrap_or_default(),
@@ -229,5 +238,9 @@ fn known_size(step: &Step, count: &Count) -> Option<u32> {
 }
 
 fn cause(cause: RunCause) -> &'static str {
-    if matches!(cause, RunCause::After(_)) { "after" } else { cause.root().as_str() }
+    match cause {
+        RunCause::After(_) => "after",
+        RunCause::Parent { .. } => "parent",
+        _ => cause.root().as_str(),
+    }
 }

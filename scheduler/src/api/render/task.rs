@@ -10,6 +10,8 @@ use berth_types::model::{
 use berth_types::reason::EndReason;
 use berth_types::resources::MEMORY;
 
+use super::control;
+
 /// Renders a task with its attempts. Returns `None` if the step has no such task.
 pub(in crate::api) fn task(
     state: &State,
@@ -32,6 +34,8 @@ pub(in crate::api) fn task(
         None | Some(TaskState::Blocked(_) | TaskState::Ready | TaskState::Backoff { .. }) => {
             (v1::TaskState::Waiting, None)
         }
+        Some(TaskState::Live) if spec.approval().is_some() => (v1::TaskState::Waiting, None),
+        Some(TaskState::Live) if spec.child_job().is_some() => (v1::TaskState::Running, None),
         Some(TaskState::Live) => (live_state(state, record.map(|task| task.latest)), None),
         Some(TaskState::Ended(end)) => (v1::TaskState::Ended, Some(end)),
     };
@@ -44,6 +48,8 @@ pub(in crate::api) fn task(
         wait: explain::task_wait_reason(state, handle).as_ref().map(reason::wait_to_proto),
         reason: end.map(reason::to_proto),
         attempts: attempts(state, step, index),
+        approval: control::approval(state, handle),
+        child_run: control::child_run(state, handle),
         outputs: outputs
             .into_iter()
             .flat_map(|outputs| &outputs.0)

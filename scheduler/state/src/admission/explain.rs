@@ -14,7 +14,11 @@ const LISTED_DATES_MAX: usize = 8;
 impl State {
     /// Explains why a waiting run has not started. Returns `None` if it is about to start or to be skipped.
     pub fn run_wait_reason(&self, run: &Run) -> Option<WaitReason> {
-        let Admission::Wait(hold) = self.admission(run) else { return None };
+        let Admission::Wait(hold) = self.admission(run) else {
+            let head = self.queue_head(run).filter(|head| head.id != run.id)?;
+            let what = format!("earlier run {} must start first: {}", head.id, self.run_wait_reason(head)?);
+            return Some(WaitReason::Overlap { what });
+        };
         let job = &self.job(run.job).name;
         let dependency = |what| WaitReason::Window { what };
         Some(match hold {
@@ -34,6 +38,7 @@ impl State {
             Hold::BatchLimit(id) => WaitReason::Overlap {
                 what: format!("batch {id} has as many runs in progress as its `--max-parallel`"),
             },
+            Hold::Semaphore => self.describe_shortage(self.job(run.job).tenant, self.run_shortage(run)?),
             Hold::JobPaused => {
                 WaitReason::Paused { what: format!("the job is paused; run `berth job resume {job}`") }
             }

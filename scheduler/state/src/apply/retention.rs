@@ -145,6 +145,7 @@ impl Change<'_> {
                     self.state.tables.attempts.remove(handle).and_then(|attempt| attempt.previous.get());
             }
             self.state.tables.outputs.remove(&task);
+            self.state.tables.control_attempts.remove(&task);
             self.state.tables.steps.update(handle, |step| step.opened = last);
         }
         self.state.tables.steps.remove(handle);

@@ -21,7 +21,7 @@ use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{JobHandle, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle};
 use berth_types::job_spec::{JobSpec, Values};
 use berth_types::model::{
-    FileLocation, Run, RunCause, RunState, RunWait, Step, StepState, TaskState, WorkItem,
+    ChildStop, FileLocation, Run, RunCause, RunState, RunWait, Step, StepState, TaskState, WorkItem,
 };
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
@@ -30,9 +30,9 @@ use super::Change;
 use crate::State;
 use crate::admission::WAITING_MAX;
 use crate::outcomes::Timezone;
-use stop::Termination;
 
 pub(super) use admit::ALL_DATES;
+pub(super) use stop::Termination;
 
 /// A request for a run. Every cause submits one to [`Change::request_run`].
 pub(super) struct RunRequest {
@@ -258,6 +258,19 @@ impl Change<'_> {
                     }
                     self.end_task(task, reason.clone());
                 }
+                TaskState::Live if self.state.task(task).latest_attempt().is_none() => {
+                    let skips_finally = matches!(
+                        self.state.run(step.run).state,
+                        RunState::Cancelling { runs_finally: false, .. }
+                    );
+                    let how = if skips_finally { ChildStop::SkipFinally } else { ChildStop::Cancel };
+                    if self.may_stop_control_task(task, how) {
+                        if !self.try_spend() {
+                            return false;
+                        }
+                        self.stop_control_task(task, reason.clone(), how);
+                    }
+                }
                 TaskState::Live => {
                     let attempt = self.state.task(task).latest;
                     if self.may_stop(attempt) {
@@ -311,6 +324,11 @@ impl Change<'_> {
         }
         self.wake_siblings(handle);
         self.wake_successors(job, logical_date);
+        if let Some(&task) = self.state.index.parent_tasks.get(&id) {
+            self.enqueue_work(WorkItem::SyncChild(task));
+        }
+        let released = self.state.spec(self.state.run(handle).spec).semaphores.clone();
+        self.offer_permits_later(self.state.job(job).tenant, released.into_keys());
         self.enqueue_polled_events(handle);
         self.fill_free_slots(job);
         self.trigger_downstream(handle, &reason);
@@ -335,6 +353,8 @@ pub(super) fn run_id(state: &State, job: JobHandle, cause: RunCause, logical_dat
         // run.
         RunCause::Manual(key) => hash.update(b"manual").update(&key.0.to_le_bytes()),
         RunCause::Schedule { .. } => hash.update(b"schedule").update(&logical_date.0.to_le_bytes()),
+        // The caller combines this with the task that starts the run.
+        RunCause::Parent { run, .. } => hash.update(b"parent").update(&run.0.to_le_bytes()),
         // Include the handle, because the job may reuse the name of a deleted job.
         RunCause::After(_) => {
             hash.update(b"after").update(&job.0.to_le_bytes()).update(&logical_date.0.to_le_bytes())

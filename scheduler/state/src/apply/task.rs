@@ -1,6 +1,7 @@
 //! The task and attempt lifecycle. The submodules apply placements, agent reports, node failures and volume
 //! bindings.
 
+mod control;
 mod failure;
 mod placement;
 mod report;
@@ -162,11 +163,11 @@ impl Change<'_> {
         self.recount(step, &TaskState::Ready, &TaskState::Live);
         let tenant = self.state.tenant_of_step(self.state.step(step));
         self.state.index.charge(tenant, ATTEMPT_BYTES);
-        let existing = self.state.tables.tasks.get(handle).map(|task| (task.index, task.latest_attempt()));
+        let existing = self.state.tables.tasks.get(handle).map(|task| (task.index, task.attempts));
         if existing.is_some() {
             self.state.index.ready_tasks.remove(handle);
         }
-        if let Some((_, Some(_))) = existing {
+        if let Some((_, 1..)) = existing {
             return self.state.tables.tasks.update(handle, |task| {
                 task.state.transition_to(TaskState::Live);
                 task.attempts += 1;
@@ -265,6 +266,8 @@ impl Change<'_> {
         let reason = self.effective_reason(&attempt, result);
         let tenant = tenant_of(&self.state.tables, attempt.task);
         self.state.index.release(&self.state.tables, handle, &attempt, tenant);
+        let released = self.state.task_spec(self.state.step_of_attempt(handle)).placement.semaphores.clone();
+        self.offer_permits_later(tenant, released.into_keys());
         let ended = AttemptState::Ended { reason: reason.clone(), at };
         self.state.tables.attempts.update(handle, |attempt| {
             attempt.started = attempt.started.or(started);
@@ -285,7 +288,9 @@ impl Change<'_> {
             // The server did not request this stop, so the node stopped the process on its own.
             (_, EndReason::Succeeded) if result.stopped => EndReason::Preempted,
             (_, EndReason::Succeeded) if !result.output.is_empty() => {
-                match self.store_output(attempt.task, result.output) {
+                match Outputs::parse(result.output)
+                    .and_then(|outputs| self.store_outputs(attempt.task, outputs))
+                {
                     Ok(()) => EndReason::Succeeded,
                     Err(error) => EndReason::PostconditionFailed(format!("BERTH_OUTPUT: {error}").into()),
                 }
@@ -356,7 +361,10 @@ impl Change<'_> {
         let counted = task.attempts - task.uncounted;
         let retry = &self.state.task_spec(self.state.step(task.step)).retry;
         if counted < retry.max_attempts && retry.includes(&reason) {
-            TaskState::Backoff { until: self.now + retry.backoff(counted, hash::of(&task.latest)) }
+            let salt = task
+                .latest_attempt()
+                .map_or_else(|| hash::of(&(handle, counted)), |attempt| hash::of(&attempt));
+            TaskState::Backoff { until: self.now + retry.backoff(counted, salt) }
         } else {
             TaskState::Ended(reason)
         }
@@ -380,9 +388,8 @@ impl Change<'_> {
         lost
     }
 
-    /// Parses and stores a task's output for downstream tasks. Fails if the output is invalid or too large.
-    fn store_output(&mut self, handle: TaskHandle, output: &[u8]) -> Result<(), String> {
-        let outputs = Outputs::parse(output)?;
+    /// Stores a task's outputs for downstream tasks. Fails if they are too large.
+    fn store_outputs(&mut self, handle: TaskHandle, outputs: Outputs) -> Result<(), String> {
         let step = self.state.task(handle).step;
         let run = self.state.step(step).run;
         let total = self.state.run(run).output_bytes.saturating_add(outputs.bytes());

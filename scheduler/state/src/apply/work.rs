@@ -51,6 +51,8 @@ impl Change<'_> {
             WorkItem::Open(step) | WorkItem::Release { step, .. } => {
                 state.owner_of_run(state.tables.steps.get(step)?.run)
             }
+            WorkItem::SyncChild(task) => Some(state.tenant_of_step(state.step(state.step_of(task)?))),
+            WorkItem::OfferPermits { tenant, .. } => Some(tenant),
             WorkItem::Retry(run) | WorkItem::Admit(run) => state.owner_of_run(run),
             WorkItem::Request(ref request) => state.owner_of_job(request.job),
             WorkItem::CancelRuns { job, .. }
@@ -87,7 +89,13 @@ impl Change<'_> {
     /// Processes only the items that pass a run's result on to other runs, while the budget lasts.
     pub(super) fn propagate_results(&mut self) {
         let is_result = |item: &WorkItem| {
-            matches!(item, WorkItem::SkipDownstream { .. } | WorkItem::Request(_) | WorkItem::Retry(_))
+            matches!(
+                item,
+                WorkItem::SyncChild(_)
+                    | WorkItem::SkipDownstream { .. }
+                    | WorkItem::Request(_)
+                    | WorkItem::Retry(_)
+            )
         };
         for tenant in self.queues.clone() {
             while self.has_budget()
@@ -119,6 +127,7 @@ impl Change<'_> {
             WorkItem::Open(_)
             | WorkItem::Release { .. }
             | WorkItem::CancelRuns { .. }
+            | WorkItem::SyncChild(_)
             | WorkItem::SkipDownstream { .. }
             | WorkItem::Request(_)
             | WorkItem::Retry(_)
@@ -132,6 +141,7 @@ impl Change<'_> {
             | WorkItem::WakeRuns { .. }
             | WorkItem::Check(_)
             | WorkItem::Admit(_)
+            | WorkItem::OfferPermits { .. }
             | WorkItem::Dispatch(_)
             | WorkItem::Batch(_)
             | WorkItem::Start(_)
@@ -162,7 +172,11 @@ impl Change<'_> {
             }
             WorkItem::Check(window) => self.check_window(window),
             WorkItem::Admit(run) => self.readmit(run),
-            WorkItem::Dispatch(job) => self.dispatch_queue(job),
+            WorkItem::SyncChild(task) => self.sync_child(task),
+            WorkItem::OfferPermits { tenant, semaphore, from } => self.offer_permits(tenant, semaphore, from),
+            WorkItem::Dispatch(job) => {
+                self.dispatch_queue(job);
+            }
             WorkItem::Batch(id) => self.advance_batch(id),
             WorkItem::Start(window) => self.start_window(window),
             WorkItem::StartQueued(dataset) => self.start_queued(dataset),

@@ -3,9 +3,12 @@
 mod values;
 
 use berth_types::assignment::{FileSource, Labels, Launch, LaunchFile, Limits, Part, Program, Volume};
+use berth_types::command::ControlInput;
 use berth_types::encoding::stored;
 use berth_types::job_spec::template::{Piece, Template, Variable};
-use berth_types::job_spec::{FileContent, PROCESSES_DEFAULT, ProgramSpec, TaskFile, TaskRole, TaskSpec};
+use berth_types::job_spec::{
+    Approval, Control, FileContent, PROCESSES_DEFAULT, ProgramSpec, TaskFile, TaskRole, TaskSpec, Values,
+};
 use berth_types::model::{Attempt, AttemptState, Node, Run, RunOrigin, Step, TargetWindow, Task, UserIds};
 use berth_types::reason::EndReason;
 use berth_types::resources::{CPU, MEMORY};
@@ -24,13 +27,15 @@ const ARGUMENT_BYTES: usize = 24;
 /// The records that supply an attempt's template variables.
 pub(super) struct LaunchContext<'a> {
     pub(super) state: &'a State,
-    pub(super) attempt: &'a Attempt,
-    pub(super) task: &'a Task,
+    /// `None` for a control task.
+    pub(super) attempt: Option<&'a Attempt>,
+    /// The attempt number.
+    pub(super) number: u32,
+    /// The task's index in its array.
+    pub(super) index: u32,
     pub(super) step: &'a Step,
     pub(super) spec: &'a TaskSpec,
     pub(super) run: &'a Run,
-    /// `None` if the attempt has finished and its node was removed.
-    node: Option<&'a Node>,
     pub(super) tenant: &'a str,
     pub(super) job: &'a str,
     format_date: DateFormatter,
@@ -52,17 +57,34 @@ impl<'a> LaunchContext<'a> {
         attempt: &'a Attempt,
         format_date: DateFormatter,
     ) -> LaunchContext<'a> {
-        let step = state.step(task.step);
+        let context = LaunchContext::without_node(
+            state,
+            state.step(task.step),
+            task.index,
+            attempt.number,
+            format_date,
+        );
+        LaunchContext { attempt: Some(attempt), ..context }
+    }
+
+    /// Creates the context for attempt `number` of a task that is not placed.
+    pub(super) fn without_node(
+        state: &'a State,
+        step: &'a Step,
+        index: u32,
+        number: u32,
+        format_date: DateFormatter,
+    ) -> LaunchContext<'a> {
         let run = state.run(step.run);
         let job = state.job(run.job);
         LaunchContext {
             state,
-            attempt,
-            task,
+            attempt: None,
+            number,
+            index,
             step,
             spec: state.task_spec(step),
             run,
-            node: state.tables().nodes.get(attempt.node).map(AsRef::as_ref),
             tenant: &state.tenant(job.tenant).name,
             job: &job.name,
             format_date,
@@ -70,9 +92,38 @@ impl<'a> LaunchContext<'a> {
         }
     }
 
+    pub(super) fn attempt(&self) -> Result<&Attempt, Error> {
+        self.attempt.ok_or(Error::NoNode)
+    }
+
+    /// Returns `None` if the attempt has finished and its node was removed.
+    fn node(&self) -> Result<Option<&Node>, Error> {
+        Ok(self.state.tables().nodes.get(self.attempt()?.node).map(AsRef::as_ref))
+    }
+
+    /// Renders the templates of a control task.
+    pub(super) fn control_input(&self) -> Result<ControlInput, Error> {
+        self.charge_in_advance()?;
+        let within =
+            |what, bytes, max| if bytes <= max { Ok(()) } else { Err(Error::InputTooLong { what, max }) };
+        match self.spec.control().ok_or(Error::NoNode)? {
+            Control::Approval(approval) => {
+                let message = self.render(&approval.message)?;
+                within("message", message.len(), Approval::MESSAGE_BYTES_MAX)?;
+                Ok(ControlInput::Message(message))
+            }
+            Control::Job(job) => {
+                let params = job.params.iter().map(|(name, value)| Ok((name.clone(), self.render(value)?)));
+                let params: Values = params.collect::<Result<_, Error>>()?;
+                within("params", params.values().map(String::len).sum(), TEXT_BYTES_MAX)?;
+                Ok(ControlInput::Params(params))
+            }
+        }
+    }
+
     pub(super) fn name(&self) -> String {
         let run = self.run.id.to_string();
-        format!("{}.{}.{}.{}", &run[..10], self.spec.name, self.task.index, self.attempt.number)
+        format!("{}.{}.{}.{}", &run[..10], self.spec.name, self.index, self.number)
     }
 
     pub(super) fn launch(&self) -> Result<Launch, Error> {
@@ -89,17 +140,17 @@ impl<'a> LaunchContext<'a> {
                 cpu_max: spec.cpu_max,
                 disk_max: spec.disk_max,
             },
-            run_dir: spec.uses_run_dir().then(|| self.run_dir()),
+            run_dir: spec.uses_run_dir().then(|| self.run_dir()).transpose()?,
             needs_run_dir: self.run.retries.as_ref().is_some_and(|retries| retries.needs_dir),
             runtime: spec.runtime,
-            disconnect_timeout: self.state.on_disconnect(self.attempt).disconnect_timeout(),
+            disconnect_timeout: self.state.on_disconnect(self.attempt()?).disconnect_timeout(),
             labels: Labels {
                 tenant: self.tenant.to_owned(),
                 job: self.job.to_owned(),
                 run: self.run.id,
                 task: spec.name.clone(),
-                index: self.task.index,
-                number: self.attempt.number,
+                index: self.index,
+                number: self.number,
             },
             user: self.run.user,
             tenant_user: Some(UserIds::of_tenant(self.state.job(self.run.job).tenant)),
@@ -148,7 +199,11 @@ impl<'a> LaunchContext<'a> {
     /// assignment only tells the agent to keep the process running, so the value is unused. Values can be
     /// missing after a restore from a backup, which may lose the outputs that the attempt was started with.
     fn default_if_running<T: Default>(&self, value: Result<T, Error>) -> Result<T, Error> {
-        if self.attempt.state == AttemptState::Running { Ok(value.unwrap_or_default()) } else { value }
+        if self.attempt.is_some_and(|attempt| attempt.state == AttemptState::Running) {
+            Ok(value.unwrap_or_default())
+        } else {
+            value
+        }
     }
 
     fn upload(&self) -> Result<Option<String>, Error> {
@@ -179,7 +234,10 @@ impl<'a> LaunchContext<'a> {
             ProgramSpec::Wait(wait) => files.extend(self.wait_files(wait)?),
             ProgramSpec::Remote(remote) => files.extend(self.remote_files(remote)?),
             ProgramSpec::Sql(sql) => files.extend(self.sql_files(sql)?),
-            ProgramSpec::Exec { .. } | ProgramSpec::Docker { .. } | ProgramSpec::Fake(_) => {}
+            ProgramSpec::Exec { .. }
+            | ProgramSpec::Docker { .. }
+            | ProgramSpec::Fake(_)
+            | ProgramSpec::Control(_) => {}
         }
         Ok(files)
     }
@@ -194,13 +252,13 @@ impl<'a> LaunchContext<'a> {
         .collect()
     }
 
-    fn node_name(&self) -> String {
-        self.node.map_or("${node.name}", |node| &node.name).to_owned()
+    fn node_name(&self) -> Result<String, Error> {
+        Ok(self.node()?.map_or("${node.name}", |node| &node.name).to_owned())
     }
 
-    fn run_dir(&self) -> String {
-        let Some(node) = self.node else { return "${run.dir}".to_owned() };
-        format!("{}/{}", node.facts.run_dirs.trim_end_matches('/'), self.run.dir_name())
+    fn run_dir(&self) -> Result<String, Error> {
+        let Some(node) = self.node()? else { return Ok("${run.dir}".to_owned()) };
+        Ok(format!("{}/{}", node.facts.run_dirs.trim_end_matches('/'), self.run.dir_name()))
     }
 
     pub(super) fn program(&self) -> Result<Program, Error> {
@@ -213,13 +271,14 @@ impl<'a> LaunchContext<'a> {
             }
             ProgramSpec::Fake(fake) => Ok(Program::Fake {
                 runs_for: fake.runs_for,
-                exit_code: if self.attempt.number <= fake.fail_first { 1 } else { fake.exit_code },
+                exit_code: if self.number <= fake.fail_first { 1 } else { fake.exit_code },
                 output: fake.output.clone(),
             }),
             ProgramSpec::Transfer(_)
             | ProgramSpec::Wait(_)
             | ProgramSpec::Remote(_)
             | ProgramSpec::Sql(_) => Ok(Program::Transfer),
+            ProgramSpec::Control(_) => Err(Error::NoNode),
         }
     }
 
@@ -230,10 +289,10 @@ impl<'a> LaunchContext<'a> {
             ("BERTH_RUN_ID", self.run.id.to_string()),
             ("BERTH_LOGICAL_DATE", self.run.logical_date.rfc3339()),
             ("BERTH_TASK", self.spec.name.clone()),
-            ("BERTH_TASK_INDEX", self.task.index.to_string()),
+            ("BERTH_TASK_INDEX", self.index.to_string()),
             ("BERTH_TASK_COUNT", self.step.size.to_string()),
-            ("BERTH_ATTEMPT", self.attempt.number.to_string()),
-            ("BERTH_NODE", self.node_name()),
+            ("BERTH_ATTEMPT", self.number.to_string()),
+            ("BERTH_NODE", self.node_name()?),
         ]
         .map(|(name, value)| (name.to_owned(), value))
         .into();
@@ -256,7 +315,7 @@ impl<'a> LaunchContext<'a> {
             ));
         }
         if self.spec.uses_run_dir() {
-            env.push(("BERTH_RUN_DIR".to_owned(), self.run_dir()));
+            env.push(("BERTH_RUN_DIR".to_owned(), self.run_dir()?));
         }
         for param in &self.state.spec(self.run.spec).params {
             let value = self.default_if_running(self.param(&param.name))?;

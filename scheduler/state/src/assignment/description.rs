@@ -87,7 +87,12 @@ impl LaunchContext<'_> {
                 .iter()
                 .map(|(name, value)| self.entry(name, value))
                 .collect::<Result<_, _>>()?,
-            retried_since: self.run.retries.as_ref().is_some_and(|retries| retries.at > self.attempt.placed),
+            retried_since: self
+                .run
+                .retries
+                .as_ref()
+                .zip(self.attempt)
+                .is_some_and(|(retries, attempt)| retries.at > attempt.placed),
         })
     }
 
@@ -114,7 +119,10 @@ impl LaunchContext<'_> {
                     .chain(statements)
                     .collect()
             }
-            ProgramSpec::Exec { .. } | ProgramSpec::Docker { .. } | ProgramSpec::Fake(_) => Ok(Vec::new()),
+            ProgramSpec::Exec { .. }
+            | ProgramSpec::Docker { .. }
+            | ProgramSpec::Fake(_)
+            | ProgramSpec::Control(_) => Ok(Vec::new()),
         }
     }
 

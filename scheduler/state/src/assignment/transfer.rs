@@ -32,7 +32,7 @@ impl LaunchContext<'_> {
         }
         spec.extend(memory.map(|bytes| format_setting("memory", &bytes.to_string())));
         if self.step.size > 1 && transfer.is_sharded(&self.spec.env) {
-            spec.push_str(&format_setting("share", &format!("{}/{}", self.task.index, self.step.size)));
+            spec.push_str(&format_setting("share", &format!("{}/{}", self.index, self.step.size)));
         }
         spec.extend(self.rerun_setting());
         let mut files = transfer_dir("order", spec, transfer.connections());
@@ -52,7 +52,7 @@ impl LaunchContext<'_> {
         let mut spec = format_setting("every", &wait.every.0.to_string());
         if let Some(timeout) = wait.timeout {
             // The timeout is measured from the task's first attempt, so retries do not extend it.
-            let first = self.attempts().last().unwrap_or(self.attempt);
+            let first = self.attempts().last().unwrap_or(self.attempt()?);
             spec.push_str(&format_setting("until", &(first.placed + timeout).0.to_string()));
         }
         if wait.runs_anyway {
@@ -104,10 +104,10 @@ impl LaunchContext<'_> {
     /// the job must not be submitted again.
     pub(super) fn remote_files(&self, remote: &Remote) -> Result<Vec<LaunchFile>, Error> {
         let (first, is_submitted) = self.remote_job_history();
-        let key = format!("berth-{}-{}-{first}", self.run.id, u64::from(self.attempt.task));
+        let key = format!("berth-{}-{}-{first}", self.run.id, u64::from(self.step.task(self.index)));
         let mut files = vec![file("remote/key", FileSource::Text(key))];
         let flag = |name| file(name, FileSource::Text("true".to_owned()));
-        files.extend((first != self.attempt.number).then(|| flag("remote/inherited")));
+        files.extend((first != self.number).then(|| flag("remote/inherited")));
         files.extend(is_submitted.then(|| flag("remote/submitted")));
         for (name, value) in &remote.settings {
             let source = self.render_file(value, Syntax::of_remote_setting(name))?;
@@ -119,7 +119,7 @@ impl LaunchContext<'_> {
     /// Returns the number of the first attempt that shares this attempt's remote job, and whether one of them
     /// has submitted it. Attempts share a job until it has failed or been cancelled (ADR 71).
     fn remote_job_history(&self) -> (u32, bool) {
-        let (mut first, mut is_submitted) = (self.attempt.number, false);
+        let (mut first, mut is_submitted) = (self.number, false);
         for (later, earlier) in self.attempts().zip(self.attempts().skip(1)) {
             let AttemptState::Ended { reason, .. } = &earlier.state else { continue };
             let progress = later.previous.get().and_then(|handle| self.state.tables().progress.get(&handle));
@@ -139,9 +139,9 @@ impl LaunchContext<'_> {
     fn attempts(&self) -> impl Iterator<Item = &Attempt> {
         let previous = |attempt: &&Attempt| {
             let earlier = attempt.previous.get().and_then(|handle| self.state.tables().attempts.get(handle));
-            earlier.filter(|earlier| earlier.task == self.attempt.task)
+            earlier.filter(|earlier| earlier.task == self.step.task(self.index))
         };
-        std::iter::successors(Some(self.attempt), previous)
+        std::iter::successors(self.attempt, previous)
     }
 }
 

@@ -13,7 +13,10 @@ pub(super) fn detail_counters_match(state: &State) -> Check {
     }
     let tables = &state.tables;
     let counted: u64 = tables.runs.iter().map(|(_, run)| Details::of(tables, run).records).sum();
-    let records = (tables.steps.len() + tables.tasks.len() + tables.attempts.len()) as u64;
+    // Control tasks count all of their attempts, but keep only the latest.
+    let control_steps = tables.steps.iter().filter(|(_, step)| state.task_spec(step).control().is_some());
+    let control_attempts: u64 = control_steps.map(|(_, step)| u64::from(step.attempts)).sum();
+    let records = (tables.steps.len() + tables.tasks.len() + tables.attempts.len()) as u64 + control_attempts;
     ensure("run detail counters match the tables", counted == records, || {
         format!("counted {counted}, found {records}")
     })?;

@@ -218,6 +218,7 @@ impl Index {
             .chain(tables.secrets.iter().map(|((tenant, _), secret)| (*tenant, secret.memory())))
             .chain(tables.stores.iter().map(|((tenant, _), store)| (*tenant, store_memory(store))))
             .chain(tables.calendars.iter().map(|((tenant, _), calendar)| (*tenant, calendar.memory())))
+            .chain(tables.semaphores.iter().map(|((tenant, _), semaphore)| (*tenant, semaphore.memory())))
             .chain(tables.datasets.iter().map(|(_, dataset)| (dataset.tenant, dataset.memory())))
             .chain(
                 tables

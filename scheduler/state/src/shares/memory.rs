@@ -5,8 +5,8 @@
 use berth_types::command::RecoveredAttempt;
 use berth_types::encoding::stored::footprint;
 use berth_types::model::{
-    AuditRecord, Dataset, DatasetRevision, Interval, Job, Materialization, NodeFacts, Outcome, Secret,
-    TriggerEvent, Upload,
+    AuditRecord, ControlAttempt, ControlSubject, Dataset, DatasetRevision, Interval, Job, Materialization,
+    NodeFacts, Outcome, Secret, Semaphore, TriggerEvent, Upload,
 };
 use berth_types::time::business::BusinessCalendar;
 
@@ -46,6 +46,25 @@ impl Memory for Secret {
     fn memory(&self) -> u64 {
         let values = self.previous.iter().chain([&self.ciphertext]);
         512 + values.map(|value| value.0.len() as u64).sum::<u64>()
+    }
+}
+
+impl Memory for Semaphore {
+    fn memory(&self) -> u64 {
+        2048
+    }
+}
+
+impl Memory for ControlAttempt {
+    fn memory(&self) -> u64 {
+        let subject = match &self.subject {
+            ControlSubject::Approval { message, decision } => {
+                message.len()
+                    + decision.as_ref().map_or(0, |decision| decision.by.len() + decision.comment.len())
+            }
+            ControlSubject::None | ControlSubject::Child { .. } => 0,
+        };
+        384 + (subject + self.ended.as_ref().map_or(0, |(reason, _)| reason.text().len())) as u64
     }
 }
 

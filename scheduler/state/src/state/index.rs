@@ -7,8 +7,8 @@ use berth_types::id::{
 };
 use berth_types::job_spec::UpstreamJobs;
 use berth_types::model::{
-    Attempt, AttemptState, BlockedOn, FileLocation, Node, NodeState, Notification, NotificationState,
-    RequestClass, Run, RunState, RunWait, Step, StepState, TaskState,
+    Attempt, AttemptState, BlockedOn, ControlAttempt, FileLocation, Node, NodeState, Notification,
+    NotificationState, RequestClass, Run, RunState, RunWait, Step, StepState, TaskState,
 };
 use berth_types::resources::Resources;
 use berth_types::time::Timestamp;
@@ -16,6 +16,7 @@ use imbl::{OrdMap, OrdSet};
 
 use super::tokens::TokenIndex;
 use crate::conditions::Pending;
+use crate::semaphores::SemaphoreIndex;
 use crate::shares::{Ledger, Memory};
 use crate::state::{Links, RunEnd};
 use crate::table::HandleSet;
@@ -79,6 +80,11 @@ pub struct Index {
     pub summaries_of_job: OrdSet<(JobHandle, Timestamp, RunId)>,
     /// Steps with tasks awaiting placement, in each tenant's priority order.
     pub queue: OrdSet<QueueKey>,
+    /// Like `queue`, for the steps whose control tasks the leader has yet to start.
+    pub(crate) control_queue: OrdSet<QueueKey>,
+    /// The live `job` task that waits for each child run.
+    pub(crate) parent_tasks: OrdMap<RunId, TaskHandle>,
+    pub(crate) semaphores: SemaphoreIndex,
     /// Summaries of all compacted runs, by run creation time.
     pub summaries_by_age: OrdSet<(Timestamp, RunId)>,
     /// UIDs allocated to runs that have not been compacted.
@@ -157,6 +163,7 @@ impl Index {
                 index.bind_run(handle, run);
             }
             index.track_run(handle, run);
+            index.semaphores.track_run(tables, handle);
         }
         for (&(job, date), _) in tables.outcomes.iter() {
             let is_old = Some(date) <= tables.jobs.get(job).and_then(|job| job.evicted_until);
@@ -177,7 +184,7 @@ impl Index {
                 index.conditions.insert(Pending::new(tables, handle, None));
             }
             if index.needs_placement(tables, step) {
-                index.queue.insert(queue_key(tables, handle, step));
+                index.queue_for(tables, step).insert(queue_key(tables, handle, step));
             }
         }
         for (handle, task) in tables.tasks.iter() {
@@ -196,6 +203,9 @@ impl Index {
                 let tenant = tenant_of(tables, attempt.task);
                 index.reserve(tables, handle, attempt, tenant);
             }
+        }
+        for (task, attempt) in tables.control_attempts.iter().filter(|(_, attempt)| attempt.ended.is_none()) {
+            index.track_control_attempt(*task, attempt);
         }
         index.count_interned_users(tables);
         index.charge_all(tables);
@@ -308,6 +318,7 @@ impl Index {
     ) {
         let class = tables.classes.get(&attempt.class).expect("an attempt's class exists");
         self.quotas.allocate(tenant, class.claim(), 1);
+        self.semaphores.track_attempt(tables, handle, attempt, true);
         if let AttemptState::Stopping(_) = attempt.state {
             self.stopping.insert(handle);
         }
@@ -333,6 +344,7 @@ impl Index {
             self.on_node.remove(&attempt.node);
         }
         self.quotas.release(tenant, class.claim());
+        self.semaphores.track_attempt(tables, handle, attempt, false);
         if let AttemptState::Stopping(_) = attempt.state {
             self.stopping.remove(&handle);
         }
@@ -351,14 +363,36 @@ impl Index {
     pub(crate) fn requeue(&mut self, tables: &Tables, handle: StepHandle) {
         let step = tables.steps.get(handle).expect("a step that is requeued exists");
         let key = queue_key(tables, handle, step);
-        if self.needs_placement(tables, step) {
+        let is_ready = self.needs_placement(tables, step);
+        let queue = self.queue_for(tables, step);
+        if is_ready {
             // The step is usually queued already, and reinserting it would needlessly copy nodes of the
             // copy-on-write tree.
-            if !self.queue.contains(&key) {
-                self.queue.insert(key);
+            if !queue.contains(&key) {
+                queue.insert(key);
             }
         } else {
-            self.queue.remove(&key);
+            queue.remove(&key);
+        }
+    }
+
+    fn queue_for(&mut self, tables: &Tables, step: &Step) -> &mut OrdSet<QueueKey> {
+        let run = tables.runs.get(step.run).expect("a step's run exists");
+        let spec = &tables.specs.get(run.spec).expect("a run's spec exists").spec;
+        if spec.tasks[usize::from(step.position)].control().is_some() {
+            &mut self.control_queue
+        } else {
+            &mut self.queue
+        }
+    }
+
+    /// Links a child run to its task for as long as the task's attempt is live.
+    pub(crate) fn track_control_attempt(&mut self, task: TaskHandle, attempt: &ControlAttempt) {
+        let Some(child) = attempt.child() else { return };
+        if attempt.ended.is_none() {
+            self.parent_tasks.insert(child, task);
+        } else {
+            self.parent_tasks.remove(&child);
         }
     }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use berth_types::encoding::hash;
 use berth_types::id::{ClassHandle, ResourceHandle, SpecHandle, TenantHandle};
-use berth_types::job_spec::{JobSpec, TaskSpec};
+use berth_types::job_spec::{ExecutorKind, JobSpec, TaskSpec};
 use berth_types::model::{RequestClass, SpecRecord};
 use berth_types::resources::{NamedResources, Resources};
 
@@ -157,7 +157,8 @@ impl Index {
 fn class_of(task: &TaskSpec, resources: Resources) -> RequestClass {
     RequestClass {
         resources,
-        executor: task.executor(),
+        // Control tasks are never queued for placement, so nothing reads the executor of their class.
+        executor: task.executor().unwrap_or(ExecutorKind::Fake),
         uses_run_dir: task.uses_run_dir(),
         constraints: task.effective_constraints(),
         burst: task.memory_burst(),

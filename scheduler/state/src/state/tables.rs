@@ -11,11 +11,11 @@ use berth_types::id::{
 use berth_types::job_spec::JobSpec;
 use berth_types::job_spec::upload::Bytes;
 use berth_types::model::{
-    Attempt, AuditRecord, Batch, Dataset, DatasetRevision, DoneTask, EventQueue, Header, Instance, Job,
-    LatestJoin, Materialization, Node, NodeIdentity, Notification, Outcome, Outputs, Pool, Preemption,
-    Progress, PublishedPort, Rebuild, RemovedNode, RequestClass, RequestRecord, Reservation, Run, RunSummary,
-    STOP_AFTER_S, Secret, SkippedEntry, SpecRecord, Stale, Step, Task, Tenant, TenantDay, Timer, Token,
-    TriggerEvent, Upload, Usage, Volume, Window, WorkItem,
+    Attempt, AuditRecord, Batch, ControlAttempt, Dataset, DatasetRevision, DoneTask, EventQueue, Header,
+    Instance, Job, LatestJoin, Materialization, Node, NodeIdentity, Notification, Outcome, Outputs, Pool,
+    Preemption, Progress, PublishedPort, Rebuild, RemovedNode, RequestClass, RequestRecord, Reservation, Run,
+    RunSummary, STOP_AFTER_S, Secret, Semaphore, SkippedEntry, SpecRecord, Stale, Step, Task, Tenant,
+    TenantDay, Timer, Token, TriggerEvent, Upload, Usage, Volume, Window, WorkItem,
 };
 use berth_types::time::Timestamp;
 use berth_types::time::business::BusinessCalendar;
@@ -213,6 +213,9 @@ tables! {
     132: known_files: ColdTable<JobHandle, Arc<Vec<u64>>>,
     /// What a job's queue poller reported together with its latest events. Only the poller interprets it.
     133: poller_checkpoints: ColdTable<JobHandle, Arc<String>>,
+    140: semaphores: ColdTable<(TenantHandle, String), Semaphore>,
+    /// The latest attempt of each control task that has started.
+    141: control_attempts: ColdTable<TaskHandle, Arc<ControlAttempt>>,
     150: calendars: ColdTable<(TenantHandle, String), Digested<BusinessCalendar>>,
 }
 

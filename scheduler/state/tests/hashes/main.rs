@@ -4,6 +4,7 @@
 
 mod calendars;
 mod commands;
+mod control;
 mod data;
 mod identities;
 mod notifications;
@@ -33,6 +34,7 @@ impl Hashes {
         params::add(&mut hashes);
         records::add(&mut hashes);
         commands::add(&mut hashes);
+        control::add(&mut hashes);
         restore::add(&mut hashes);
         notifications::add(&mut hashes);
         pools::add(&mut hashes);

@@ -65,7 +65,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         },
     );
     let spread = Some(Spread { over: "dc".into(), shares: [("a".into(), 2)].into() });
-    hashes.add("placing", &PlacementOptions { gang: Some(Millis(1)), spread, max_parallel: None });
+    hashes.add("placing", &PlacementOptions { gang: Some(Millis(1)), spread, ..PlacementOptions::default() });
     hashes.add("timer gang", &Timer::GangTimeout { step: StepHandle(1), attempts: 2, retried: 3 });
     hashes.add("timer postponed", &Timer::Postponed(PostponedWork::Batch(1)));
 }

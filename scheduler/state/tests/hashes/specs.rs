@@ -102,6 +102,7 @@ pub(crate) fn a_job() -> JobSpec {
         notify: None,
         deadline: None,
         upload: None,
+        semaphores: [].into(),
         max_active_runs: Some(2),
     }
 }

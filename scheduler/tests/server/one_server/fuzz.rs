@@ -8,6 +8,7 @@ use berth_fuzz::message::{self, Hints};
 use berth_fuzz::{Fuzzer, SPECS, cases};
 use berth_proto::convert::job_spec;
 use berth_proto::v1::secrets_client::SecretsClient;
+use berth_proto::v1::semaphores_client::SemaphoresClient;
 use berth_types::job_spec::CONNECTION_PREFIX;
 use prost::Name;
 use prost_reflect::{DescriptorPool, DynamicMessage, MethodDescriptor, Value};
@@ -46,6 +47,15 @@ impl Target {
             ..Default::default()
         };
         SecretsClient::new(cluster.channel.clone()).set(connection).await.unwrap();
+        for name in ["deploy", "db"] {
+            let semaphore = v1::SetSemaphoreRequest {
+                tenant: "default".into(),
+                name: name.into(),
+                permits: Some(2),
+                ..Default::default()
+            };
+            SemaphoresClient::new(cluster.channel.clone()).set(semaphore).await.unwrap();
+        }
         let mut target = Target { cluster, pool, hints: Hints::new(), agent };
         for (key, text) in (1..).zip(SPECS) {
             let spec = berth_spec::parse(text.as_bytes(), "corpus").unwrap().job;

@@ -9,6 +9,7 @@ import { plural, runCause, shortId, timestamp } from "../format.js";
 import { useFetch, useLive } from "../live/hooks.js";
 import { html } from "../ui.js";
 import { Cause, FAILURES_MAX, Waits } from "./run/banners.js";
+import { ControlTasks, PendingApprovals } from "./run/control.js";
 import { Task } from "./run/task.js";
 import { Why } from "./run/why.js";
 
@@ -48,6 +49,7 @@ const properties = (run) => ({
   "Time zone": run.timezone,
   Version: run.newer_version ? `${run.version} (latest is ${run.newer_version})` : run.version,
   "Upstream run": run.upstream_run && html`<${RunId} id=${run.upstream_run} />`,
+  "Parent run": run.parent_run && html`<${RunId} id=${run.parent_run} />`,
   Retried: run.retries && `${plural(run.retries.count, "time")}, last by ${run.retries.by}`,
   Result: ["cancelled", "skipped"].includes(run.status) && run.reason.text,
   Parameters: Object.entries(run.params)
@@ -106,10 +108,12 @@ function Details({ run, query }) {
     spec && html`<${Graph} tasks=${spec.tasks} steps=${run.steps} selected=${selected.task} />`;
   return html`
     ${(failed || run.status === "failed") && html`<${Cause} run=${run} failures=${failures} />`}
+    <${PendingApprovals} run=${run} />
     <${Waits} run=${run} />
     <${Card} title="Tasks" tools=${tools}>
       ${isGraph ? html`<${Loaded} from=${withSpec}>${graph}<//>` : timeline}
     <//>
+    <${ControlTasks} run=${run} />
     <${Why} run=${run} />
     <${Task} run=${run} selected=${selected} query=${query} />`;
 }

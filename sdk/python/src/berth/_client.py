@@ -18,15 +18,21 @@ from ._passing import RESULT
 from ._pool import Pool, Reply
 from ._spec import Job, Spec, as_text, resolved_text
 from ._views import Applied, Calendar, Run, Task
-from .v1 import calendars_pb2, jobs_pb2, runs_pb2, tokens_pb2
+from .v1 import calendars_pb2, jobs_pb2, runs_pb2, semaphores_pb2, tokens_pb2
 from .v1.errors_pb2 import SEVERITY_ERROR
 from .v1.job_spec_pb2 import JobSpec
 from .v1.types_pb2 import SKIP_REASON_ALREADY_SUCCEEDED
 
 _TenantRequest = (
-    jobs_pb2.SubmitRequest | calendars_pb2.SetCalendarRequest | calendars_pb2.DeleteCalendarRequest
+    jobs_pb2.SubmitRequest
+    | calendars_pb2.SetCalendarRequest
+    | calendars_pb2.DeleteCalendarRequest
+    | semaphores_pb2.SetSemaphoreRequest
+    | semaphores_pb2.DeleteSemaphoreRequest
 )
-_WriteRequest = _TenantRequest | runs_pb2.CancelRunRequest | runs_pb2.RetryRunRequest
+_WriteRequest = (
+    _TenantRequest | runs_pb2.CancelRunRequest | runs_pb2.RetryRunRequest | runs_pb2.ApprovalRequest
+)
 
 
 class AsyncClient:
@@ -245,6 +251,60 @@ class AsyncClient:
         getattr(request, "from").extend(tasks)
         with _maybe_repeated(idempotency_key):
             await self._write("Runs/Retry", request, runs_pb2.RetryRunReply, idempotency_key)
+
+    async def approve(
+        self,
+        run: Run | str,
+        task: str,
+        *,
+        index: int | None = None,
+        comment: str = "",
+        idempotency_key: str | None = None,
+    ) -> None:
+        """Approves a task that is waiting for approval. An array also needs `index`."""
+        request = runs_pb2.ApprovalRequest(run=_id(run), task=task, index=index, comment=comment)
+        with _maybe_repeated(idempotency_key):
+            await self._write("Runs/Approve", request, runs_pb2.ApprovalReply, idempotency_key)
+
+    async def reject(
+        self,
+        run: Run | str,
+        task: str,
+        *,
+        index: int | None = None,
+        comment: str = "",
+        idempotency_key: str | None = None,
+    ) -> None:
+        """Rejects a task that is waiting for approval, which fails it. An array also needs `index`."""
+        request = runs_pb2.ApprovalRequest(run=_id(run), task=task, index=index, comment=comment)
+        with _maybe_repeated(idempotency_key):
+            await self._write("Runs/Reject", request, runs_pb2.ApprovalReply, idempotency_key)
+
+    async def set_semaphore(self, name: str, permits: int, *, description: str | None = None) -> None:
+        """Creates a semaphore (`NAME` or `TENANT/NAME`), or changes its number of permits."""
+        tenant, name = await self._split_name(name)
+        request = semaphores_pb2.SetSemaphoreRequest(
+            tenant=tenant, name=name, permits=permits, description=description
+        )
+        await self._write("Semaphores/Set", request, semaphores_pb2.SetSemaphoreReply, None)
+
+    async def semaphores(self) -> list[semaphores_pb2.SemaphoreView]:
+        """Returns the tenant's semaphores, with their holders."""
+        tenant, _ = await self._split_name("")
+        request = semaphores_pb2.ListSemaphoresRequest(tenant=tenant)
+        views: list[semaphores_pb2.SemaphoreView] = []
+        while True:
+            page = await self._pool.call("Semaphores/List", request, semaphores_pb2.ListSemaphoresReply)
+            views.extend(page.semaphores)
+            if not page.next_page_token:
+                return views
+            request.page_token = page.next_page_token
+
+    async def delete_semaphore(self, name: str) -> None:
+        """Deletes a semaphore that no job uses."""
+        tenant, name = await self._split_name(name)
+        request = semaphores_pb2.DeleteSemaphoreRequest(tenant=tenant, name=name)
+        await self._write("Semaphores/Delete", request, semaphores_pb2.DeleteSemaphoreReply, None)
 
     async def _start(
         self,

@@ -27,6 +27,7 @@ class JobFields(TypedDict, total=False):
     priority: int
     schedule: Table
     max_active_runs: int
+    semaphores: str | Sequence[str] | Mapping[str, int]
     notify: str | Table | Sequence[str | Table]
     timeout: Duration
     queue_timeout: Duration
@@ -67,6 +68,7 @@ class SharedFields(TypedDict, total=False):
     volumes: Sequence[str]
     files: Table
     max_parallel: int
+    semaphores: str | Sequence[str] | Mapping[str, int]
     distinct: str
     spread: Table
     gang: bool
@@ -84,6 +86,8 @@ class TaskFields(SharedFields, total=False):
     wait: str | Table | Sequence[str | Table]
     remote: Table
     sql: Table
+    approval: Table
+    job: Table
     fake: Table
     after_each: Sequence[str]
     tasks: Sequence[Table]

@@ -74,3 +74,8 @@ class Client:
     logs = _wrap_generator(AsyncClient.logs)
     cancel = _wrap_coroutine(AsyncClient.cancel)
     retry = _wrap_coroutine(AsyncClient.retry)
+    approve = _wrap_coroutine(AsyncClient.approve)
+    reject = _wrap_coroutine(AsyncClient.reject)
+    set_semaphore = _wrap_coroutine(AsyncClient.set_semaphore)
+    semaphores = _wrap_coroutine(AsyncClient.semaphores)
+    delete_semaphore = _wrap_coroutine(AsyncClient.delete_semaphore)

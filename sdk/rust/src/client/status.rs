@@ -104,6 +104,7 @@ fn classify_detail(status: &Status, detail: ErrorDetail) -> Verdict {
         ErrorCode::UnknownNotification => not_found(ObjectKind::Notification, rejection),
         ErrorCode::UnknownCalendar => not_found(ObjectKind::Calendar, rejection),
         ErrorCode::UnknownVolume => not_found(ObjectKind::Volume, rejection),
+        ErrorCode::UnknownSemaphore => not_found(ObjectKind::Semaphore, rejection),
         ErrorCode::UnknownFile => not_found(ObjectKind::File, rejection),
         ErrorCode::UnknownToken => not_found(ObjectKind::Token, rejection),
         ErrorCode::UnknownSecret => not_found(ObjectKind::Secret, rejection),

@@ -214,6 +214,14 @@ impl Runs for Script {
         unimplemented!()
     }
 
+    async fn approve(&self, _: Request<ApprovalRequest>) -> Result<Response<ApprovalReply>, Status> {
+        unimplemented!()
+    }
+
+    async fn reject(&self, _: Request<ApprovalRequest>) -> Result<Response<ApprovalReply>, Status> {
+        unimplemented!()
+    }
+
     async fn mark_task(&self, _: Request<MarkTaskRequest>) -> Result<Response<MarkTaskReply>, Status> {
         unimplemented!()
     }

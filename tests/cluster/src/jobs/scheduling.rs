@@ -10,6 +10,7 @@ use anyhow::{Context as _, Result, ensure};
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
+use crate::harness::programs;
 use crate::harness::waiting::until;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -64,6 +65,36 @@ async fn add_node(cluster: &mut Cluster) -> Result<()> {
 /// Lets the tasks that wait for the file `name` continue.
 fn release(cluster: &Cluster, name: &str) -> Result<()> {
     Ok(fs::write(cluster.path().join("data").join(name), "")?)
+}
+
+#[test]
+fn release_example_waits_for_approval_child_runs_and_permits() {
+    with_cluster(1, async |cluster| {
+        add_node(cluster).await?;
+        for file in ["release.yaml", "deploy.yaml"] {
+            fs::copy(programs::repository().join("examples/release").join(file), cluster.path().join(file))?;
+        }
+        berth(cluster, "semaphore set registry 1", 0, &[])?;
+        let script = "echo start >> LOG; until [ -e DIR/go ]; do sleep 0.1; done; echo end >> LOG";
+        apply(cluster, "prune", "semaphores: [registry]", script)?;
+        for line in ["job run prune", "job run prune", "job apply deploy.yaml", "job run release.yaml"] {
+            berth(cluster, line, 0, &[])?;
+        }
+        wait_for_reason(cluster, "release", &["berth run approve"]).await?;
+        berth(cluster, "run approve release --comment checked", 0, &[])?;
+        wait_for_reason(cluster, "deploy", &["`registry` is held by prune run"]).await?;
+        release(cluster, "go")?;
+        berth(cluster, "run wait release", 0, &[])?;
+        wait_for_log(cluster, "prune", &["start", "end", "start", "end"]).await?;
+        berth(cluster, "logs release", 0, &["deployed eu/app:1.4.2 us/app:1.4.2 asia/app:1.4.2: checked"])?;
+        berth(
+            cluster,
+            "run show release",
+            0,
+            &["sign-off: approved by", "Deploy version 1.4.2?", "deploy[2]"],
+        )?;
+        berth(cluster, "audit", 0, &["approve task"])
+    });
 }
 
 #[test]

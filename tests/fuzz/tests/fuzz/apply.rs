@@ -9,11 +9,11 @@ use berth_planner::placement::Planner;
 use berth_proto::convert::facts::CAPACITY_MAX;
 use berth_proto::convert::report;
 use berth_state::testing::Cluster;
-use berth_state::{assignment, due, snapshot};
+use berth_state::{assignment, control, due, snapshot};
 use berth_types::assignment::Intent;
 use berth_types::command::{
-    AttemptUpdate, BackfillRequest, BatchAction, Command, DrainRequest, Emit, MarkTask, PauseRequest,
-    RecoveredAttempt, RecoveredAttempts, RepairRequest, RetryRun, Submit, WindowSelector,
+    AttemptUpdate, BackfillRequest, BatchAction, Command, DecideApproval, DrainRequest, Emit, MarkTask,
+    PauseRequest, RecoveredAttempt, RecoveredAttempts, RepairRequest, RetryRun, Submit, WindowSelector,
 };
 use berth_types::encoding::stored::sampled::{Random, Sampled};
 use berth_types::fixtures::test_node;
@@ -34,6 +34,9 @@ fn extreme_commands_keep_the_state_consistent() {
         let mut world = World { fuzzer, cluster: Cluster::new() };
         world.cluster.now = Timestamp(1_800_000_000_000);
         NODES.into_iter().for_each(|name| world.register(name));
+        for name in ["deploy", "db"] {
+            world.cluster.set_semaphore(name, 2);
+        }
         CORPUS.iter().for_each(|spec| world.submit(spec.clone()));
         (0..STEPS).for_each(|_| world.step());
         let tables = world.cluster.state.tables();
@@ -104,6 +107,8 @@ impl World {
     }
 
     fn place(&mut self) {
+        let starts = control::starts(&self.cluster.state, day_in).into_iter().take(8).collect();
+        self.cluster.execute(Command::StartControlTasks(starts));
         let mut planner = Planner::new(&self.cluster.state);
         let placements = planner.pass(&self.cluster.state, 16);
         self.cluster.execute(Command::Place(placements));
@@ -207,6 +212,9 @@ impl World {
             0 => Command::CancelRun { run, skip_finally: self.any() },
             1 => Command::KillRun { run },
             2 | 3 => Command::RetryRun(RetryRun { run, from: Vec::new(), ..self.any() }),
+            4 if self.fuzzer.one_in(2) => {
+                Command::DecideApproval(DecideApproval { run, task: "confirm".into(), ..self.any() })
+            }
             4 => Command::MarkTask(MarkTask { run, task: "split".into(), ..self.any() }),
             5 => {
                 let pause = PauseRequest { note: String::new(), until: Some(self.time()) };

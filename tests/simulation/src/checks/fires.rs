@@ -57,6 +57,7 @@ impl Fires {
             RunCause::Schedule { .. }
             | RunCause::Manual(_)
             | RunCause::After(_)
+            | RunCause::Parent { .. }
             | RunCause::Backfill { .. }
             | RunCause::Inputs { .. }
             | RunCause::Repair { .. }

@@ -211,6 +211,8 @@ impl History {
             | StateEvent::JobDeleted(_)
             | StateEvent::RunCancelling(_)
             | StateEvent::RunUpdated(_)
+            | StateEvent::StepUpdated(_)
+            | StateEvent::SemaphoreChanged
             | StateEvent::RunEnded { .. }
             | StateEvent::StepOpened(_)
             | StateEvent::StepEnded(_)

@@ -25,7 +25,11 @@ pub(crate) async fn failed_tasks(client: &Client, run: &RunView) -> Vec<FailedTa
         let mut tasks = client.tasks(&run.id, filter).take(TASKS_SHOWN);
         let mut is_first = true;
         while let Some(Ok(task)) = tasks.next().await {
-            let lines = if is_first { Some(last_lines(client, run, &task).await) } else { None };
+            let lines = if is_first && !task.attempts.is_empty() {
+                Some(last_lines(client, run, &task).await)
+            } else {
+                None
+            };
             failed.push(FailedTask { task, lines });
             is_first = false;
         }

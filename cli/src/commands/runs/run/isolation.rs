@@ -36,7 +36,7 @@ pub(super) async fn warn_if_reduced(session: &Session, client: &Client, run: &Ru
     let Ok(Some(spec)) = client.run_spec(&run.id).await else { return };
     for (node, status) in degraded {
         let (executor, detail) = (labels::executor(status.kind()), &status.detail);
-        if spec.tasks.iter().any(|task| task.executor().as_str() == executor) {
+        if spec.tasks.iter().any(|task| task.executor().is_some_and(|kind| kind.as_str() == executor)) {
             session
                 .output
                 .warn(&format!("`{executor}` tasks have reduced isolation on node {node}: {detail}"));

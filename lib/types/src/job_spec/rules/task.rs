@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Checked, at_most, distinct, duration, ensure, flow, in_range, no_error, no_nul, program, valid_name,
+    Checked, at_most, check_permits, control, distinct, duration, ensure, flow, in_range, no_error, no_nul,
+    program, valid_name,
 };
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{
@@ -48,7 +49,6 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         placement,
     } = task;
     let RuntimeOptions { timeout, stop_grace, stop, .. } = runtime;
-    let kind = task.executor();
     valid_name("name", name, NameKind::Object)?;
     check_templates(task, params)?;
     check_count(count, params)?;
@@ -56,7 +56,10 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     check_item_fields(task)?;
     flow::check(task, params)?;
     program::check(program, container)?;
-    check_resources(task)?;
+    match task.control() {
+        Some(workload) => control::check(task, workload, fixed_size(count))?,
+        None => check_resources(task)?,
+    }
     in_range("resources.cpu_max", *cpu_max, limits::CPU_MILLI)?;
     in_range("resources.disk_max", *disk_max, limits::BYTES)?;
     in_range("resources.processes", *processes, limits::PROCESSES)?;
@@ -67,7 +70,7 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     }
     duration("timeout", *timeout, limits::TIMEOUT)?;
     duration("stop_grace", *stop_grace, limits::STOP_GRACE)?;
-    no_error("stop_signal", stop.validation_error_for(kind))?;
+    no_error("stop_signal", task.executor().and_then(|kind| stop.validation_error_for(kind)))?;
     let stop_after = on_disconnect.and_then(OnDisconnect::disconnect_timeout);
     duration("on_disconnect.stop_after", stop_after, limits::STOP_AFTER)?;
     at_most("constraints", constraints.len(), CONSTRAINTS_MAX)?;
@@ -77,9 +80,9 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     }
     check_volumes(volumes)?;
     check_files(files)?;
-    no_error("files", TaskFile::list_error(files, kind))?;
+    no_error("files", task.executor().and_then(|kind| TaskFile::list_error(files, kind)))?;
     in_range("security.user", security.user, limits::USER)?;
-    no_error("security", security.validation_error_for(kind))?;
+    no_error("security", task.executor().and_then(|kind| security.validation_error_for(kind)))?;
     check_placement(placement, count)?;
     no_error("env", task.secret_error())?;
     no_error("count", task.shard_error())
@@ -268,9 +271,10 @@ fn check_files(files: &[TaskFile]) -> Checked {
 }
 
 fn check_placement(
-    PlacementOptions { gang, spread, max_parallel }: &PlacementOptions,
+    PlacementOptions { gang, spread, max_parallel, semaphores }: &PlacementOptions,
     count: &Count,
 ) -> Checked {
+    check_permits(semaphores)?;
     duration("gang_timeout", *gang, limits::TIMEOUT)?;
     let fits_gang = gang.is_none() || fixed_size(count).is_none_or(|size| size <= u64::from(GANG_MAX));
     ensure("gang", fits_gang, format_args!("a gang can have at most {GANG_MAX} tasks"))?;

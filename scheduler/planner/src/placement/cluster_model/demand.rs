@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use berth_state::{QueueKey, State};
 use berth_types::id::{ClassHandle, NodeHandle, RunHandle, StepHandle, TenantHandle};
+use berth_types::job_spec::Permits;
 use berth_types::model::{Claim, FileLocation, Step, Writes};
 use berth_types::resources::Resources;
 use berth_types::time::Millis;
@@ -62,6 +63,7 @@ pub(in crate::placement) struct Group {
     pub(in crate::placement) excluded: Option<Arc<Vec<NodeHandle>>>,
     pub(super) writes: Writes,
     pub(in crate::placement) timeout: Option<Millis>,
+    pub(super) semaphores: Permits,
     /// The number of tasks placed atomically: 1 unless this is a gang.
     pub(in crate::placement) gang_size: u32,
     /// The resources requested per task. This field and the following ones are cached so that a pass does not
@@ -221,6 +223,7 @@ impl Queued {
             excluded: state.excluded_nodes(step),
             writes: state.writes(step),
             timeout: spec.runtime.timeout,
+            semaphores: spec.placement.semaphores.clone(),
             gang_size: state.placed_together(step),
             request: state.request_of(step).clone(),
             burst: state.claim_of(step).burst,

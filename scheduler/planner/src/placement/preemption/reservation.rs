@@ -49,6 +49,7 @@ impl Reserver {
             let mut reserved = reservation.nodes.iter().filter_map(|node| model.hosts.slot(*node));
             (reservation.nodes.is_empty()
                 || reserved.any(|node| eligible.contains(node) && model.is_large_enough(&other, node)))
+                && model.permits.allows(group)
                 && ever_fits(model, &other, &eligible)
                 && self.is_ever_allowed(model, &other)
         })

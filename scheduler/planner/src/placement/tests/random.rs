@@ -14,6 +14,7 @@ enum Op {
     Run { tenant: u8, count: u32, request: String, kind: u8 },
     End(usize),
     Drain(u8, bool),
+    Resize { tenant: u8, permits: u32 },
     Pass,
     Preempt,
     Settle,
@@ -40,6 +41,7 @@ fn any_op() -> impl Strategy<Value = Op> {
         1 => any_tenant().prop_map(Op::Tenant),
         6 => (0u8..5, 1u32..6, "[0-4]/[0-3]/[0-3]", 0u8..8).prop_map(|(tenant, count, request, kind)| Op::Run { tenant, count, request, kind }),
         4 => (0usize..8).prop_map(Op::End),
+        1 => (0u8..5, 0u32..5).prop_map(|(tenant, permits)| Op::Resize { tenant, permits }),
         1 => (0u8..3, any::<bool>()).prop_map(|(node, on)| Op::Drain(node, on)),
         3 => Just(Op::Pass),
         3 => Just(Op::Preempt),
@@ -53,6 +55,9 @@ fn apply_op(leader: &mut TestLeader, op: Op) {
         Op::Run { tenant, count, request, kind } => {
             let mut task = TaskSpec { one_per_node: kind == 1 || kind == 2, ..tasks(count, &request) };
             task.placement.max_parallel = (kind == 2 || kind == 3).then_some(2);
+            if (u32::from(kind) + count).is_multiple_of(3) {
+                task.placement.semaphores.insert("db".into(), 1 + u32::from(kind % 2));
+            }
             let job = leader.job(&format!("t{tenant}"), if kind < 2 { gang(task) } else { task });
             leader.apply(submit(
                 JobSpec { priority: kind % 2, ..job },
@@ -69,6 +74,7 @@ fn apply_op(leader: &mut TestLeader, op: Op) {
                 drain: on.then_some(DrainRequest { stop_after: None, force: false }),
             });
         }
+        Op::Resize { tenant, permits } => leader.set_semaphore(&format!("t{tenant}"), "db", permits),
         Op::Pass => drop(leader.pass(3)),
         Op::Preempt => drop(leader.preemption_pass()),
         Op::Settle => {
@@ -87,6 +93,7 @@ proptest! {
     #[test]
     fn planner_converges_and_places_everything_that_fits(tenants in vec(any_tenant(), 8), turns in vec(any_op(), 1..50)) {
         let mut leader = TestLeader::with(&["4/4/3", "6/4", "5/8/6"], &["t0", "t1", "t2", "t3", "t4"]);
+        (0..5).for_each(|tenant| apply_op(&mut leader, Op::Resize { tenant, permits: 3 }));
         for op in tenants.into_iter().map(Op::Tenant).chain(turns).chain([Op::Settle]) {
             apply_op(&mut leader, op);
         }

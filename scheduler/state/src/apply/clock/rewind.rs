@@ -125,6 +125,7 @@ impl State {
                     .map_or(shift.deadline(at), |started| shift.counted_from(started, at))
             }
             Timer::QueueTimeout(run) => shift.counted_from(tables.runs.get(run)?.created, at),
+            Timer::ControlTimeout(task) => shift.counted_from(self.control_attempt(task)?.started, at),
             Timer::Deadline(run) => match tables.runs.get(run)? {
                 run if run.cause.root() == RootCause::Schedule => at,
                 run => shift.counted_from(run.created, at),
@@ -214,6 +215,12 @@ fn rewind_tasks(tables: &mut Tables, shift: Shift) {
     });
     // An attempt's other times come from its node's clock.
     rewrite_hot(&mut tables.attempts, |attempt| shift.move_event(&mut attempt.placed));
+    rewrite(&mut tables.control_attempts, |attempt| {
+        let attempt = Arc::make_mut(attempt);
+        attempt.expires = attempt.expires.map(|due| shift.counted_from(attempt.started, due));
+        shift.move_event(&mut attempt.started);
+        attempt.ended.iter_mut().for_each(|(_, at)| shift.move_event(at));
+    });
     rewrite(&mut tables.reservations, |reservation| {
         shift.move_event(&mut reservation.since);
         reservation.free_at = reservation.free_at.map(|due| shift.deadline(due));

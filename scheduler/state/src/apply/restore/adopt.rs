@@ -130,7 +130,8 @@ impl Change<'_> {
             // restore.
             return None;
         }
-        let step = record.step(self.state.spec(record.spec).task(&recovered.labels.task)?.0);
+        let task = self.state.spec(record.spec).task(&recovered.labels.task);
+        let step = record.step(task.filter(|(_, spec)| spec.control().is_none())?.0);
         match record.state {
             RunState::Ended { at, .. }
                 if restore.is_frozen()
@@ -274,7 +275,9 @@ impl Change<'_> {
         self.spend_saturating(open.len());
         for handle in open {
             let task = self.state.task(handle);
-            if task.state == TaskState::Live {
+            if self.state.live_control_attempt(handle).is_some() {
+                self.end_control_task(handle, EndReason::Succeeded)
+            } else if task.state == TaskState::Live {
                 self.attempt_ended(
                     task.latest,
                     AttemptResult { at: self.now, ..AttemptResult::from_reason(EndReason::Succeeded) },

@@ -5,6 +5,7 @@
 //!
 //! ```text
 //!   Queued     a run of the job finished          Dispatch: the head of the queue
+//!              permits were released              OfferPermits: the heads of the queues that need them
 //!   Runs       a run or scheduled time finished   Admit: the runs that depend on its logical date
 //!   Inputs     a time window changed              Check: the runs of that window
 //!   Paused     the job or batch was resumed       Admit: all waiting runs of the job
@@ -50,15 +51,18 @@ impl Change<'_> {
         self.dispatch_later(job);
     }
 
-    /// Considers the head of a job's queue. Runs of backfills and repairs go only when no other run can.
-    pub(in crate::apply) fn dispatch_queue(&mut self, job: JobHandle) {
+    /// Considers the head of a job's queue. Runs of backfills and repairs go only when no other run can. Returns
+    /// true if a run left the queue.
+    pub(in crate::apply) fn dispatch_queue(&mut self, job: JobHandle) -> bool {
         for is_batch in [false, true] {
             let Some(head) = self.state.index.queued_runs_of(job, is_batch).next() else { continue };
             self.act_on_admission(head, true);
             if self.state.run(head).state != RunState::Waiting(RunWait::Queued) {
-                return self.fill_free_slots(job);
+                self.fill_free_slots(job);
+                return true;
             }
         }
+        false
     }
 
     fn act_on_admission(&mut self, handle: RunHandle, is_next: bool) {
@@ -240,6 +244,7 @@ impl Change<'_> {
         } else {
             // A run that was just created or retried is not indexed yet.
             self.state.index.track_run(handle, self.state.tables.runs.get(handle).expect("the run exists"));
+            self.state.index.semaphores.track_run(&self.state.tables, handle);
         }
         if let RunWait::Until(at) = wait {
             self.arm(at, Timer::Start(handle));
@@ -255,6 +260,7 @@ impl Change<'_> {
             index.track_run(handle, run);
             before
         });
+        self.state.index.semaphores.track_run(&self.state.tables, handle);
         if let RunState::Waiting(RunWait::Until(at)) = before {
             self.disarm(at, Timer::Start(handle));
         }
@@ -330,6 +336,7 @@ impl Change<'_> {
             self.disarm_deadline(handle);
         }
         self.spend_saturating(run.steps.into());
+        self.state.index.semaphores.dequeue_run(&self.state.tables, handle);
         self.recharge_run(handle, |change| {
             run.step_handles().for_each(|step| drop(change.state.tables.steps.remove(step)));
             let (first_step, steps) = change.create_steps(handle, &latest);
@@ -342,6 +349,7 @@ impl Change<'_> {
                 run.target = target.map(Arc::new);
             });
         });
+        self.state.index.semaphores.track_run(&self.state.tables, handle);
         self.set_interval(handle, None);
         self.arm_queue_timeout(handle);
         if moves_deadline {

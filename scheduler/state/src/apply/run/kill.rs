@@ -3,7 +3,7 @@
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{AttemptHandle, RunHandle, RunId};
-use berth_types::model::{RunState, TaskState, Timer};
+use berth_types::model::{ChildStop, RunState, TaskState, Timer};
 use berth_types::reason::EndReason;
 
 use crate::apply::Change;
@@ -26,13 +26,19 @@ impl Change<'_> {
         let RunState::Cancelling { runs_finally: false, .. } = run.state else { return };
         let Some(reason) = run.state.cancel_reason() else { return };
         let tasks = run.step_handles().flat_map(|step| state.index.open_tasks_of(state.step(step)));
-        let live = tasks.map(|task| state.task(task)).filter(|task| task.state == TaskState::Live);
-        let spared = live.map(|task| task.latest).filter(|attempt| !state.is_killed(*attempt));
-        for attempt in spared.take(state.limits.transitions + 1).collect::<Vec<_>>() {
+        let live = tasks.filter(|task| state.task(*task).state == TaskState::Live);
+        let spared = live.filter(|task| match state.task(*task).latest_attempt() {
+            Some(attempt) => !state.is_killed(attempt),
+            None => self.may_stop_control_task(*task, ChildStop::Kill),
+        });
+        for task in spared.take(state.limits.transitions + 1).collect::<Vec<_>>() {
             if !self.try_spend() {
                 return self.arm(self.now, Timer::Kill(handle));
             }
-            self.kill_attempt(attempt, reason.clone());
+            match self.state.task(task).latest_attempt() {
+                Some(attempt) => self.kill_attempt(attempt, reason.clone()),
+                None => self.stop_control_task(task, reason.clone(), ChildStop::Kill),
+            }
         }
     }
 

@@ -86,7 +86,7 @@ impl Change<'_> {
         self.arm_cleanup_timeout(handle);
         let step = self.state.step(handle);
         let is_array = self.state.task_spec(step).count != Count::Single;
-        let size = self.size_of(step).and_then(|size| self.check_gang_size(step, size));
+        let size = self.size_of(step).and_then(|size| self.check_step_size(step, size));
         self.spend_on_reads(
             STEP_CHANGE_READS + self.state.outputs_counted(step) + self.state.param_reads(step),
         );

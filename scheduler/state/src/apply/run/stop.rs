@@ -18,7 +18,7 @@ use crate::apply::Change;
 
 /// Why a run is terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Termination {
+pub(in crate::apply) enum Termination {
     Cancel {
         skip_finally: bool,
     },
@@ -63,7 +63,7 @@ impl Change<'_> {
 
     /// Terminates a run on behalf of `by`. For a run that is already being cancelled, this can only cancel
     /// the `finally` tasks as well.
-    pub(super) fn terminate_run(&mut self, handle: RunHandle, by: &str, termination: Termination) {
+    pub(in crate::apply) fn terminate_run(&mut self, handle: RunHandle, by: &str, termination: Termination) {
         let skip_finally = termination == Termination::Cancel { skip_finally: true };
         let run = self.state.run(handle);
         let runs_finally = match run.state {

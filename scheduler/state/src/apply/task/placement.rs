@@ -7,7 +7,7 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Placement, Reserve};
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle, TenantHandle};
-use berth_types::job_spec::GANG_MAX;
+use berth_types::job_spec::{CONTROL_ARRAY_MAX, GANG_MAX};
 use berth_types::model::{
     Attempt, AttemptState, FileLocation, Node, Preemption, PreemptionCause, RequestClass, ReservationKind,
     Step, StepState, TaskState, Timer,
@@ -84,7 +84,8 @@ impl Change<'_> {
         let step_handle = self.state.step_of(handle).ok_or(Rejection::NotReady)?;
         let step = self.state.step(step_handle);
         let run = self.state.run(step.run);
-        self.check_ready(placement, step)?;
+        self.check_ready(handle, step)?;
+        self.state.task_spec(step).executor().ok_or(Rejection::NotReady)?;
         let (spec, position) = (self.state.spec_record(run.spec), usize::from(step.position));
         let class = self.state.class(spec.classes[position]);
         self.check_node(placement, class, step)?;
@@ -100,6 +101,14 @@ impl Change<'_> {
             return Err(Rejection::DoesNotFit("the node already runs another task of the array".to_owned()));
         }
         let tenant = self.state.job(run.job).tenant;
+        if let Some(shortage) =
+            self.state.shortages(tenant, &spec.spec.tasks[position].placement.semaphores, 1).next()
+        {
+            return Err(Rejection::DoesNotFit(format!(
+                "semaphore `{}` has too few free permits",
+                shortage.name
+            )));
+        }
         if let Some(excess) = Quota::of(self.state, tenant).excess(class.claim(), 1) {
             let (tenant, resource) = (excess.tenant.to_owned(), excess.resource.to_owned());
             return Err(Rejection::OverLimit { tenant, resource });
@@ -169,10 +178,10 @@ impl Change<'_> {
         work
     }
 
-    fn check_ready(&self, placement: &Placement, step: &Step) -> Result<(), Rejection> {
-        let waits = match self.state.tables.tasks.get(placement.task) {
+    pub(super) fn check_ready(&self, handle: TaskHandle, step: &Step) -> Result<(), Rejection> {
+        let waits = match self.state.tables.tasks.get(handle) {
             Some(task) => task.state == TaskState::Ready,
-            None => step.blocked == 0 && step.opened < step.size && step.task(step.opened) == placement.task,
+            None => step.blocked == 0 && step.opened < step.size && step.task(step.opened) == handle,
         };
         // Tasks that were never placed have no record, so only the step and run show whether they have ended.
         let open =
@@ -297,11 +306,18 @@ impl Change<'_> {
         }
     }
 
-    /// Returns `size`, or an error if the step is a gang and would exceed the size limit.
-    pub(in crate::apply) fn check_gang_size(&self, step: &Step, size: u32) -> Result<u32, EndReason> {
+    /// Returns `size`, or an error if it exceeds the limit for a gang or for control tasks.
+    pub(in crate::apply) fn check_step_size(&self, step: &Step, size: u32) -> Result<u32, EndReason> {
         if size > GANG_MAX && self.state.task_spec(step).placement.gang.is_some() {
             Err(EndReason::StartFailed(
                 format!("the step has {size} tasks, but a gang is limited to {GANG_MAX}").into(),
+            ))
+        } else if let Some(control) =
+            self.state.task_spec(step).control().filter(|_| size > CONTROL_ARRAY_MAX)
+        {
+            let kind = control.as_str();
+            Err(EndReason::StartFailed(
+                format!("the step has {size} tasks, but `{kind}` is limited to {CONTROL_ARRAY_MAX}").into(),
             ))
         } else {
             Ok(size)

@@ -149,6 +149,7 @@ pub(super) fn owns_nothing(state: &State, tenant: TenantHandle) -> Result<(), Re
         ("job", "job delete", index.jobs.range(first()).next().map(|((_, name), _)| name)),
         ("calendar", "calendar delete", tables.calendars.range(first()).next().map(|((_, name), _)| name)),
         ("volume", "volume delete", tables.volumes.range(first()).next().map(|((_, name), _)| name)),
+        ("semaphore", "semaphore delete", tables.semaphores.range(first()).next().map(|((_, name), _)| name)),
         ("secret", "secret delete", tables.secrets.range(first()).next().map(|((_, name), _)| name)),
         ("token", "token revoke", token.map(|(_, token)| &token.name)),
     ];

@@ -38,6 +38,7 @@ impl Cluster {
             NotificationEvent::Succeeded { .. } => (NotificationTrigger::Succeeded, 0),
             NotificationEvent::Resolved { .. } => (NotificationTrigger::Resolved, 0),
             NotificationEvent::Late { .. }
+            | NotificationEvent::ApprovalRequested { .. }
             | NotificationEvent::NeverStarted { .. }
             | NotificationEvent::Data(_)
             | NotificationEvent::Test { .. } => {

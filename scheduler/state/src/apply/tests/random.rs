@@ -1,6 +1,8 @@
 //! Property tests with random commands: the invariants always hold, and the same commands produce the same
 //! state.
 
+mod control;
+
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{
     AttemptReport, AttemptUpdate, Command, Delivery, DeliveryResult, DrainRequest, Fire, FireDecision,
@@ -52,6 +54,7 @@ pub(super) enum Step {
     Advance,
     ResolveConditions,
     ResetClock(u64),
+    Control(control::Step),
 }
 
 pub(super) fn step() -> impl Strategy<Value = Step> {
@@ -89,6 +92,7 @@ pub(super) fn step() -> impl Strategy<Value = Step> {
         3 => Just(Step::Advance),
         2 => Just(Step::ResolveConditions),
         1 => (0u64..200_000).prop_map(Step::ResetClock),
+        8 => control::step().prop_map(Step::Control),
     ]
 }
 
@@ -282,6 +286,7 @@ pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         Step::Fire { job, behind, skip } => Command::Fire(vec![make_fire(cluster, *job, *behind, *skip)?]),
         Step::Advance => Command::Advance,
         Step::ResolveConditions => Command::ResolveConditions(cluster.evaluate_conditions()),
+        Step::Control(step) => control::command(cluster, step)?,
         Step::ResetClock(lead) => {
             let reply = cluster.execute(Command::ResetClock(cluster.now - Millis(*lead)));
             cluster.now = cluster.state.time();
@@ -405,12 +410,13 @@ pub(super) fn settle(cluster: &mut Cluster) {
         cluster.execute(Command::RemoveNode { node: name.clone(), dead: true });
         cluster.execute(Command::DrainNode { node: name, drain: None });
     }
+    control::unblock(cluster);
     for _ in 0..500 {
         if cluster.state.index().active_runs.is_empty() {
             return;
         }
         cluster.sleep(Millis(10_000));
-        cluster.advance_all();
+        cluster.start_control_tasks();
         cluster.resolve_conditions();
         for node in 0..4 {
             for _ in 0..4 {

@@ -25,13 +25,13 @@ impl LaunchContext<'_> {
             | Variable::WindowStart
             | Variable::WindowEnd
             | Variable::Window(_) => run_value(self.state, self.run, variable, self.format_date)?,
-            Variable::RunDir => self.run_dir(),
+            Variable::RunDir => self.run_dir()?,
             Variable::Date(_) => {
                 self.budget.add_work(DATE_WORK)?;
                 run_value(self.state, self.run, variable, self.format_date)?
             }
             Variable::TaskName => self.spec.name.clone(),
-            Variable::TaskIndex => self.task.index.to_string(),
+            Variable::TaskIndex => self.index.to_string(),
             Variable::TaskCount => self.step.size.to_string(),
             Variable::TaskValue => self.own_value()?,
             Variable::TaskField(path) => {
@@ -39,8 +39,8 @@ impl LaunchContext<'_> {
                 self.budget.add_work(value.len() * path.split('.').count())?;
                 json::field(&value, path).ok_or_else(|| Error::NoField { path: path.clone() })?
             }
-            Variable::Attempt => self.attempt.number.to_string(),
-            Variable::NodeName => self.node_name(),
+            Variable::Attempt => self.number.to_string(),
+            Variable::NodeName => self.node_name()?,
             Variable::Param(name) => self.param(name)?,
             Variable::ParamItems(_) | Variable::Output { element: Element::Each, .. } => {
                 self.lines(variable)?
@@ -61,7 +61,7 @@ impl LaunchContext<'_> {
                 let copy =
                     |value: &String| self.budget.add_work(PIECE_WORK + value.len()).map(|()| value.clone());
                 if self.state.spec_record(self.run.spec).reads_own_item(self.step.position, source) {
-                    self.step_output(source, key).of_item(self.task.index)?.iter().map(copy).collect()
+                    self.step_output(source, key).of_item(self.index)?.iter().map(copy).collect()
                 } else {
                     self.searched_output(source, key)?.values_for_text()?.map(copy).collect()
                 }
@@ -89,15 +89,15 @@ impl LaunchContext<'_> {
         let missing = || Error::NoTaskValue { task: self.spec.name.clone() };
         match &self.spec.count {
             Count::Each(values) => {
-                let value = usize::try_from(self.task.index).ok().and_then(|index| values.get(index));
+                let value = usize::try_from(self.index).ok().and_then(|index| values.get(index));
                 value.cloned().ok_or_else(missing)
             }
             Count::LengthOf { task, key } => {
                 let output = self.searched_output(*task, key)?;
-                Ok(output.value_at(output.position(self.task.index)?)?.clone())
+                Ok(output.value_at(output.position(self.index)?)?.clone())
             }
             Count::Param(name) => {
-                self.param_items(name)?.into_iter().nth(self.task.index as usize).ok_or_else(missing)
+                self.param_items(name)?.into_iter().nth(self.index as usize).ok_or_else(missing)
             }
             Count::Single | Count::Fixed(_) => Err(missing()),
         }
@@ -146,9 +146,9 @@ impl LaunchContext<'_> {
         let output = self.step_output(source, key);
         if self.state.spec_record(self.run.spec).reads_own_item(self.step.position, source) {
             return match element {
-                Element::All | Element::Each | Element::OwnIndex => join(output.of_item(self.task.index)?),
+                Element::All | Element::Each | Element::OwnIndex => join(output.of_item(self.index)?),
                 Element::At(at) => {
-                    Ok(output.value_at(Position { task: self.task.index, value: at as usize })?.clone())
+                    Ok(output.value_at(Position { task: self.index, value: at as usize })?.clone())
                 }
             };
         }
@@ -158,10 +158,10 @@ impl LaunchContext<'_> {
             // This task stands for one of the source's values, so `[index]` refers to the task that wrote that
             // value, and to the same position in its list.
             (Element::OwnIndex, Count::LengthOf { task, key: counted }) if *task == source => {
-                let position = self.searched_output(source, counted)?.position(self.task.index)?;
+                let position = self.searched_output(source, counted)?.position(self.index)?;
                 Ok(output.value_at(position)?.clone())
             }
-            (Element::OwnIndex, _) => join(output.select(self.task.index)?),
+            (Element::OwnIndex, _) => join(output.select(self.index)?),
         }
     }
 

@@ -49,6 +49,8 @@ function waitReason({ disconnection, wait }, run) {
       : "once an operator declares the node dead";
     return `node ${disconnection.node} is disconnected; the task will be rescheduled ${then}`;
   }
+  // Approvals have banners of their own.
+  if (wait?.kind === "approval") return null;
   // The graph already shows dependencies between steps.
   return wait?.kind === "dependency" && run.state !== "waiting" ? null : wait?.text;
 }

@@ -54,7 +54,7 @@ export function Task({ run, selected, query }) {
     attempt
       ? html`<${panel.view} key=${JSON.stringify([source, query.at])} source=${source} query=${query}
           task=${task} attempt=${attempt} />`
-      : html`<${Empty} text="This task has not started." />`;
+      : html`<${Empty} text=${task?.approval || task?.child_run ? "This task runs on no node, so it has no log." : "This task has not started."} />`;
   return html`<${Card} title="${panel.title} of ${task ? taskName(task) : selected.task}" tools=${tools}>
     <${Tabs} name="panel" value=${query.panel} choices=${TABS} />
     ${progress && html`<${Progress} ...${progress} />`}

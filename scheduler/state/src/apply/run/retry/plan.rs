@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use berth_types::command::RetryRun;
 use berth_types::command::reply::Rejection;
 use berth_types::id::SpecHandle;
-use berth_types::job_spec::{self, AllowFailure, Count, JobSpec, TaskRole, TaskSpec, TriggerDecision};
+use berth_types::job_spec::{
+    self, AllowFailure, Control, Count, JobSpec, TaskRole, TaskSpec, TriggerDecision,
+};
 use berth_types::model::{FileLocation, NodeState, Run, Step, StepState};
 use berth_types::reason::EndReason;
 
@@ -286,6 +288,9 @@ fn difference(old: &JobSpec, new: &JobSpec) -> Option<String> {
     for (old, new) in old.tasks.iter().zip(&new.tasks) {
         if old.name != new.name {
             return Some(format!("it has task `{}` instead of `{}`", new.name, old.name));
+        }
+        if old.control().map(Control::as_str) != new.control().map(Control::as_str) {
+            return Some(format!("task `{}` is a different kind of task", new.name));
         }
         if !new.flow.after_each.is_empty() && old.count != new.count {
             return Some(format!("task `{}` has different items", new.name));

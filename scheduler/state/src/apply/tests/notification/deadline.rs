@@ -64,6 +64,7 @@ impl Fixture {
                 (event.trigger().unwrap(), logical_date.since(FIRST).0 / MINUTE.0)
             }
             NotificationEvent::Failed { .. }
+            | NotificationEvent::ApprovalRequested { .. }
             | NotificationEvent::Recovered { .. }
             | NotificationEvent::Succeeded { .. }
             | NotificationEvent::Data(_)

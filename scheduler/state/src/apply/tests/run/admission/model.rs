@@ -13,10 +13,13 @@ use berth_types::time::window::Size;
 use proptest::prelude::*;
 
 use super::*;
+use crate::apply::tests::run::control::call;
 
 /// `both` runs after `part` and a task of `other`, `report` after four runs of `part`, and `ledger` after its own
 /// previous run. `files` declares data.
 const JOBS: [&str; 7] = ["part", "other", "both", "report", "ledger", "orders", "files"];
+/// The jobs whose runs each hold a permit of the semaphore `lock`.
+const LOCKED: [&str; 3] = ["other", "both", "orders"];
 const OVERLAPS: [Overlap; 5] =
     [Overlap::Skip, Overlap::AllowAll, Overlap::BufferOne, Overlap::BufferAll, Overlap::CancelOther];
 
@@ -55,6 +58,13 @@ enum Action {
         action: usize,
     },
     Emit(u8),
+    /// Sets the permits of `lock`.
+    Resize(u32),
+    /// Runs a job as the child of another.
+    Call {
+        job: usize,
+        age: Option<u64>,
+    },
     Finish {
         run: usize,
         succeeds: bool,
@@ -79,13 +89,15 @@ fn action() -> impl Strategy<Value = Action> {
         1 => (1u64..6).prop_map(|age| Action::Repair { age }),
         1 => (1u64..5, 0usize..3).prop_map(|(batch, action)| Action::Control { batch, action }),
         2 => (0u8..12).prop_map(Action::Emit),
+        1 => (0u32..4).prop_map(Action::Resize),
+        2 => (job(), prop::option::of(0u64..6)).prop_map(|(job, age)| Action::Call { job, age }),
         14 => (any::<usize>(), prop::bool::weighted(0.8)).prop_map(|(run, succeeds)| Action::Finish { run, succeeds }),
         1 => Just(Action::ChangeLeader),
     ]
 }
 
 fn spec(name: &str, overlap: Overlap) -> JobSpec {
-    match name {
+    let mut spec = match name {
         "part" => scheduled(name, 1, overlap),
         "other" => scheduled(name, 2, overlap),
         "both" => after(job(name), &["part", "other.t"], JoinPolicy::SameRun),
@@ -99,7 +111,9 @@ fn spec(name: &str, overlap: Overlap) -> JobSpec {
             let data = Data { size: Size::Minute, timezone, inputs: Vec::new(), outputs, rebuilds: false };
             JobSpec { data: Some(data), ..scheduled(name, 1, overlap) }
         }
-    }
+    };
+    spec.semaphores.extend(LOCKED.contains(&name).then(|| ("lock".to_owned(), 1)));
+    spec
 }
 
 /// Returns the upstream runs that a run depends on. A logical date that is not a whole minute is ad hoc.
@@ -117,6 +131,7 @@ fn dependencies(job: &str, date: Timestamp) -> Vec<(&'static str, Timestamp)> {
 #[derive(Default)]
 struct Model {
     limits: BTreeMap<&'static str, u32>,
+    permits: u32,
     paused: BTreeSet<&'static str>,
     running: BTreeMap<RunHandle, &'static str>,
     /// The run that succeeded for a job and date, until it is retried or another run starts for that date.
@@ -207,6 +222,15 @@ impl Checker {
             Action::Control { batch, action } => {
                 self.jobs.execute(Command::ControlBatch { id: batch, action: BatchAction::ALL[action] });
             }
+            Action::Resize(permits) => {
+                self.model.permits = permits;
+                self.jobs.cluster.set_semaphore("lock", permits);
+            }
+            Action::Call { job, age } => {
+                let parent = format!("calls-{}", JOBS[job]);
+                self.jobs.apply(test_job(&parent, vec![call("t", JOBS[job])]));
+                self.jobs.start(&parent, age.map(|age| minute - age), false);
+            }
             Action::Emit(id) => {
                 self.model.emitted.insert(id.to_string());
                 self.jobs.emit(&id.to_string());
@@ -226,7 +250,8 @@ impl Checker {
                 self.jobs.execute(Command::Fire(self.last_fires.clone()));
             }
         }
-        self.jobs.cluster.advance_all();
+        self.jobs.cluster.start_control_tasks();
+        self.jobs.cluster.fire_all();
         self.judge_starts();
     }
 
@@ -245,6 +270,8 @@ impl Checker {
                 let running = model.running.values().filter(|job| **job == name).count();
                 let limit = model.limits.get(name).map_or(usize::MAX, |limit| *limit as usize);
                 assert!(running <= limit || (is_forced && !is_retry), "too many runs of {name}: {run:?}");
+                let holders = model.running.values().filter(|job| LOCKED.contains(job)).count();
+                assert!(!LOCKED.contains(&name) || holders <= model.permits as usize, "no permit: {run:?}");
                 let may_ignore_pause = model.requested_while_paused.contains(&handle);
                 assert!(!model.paused.contains(name) || may_ignore_pause, "{name} is paused: {run:?}");
                 let is_ready = dependencies(name, run.logical_date)
@@ -266,6 +293,7 @@ impl Checker {
 
     /// Resumes everything and lets all runs succeed. Only runs with unmet dependencies may be left.
     fn finish(&mut self) {
+        self.perform(&Action::Resize(1));
         (0..JOBS.len()).for_each(|job| self.perform(&Action::Pause { job, paused: false }));
         let batches: Vec<u64> = self.jobs.cluster.state.tables().batches.iter().map(|(id, _)| *id).collect();
         batches.into_iter().for_each(|batch| self.perform(&Action::Control { batch, action: 1 }));
@@ -303,6 +331,7 @@ proptest! {
     fn every_start_agrees_with_the_model(actions in prop::collection::vec(action(), 1..70)) {
         let jobs = Jobs::new(JOBS.map(|name| spec(name, Overlap::BufferAll)));
         let mut checker = Checker { jobs, model: Model::default(), last_fires: Vec::new() };
+        checker.perform(&Action::Resize(2));
         actions.iter().for_each(|action| checker.perform(action));
         checker.finish();
     }

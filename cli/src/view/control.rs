@@ -1,0 +1,48 @@
+//! Renders the approvals and child runs of a run.
+
+use berth_client::api::{ApprovalView, RunView};
+use berth_spec::escape;
+
+use crate::output::table::Table;
+use crate::output::{labels, units};
+
+/// Renders a paragraph for the approvals and one for the child runs. Empty if the run has neither.
+pub(super) fn paragraphs(run: &RunView, now_ms: u64) -> String {
+    let mut text = String::new();
+    if !run.approvals.is_empty() {
+        text.push('\n');
+        text.extend(run.approvals.iter().map(|view| approval(view, now_ms)));
+    }
+    if !run.child_runs.is_empty() {
+        let mut table = Table::new(["TASK", "CHILD RUN", "JOB", "STATE"]);
+        for child in &run.child_runs {
+            table.row([
+                task_name(&child.task, child.index),
+                labels::short_id(&child.run).to_owned(),
+                child.job.clone(),
+                child.status.clone(),
+            ]);
+        }
+        text += &format!("\n{}", table.render());
+    }
+    text
+}
+
+fn approval(view: &ApprovalView, now_ms: u64) -> String {
+    let when = |at| units::relative(now_ms, at);
+    let status = match (view.ended_ms, view.expires_ms) {
+        (None, None) => "waiting for approval".to_owned(),
+        (None, Some(at)) => format!("waiting for approval, times out {}", when(at)),
+        (Some(at), _) if !view.by.is_empty() => format!("{} by {} {}", view.status, view.by, when(at)),
+        (Some(at), _) if view.status == "approved" => format!("approved automatically {}", when(at)),
+        (Some(at), _) => format!("{} {}", view.status.replace('_', " "), when(at)),
+    };
+    let separator = if view.comment.is_empty() { "" } else { ": " };
+    let heading = format!("{}: {status}{separator}{}", task_name(&view.task, view.index), view.comment);
+    let message = view.message.lines().map(|line| format!("  {line}"));
+    [heading].into_iter().chain(message).map(|line| escape(&line) + "\n").collect()
+}
+
+pub(crate) fn task_name(task: &str, index: Option<u32>) -> String {
+    index.map_or_else(|| task.to_owned(), |index| format!("{task}[{index}]"))
+}

@@ -1,0 +1,43 @@
+//! Commands for control tasks.
+
+use crate::encoding::canonical::canonical;
+use crate::id::{RunId, TaskHandle};
+use crate::job_spec::Values;
+use crate::reason::EndReason;
+
+/// The start of a ready control task. The leader renders its templates, because they can depend on time zones.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ControlStart {
+    pub task: TaskHandle,
+    /// The number of times that the run had been retried. Another retry can change the values.
+    pub retried: u32,
+    pub input: ControlInput,
+}
+
+canonical!(ControlStart { 1: task, 2: retried, 3: input });
+
+/// The rendered templates of a control task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ControlInput {
+    /// The message of an approval.
+    Message(String),
+    /// The parameters of a child run.
+    Params(Values),
+    /// The templates could not be rendered.
+    Failed(EndReason),
+}
+
+canonical!(enum ControlInput { 1: Message(message), 2: Params(params), 3: Failed(reason) });
+
+/// A user's decision on a task that is waiting for approval.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DecideApproval {
+    pub run: RunId,
+    pub task: String,
+    /// Required if the step has several tasks.
+    pub index: Option<u32>,
+    pub approved: bool,
+    pub comment: String,
+}
+
+canonical!(DecideApproval { 1: run, 2: task, 3: index, 4: approved, 5: comment });

@@ -1,0 +1,94 @@
+//! Rules for control tasks.
+
+use super::{Checked, at_most, distinct, ensure, no_error, valid_name};
+use crate::job_spec::template::Variable;
+use crate::job_spec::{
+    Approval, ApprovalTimeout, CONTROL_ARRAY_MAX, ChildJob, Control, FailureKind, PARAMS_MAX, Retry,
+    RuntimeOptions, StopOptions, TaskSpec,
+};
+use crate::name::NameKind;
+use crate::time::Millis;
+
+/// Checks a control task. `size` is the size of its array, if the spec determines it.
+pub(super) fn check(task: &TaskSpec, control: &Control, size: Option<u64>) -> Checked {
+    let kind = control.as_str();
+    if let Some(field) = node_field(task) {
+        return ensure(field, false, format_args!("cannot be used with `{kind}`, which runs on no node"));
+    }
+    let fits = size.is_none_or(|size| size <= CONTROL_ARRAY_MAX.into());
+    ensure("count", fits, format_args!("must be at most {CONTROL_ARRAY_MAX} with `{kind}`"))?;
+    let mut variables = control.templates().into_iter().flat_map(|template| template.variables());
+    let unavailable = variables
+        .find(|used| matches!(used, Variable::RunDir | Variable::NodeName) || used.stored_secret().is_some());
+    no_error(
+        kind,
+        unavailable.map(|used| format!("cannot use `{used}`, which is available only on a node")),
+    )?;
+    match control {
+        Control::Approval(Approval { message, role, on_timeout }) => {
+            at_most("approval.message", message.plain_len(), Approval::MESSAGE_BYTES_MAX)?;
+            ensure(
+                "approval.role",
+                Approval::ROLES.contains(role),
+                "must be `submitter`, `admin` or `operator`",
+            )?;
+            let can_apply = *on_timeout == ApprovalTimeout::Fail || task.runtime.timeout.is_some();
+            ensure("approval.on_timeout", can_apply, "requires the task to set `timeout`")?;
+            ensure(
+                "retry",
+                task.retry == Retry::default(),
+                "cannot be used with `approval`; `berth run retry` asks again",
+            )
+        }
+        Control::Job(ChildJob { name, params, outputs_from }) => {
+            valid_name("job.name", name, NameKind::Object)?;
+            outputs_from
+                .iter()
+                .try_for_each(|task| valid_name("job.outputs_from", task, NameKind::Object))?;
+            at_most("job.params", params.len(), PARAMS_MAX)?;
+            params.iter().try_for_each(|(name, _)| valid_name("job.params", name, NameKind::Object))?;
+            ensure("job.params", params.iter().all(|(_, value)| !value.is_empty()), "a value is empty")?;
+            distinct("job.params", params.iter().map(|(name, _)| name))?;
+            let can_occur = |kind: &FailureKind| {
+                matches!(
+                    kind,
+                    FailureKind::Failed
+                        | FailureKind::TimedOut
+                        | FailureKind::StartFailed
+                        | FailureKind::PostconditionFailed
+                )
+            };
+            let impossible = task.retry.on.iter().chain(&task.retry.not_on).find(|kind| !can_occur(kind));
+            no_error(
+                "retry",
+                impossible.map(|kind| format!("a `job` task never ends with `{kind}`; use `failed`")),
+            )
+        }
+    }
+}
+
+/// Returns a field that the task sets, and that has an effect only on a node.
+fn node_field(task: &TaskSpec) -> Option<&'static str> {
+    let limits = [task.memory_max, task.cpu_max, task.disk_max, task.processes];
+    let stop = StopOptions::default();
+    let fields = [
+        ("resources", !task.resources.is_empty() || limits.iter().any(Option::is_some)),
+        ("env", !task.env.is_empty()),
+        ("skip_exit_codes", !task.flow.skip_exit_codes.is_empty()),
+        // A protobuf spec that omits the field has zero.
+        ("stop_grace", ![Millis(0), RuntimeOptions::STOP_GRACE].contains(&task.runtime.stop_grace)),
+        ("stop_signal", task.runtime.stop.signal != stop.signal),
+        ("stop_scope", task.runtime.stop.scope != stop.scope),
+        ("network", task.runtime.network.is_some()),
+        ("on_disconnect", task.on_disconnect.is_some()),
+        ("constraints", !task.constraints.is_empty()),
+        ("volumes", !task.volumes.is_empty()),
+        ("files", !task.files.is_empty()),
+        ("distinct", task.one_per_node),
+        ("spread", task.placement.spread.is_some()),
+        ("gang", task.placement.gang.is_some()),
+        ("semaphores", !task.placement.semaphores.is_empty()),
+        ("security", !task.security.is_default()),
+    ];
+    fields.into_iter().find_map(|(field, is_set)| is_set.then_some(field))
+}

@@ -1,0 +1,67 @@
+//! Records of control tasks: approvals and child jobs.
+
+use crate::encoding::canonical::canonical;
+use crate::id::RunId;
+use crate::reason::EndReason;
+use crate::time::Timestamp;
+
+/// The latest attempt of a control task. It takes the place of an [`crate::model::Attempt`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ControlAttempt {
+    pub started: Timestamp,
+    /// When the task's `timeout` expires.
+    pub expires: Option<Timestamp>,
+    /// The result and its time, once the attempt has finished.
+    pub ended: Option<(EndReason, Timestamp)>,
+    pub subject: ControlSubject,
+}
+
+canonical!(ControlAttempt { 1: started, 2: expires, 3: ended, 4: subject });
+
+/// The thing that a control task waits for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ControlSubject {
+    /// The attempt failed to start.
+    None,
+    Approval {
+        message: String,
+        decision: Option<Decision>,
+    },
+    Child {
+        run: RunId,
+        /// Why and how the child run is being stopped.
+        stop: Option<(EndReason, ChildStop)>,
+    },
+}
+
+canonical!(enum ControlSubject { 1: None, 2: Approval { 1: message, 2: decision }, 3: Child { 1: run, 2: stop } });
+
+/// A user's response to an approval. The attempt's result shows whether it was approved.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Decision {
+    pub by: String,
+    pub comment: String,
+}
+
+canonical!(Decision { 1: by, 2: comment });
+
+/// The ways to stop a child run, from the gentlest to the harshest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ChildStop {
+    Cancel,
+    SkipFinally,
+    Kill,
+}
+
+canonical!(enum ChildStop { 1: Cancel, 2: SkipFinally, 3: Kill });
+
+impl ControlAttempt {
+    pub fn child(&self) -> Option<RunId> {
+        if let ControlSubject::Child { run, .. } = self.subject { Some(run) } else { None }
+    }
+
+    /// Returns why and how the child run is being stopped.
+    pub fn stop(&self) -> Option<&(EndReason, ChildStop)> {
+        if let ControlSubject::Child { stop, .. } = &self.subject { stop.as_ref() } else { None }
+    }
+}

@@ -1,0 +1,95 @@
+//! Approvals and child runs.
+
+use berth_proto::v1;
+use berth_state::State;
+use berth_types::id::{RunHandle, TaskHandle};
+use berth_types::job_spec::{Count, TaskSpec};
+use berth_types::model::ControlSubject;
+use berth_types::reason::EndReason;
+
+/// Maximum number of approvals, and of child runs, listed with a run.
+const LISTED_MAX: usize = 100;
+
+pub(super) fn approvals(state: &State, run: RunHandle) -> Vec<v1::ApprovalView> {
+    listed_tasks(state, run, |spec| spec.approval().is_some())
+        .filter_map(|task| approval(state, task))
+        .collect()
+}
+
+pub(super) fn child_runs(state: &State, run: RunHandle) -> Vec<v1::ChildRunView> {
+    listed_tasks(state, run, |spec| spec.child_job().is_some())
+        .filter_map(|task| child_run(state, task))
+        .collect()
+}
+
+/// Returns up to [`LISTED_MAX`] of a run's control tasks that have started, live ones first.
+fn listed_tasks(
+    state: &State,
+    run: RunHandle,
+    is_listed: fn(&TaskSpec) -> bool,
+) -> impl Iterator<Item = TaskHandle> {
+    let steps = || {
+        state
+            .run(run)
+            .step_handles()
+            .filter_map(|step| state.tables().steps.get(step))
+            .filter(move |step| is_listed(state.task_spec(step)))
+    };
+    let live = steps()
+        .flat_map(|step| state.index().open_tasks_of(step))
+        .filter(|task| state.live_control_attempt(*task).is_some());
+    let all =
+        steps().flat_map(|step| state.tables().control_attempts.range(step.task(0)..step.task(step.size)));
+    live.chain(all.filter(|(_, attempt)| attempt.ended.is_some()).map(|(task, _)| *task)).take(LISTED_MAX)
+}
+
+pub(super) fn approval(state: &State, task: TaskHandle) -> Option<v1::ApprovalView> {
+    let attempt = state.control_attempt(task)?;
+    let ControlSubject::Approval { message, decision } = &attempt.subject else { return None };
+    let (spec, index) = spec_and_index(state, task);
+    let status = match &attempt.ended {
+        None => "pending",
+        Some((EndReason::Rejected(_), _)) => "rejected",
+        Some((EndReason::Succeeded | EndReason::PostconditionFailed(_), _)) => "approved",
+        Some((EndReason::TimedOut | EndReason::Skipped(_), _)) => "timed_out",
+        Some(_) => "cancelled",
+    };
+    let (by, comment) = decision.clone().map(|decision| (decision.by, decision.comment)).unwrap_or_default();
+    Some(v1::ApprovalView {
+        task: spec.name.clone(),
+        index,
+        message: message.clone(),
+        role: spec.approval()?.role.to_string(),
+        status: status.to_owned(),
+        requested_ms: attempt.started.0,
+        expires_ms: attempt.expires.map(|at| at.0),
+        ended_ms: attempt.ended.as_ref().map(|(_, at)| at.0),
+        by,
+        comment,
+    })
+}
+
+pub(super) fn child_run(state: &State, task: TaskHandle) -> Option<v1::ChildRunView> {
+    let attempt = state.control_attempt(task)?;
+    let (id, (spec, index)) = (attempt.child()?, spec_and_index(state, task));
+    let summary = || state.tables().summaries.get(&id).map(|summary| super::summary(state, id, summary));
+    let (job, status) = match state.run_with_id(id).map(|run| super::run(state, run)).or_else(summary) {
+        Some(child) => (child.job, child.status),
+        None => (spec.child_job()?.name.clone(), "expired".to_owned()),
+    };
+    Some(v1::ChildRunView {
+        task: spec.name.clone(),
+        index,
+        job,
+        run: id.to_string(),
+        status,
+        started_ms: attempt.started.0,
+        ended_ms: attempt.ended.as_ref().map(|(_, at)| at.0),
+    })
+}
+
+fn spec_and_index(state: &State, task: TaskHandle) -> (&TaskSpec, Option<u32>) {
+    let task = state.task(task);
+    let spec = state.task_spec(state.step(task.step));
+    (spec, (spec.count != Count::Single).then_some(task.index))
+}

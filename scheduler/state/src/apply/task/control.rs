@@ -1,0 +1,167 @@
+//! The lifecycle of control tasks, which wait for a user or for another run instead of a process (`docs/adr/0102`).
+//!
+//! A control task goes through the same states as any other task, so steps, arrays and retries do not tell them apart.
+//! `StartControlTasks` takes the place of `Place`, and a [`ControlAttempt`] that of an attempt.
+
+mod approval;
+mod child;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use berth_types::command::event::StateEvent;
+use berth_types::command::reply::Reply;
+use berth_types::command::{ControlInput, ControlStart};
+use berth_types::id::{StepHandle, TaskHandle};
+use berth_types::job_spec::{ApprovalTimeout, Control};
+use berth_types::model::{
+    ChildStop, ControlAttempt, ControlSubject, Outputs, Task, TaskState, Timer, WorkItem,
+};
+use berth_types::reason::{EndReason, REASON_TEXT_MAX, SkipReason};
+
+use crate::apply::Change;
+use crate::shares::Memory;
+
+impl Change<'_> {
+    /// Starts control tasks while the budget lasts. Tenants take turns, and the leader proposes the rest again.
+    pub(in crate::apply) fn start_control_tasks(&mut self, starts: Vec<ControlStart>) -> Reply {
+        let mut queues: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
+        for start in starts {
+            if let Some(step) = self.state.step_of(start.task) {
+                queues
+                    .entry(self.state.tenant_of_step(self.state.step(step)))
+                    .or_default()
+                    .push_back((step, start));
+            }
+        }
+        self.take_turns(queues.into_values().collect(), |change, queue| {
+            while change.try_spend()
+                && let Some((step, start)) = queue.pop_front()
+            {
+                change.start_control_task(step, start);
+            }
+            !queue.is_empty()
+        });
+        Reply::Done
+    }
+
+    fn start_control_task(&mut self, handle: StepHandle, start: ControlStart) {
+        let (step, task) = (self.state.step(handle), start.task);
+        let run = self.state.run(step.run);
+        let job_spec = Arc::clone(self.state.spec(run.spec));
+        let spec = &job_spec.tasks[usize::from(step.position)];
+        let Some(control) = spec.control() else { return };
+        if run.times_retried() != start.retried
+            || self.check_ready(task, step).is_err()
+            || self.state.check_room_for_run(self.state.tenant_of_step(step)).is_err()
+        {
+            return;
+        }
+        self.enter_attempt(handle, task, Task::NO_ATTEMPT);
+        let started = match (control, start.input) {
+            (Control::Approval(_), ControlInput::Message(message)) => {
+                Ok(self.request_approval(task, message))
+            }
+            (Control::Job(job), ControlInput::Params(params)) => {
+                self.start_child(task, job, params).map_err(|cause| {
+                    EndReason::StartFailed(format!("cannot run job `{}`: {cause}", job.name).into())
+                })
+            }
+            (_, ControlInput::Failed(reason)) => Err(reason),
+            (_, ControlInput::Message(_) | ControlInput::Params(_)) => {
+                Err(EndReason::StartFailed("the input is for another kind of task".into()))
+            }
+        };
+        let expires = spec.runtime.timeout.map(|timeout| self.now + timeout);
+        let subject = started.clone().unwrap_or(ControlSubject::None);
+        self.store_control_attempt(task, ControlAttempt { started: self.now, expires, ended: None, subject });
+        expires.into_iter().for_each(|at| self.arm(at, Timer::ControlTimeout(task)));
+        if let Err(reason) = started {
+            self.end_control_task(task, reason);
+        }
+    }
+
+    /// Adds or replaces the record of a task whose run is unfinished, and charges it to the run.
+    fn store_control_attempt(&mut self, task: TaskHandle, attempt: ControlAttempt) {
+        let step = self.state.task(task).step;
+        let (run, tenant) = (self.state.step(step).run, self.state.tenant_of_step(self.state.step(step)));
+        self.state.index.track_control_attempt(task, &attempt);
+        let added = attempt.memory();
+        let removed =
+            self.state.tables.control_attempts.insert(task, Arc::new(attempt)).map_or(0, |old| old.memory());
+        self.state.index.charge(tenant, added);
+        self.state.index.refund(tenant, removed);
+        self.state.tables.runs.update(run, |run| run.output_memory = run.output_memory + added - removed);
+        if self.events.last() != Some(&StateEvent::StepUpdated(step)) {
+            self.emit(StateEvent::StepUpdated(step));
+        }
+    }
+
+    /// Records the result of a live control task, and decides whether it is retried.
+    pub(in crate::apply) fn end_control_task(&mut self, task: TaskHandle, reason: EndReason) {
+        let Some(attempt) = self.state.live_control_attempt(task).cloned() else { return };
+        let reason = reason.truncate_text(REASON_TEXT_MAX);
+        attempt.expires.into_iter().for_each(|at| self.disarm(at, Timer::ControlTimeout(task)));
+        // Starting another child run would undo the cancellation of this one.
+        let is_cancelled = attempt.stop().is_none()
+            && matches!(
+                attempt.child().and_then(|run| self.state.run_result(run)),
+                Some(EndReason::Cancelled(_))
+            );
+        self.store_control_attempt(
+            task,
+            ControlAttempt { ended: Some((reason.clone(), self.now)), ..attempt },
+        );
+        let is_final = reason.is_success()
+            || is_cancelled
+            || self.stop_reason(self.state.step(self.state.task(task).step)).is_some();
+        let next = if is_final { TaskState::Ended(reason) } else { self.apply_retry_policy(task, reason) };
+        self.set_task_state(task, next);
+    }
+
+    /// Ends a live control task with success, unless its outputs are missing or cannot be stored.
+    fn complete_control_task(&mut self, task: TaskHandle, outputs: Result<Outputs, String>) {
+        let stored =
+            outputs.and_then(
+                |outputs| if outputs.0.is_empty() { Ok(()) } else { self.store_outputs(task, outputs) },
+            );
+        let failure = stored.err().map(|cause| EndReason::PostconditionFailed(cause.into()));
+        self.end_control_task(task, failure.unwrap_or(EndReason::Succeeded));
+    }
+
+    /// Returns true if a control task is live, and is not being stopped at least as harshly as `how`.
+    pub(in crate::apply) fn may_stop_control_task(&self, task: TaskHandle, how: ChildStop) -> bool {
+        let attempt = self.state.live_control_attempt(task);
+        attempt.is_some_and(|attempt| attempt.stop().is_none_or(|(_, current)| *current < how))
+    }
+
+    /// Ends an approval, or asks a child run to stop. A task that is already stopping keeps its reason.
+    pub(in crate::apply) fn stop_control_task(
+        &mut self,
+        task: TaskHandle,
+        reason: EndReason,
+        how: ChildStop,
+    ) {
+        let Some(mut attempt) = self.state.live_control_attempt(task).cloned() else { return };
+        let ControlSubject::Child { stop, .. } = &mut attempt.subject else {
+            return self.end_control_task(task, reason);
+        };
+        let (_, current) = stop.get_or_insert((reason, how));
+        *current = how.max(*current);
+        self.store_control_attempt(task, attempt);
+        self.enqueue_work(WorkItem::SyncChild(task));
+    }
+
+    pub(in crate::apply) fn time_out_control_task(&mut self, task: TaskHandle) {
+        let Some(step) = self.state.step_of(task).map(|step| self.state.step(step)) else { return };
+        match self.state.task_spec(step).approval().map(|approval| approval.on_timeout) {
+            Some(ApprovalTimeout::Approve) => self.complete_control_task(task, Ok(approval::outputs("", ""))),
+            Some(ApprovalTimeout::Skip) => {
+                self.end_control_task(task, EndReason::Skipped(SkipReason::Timeout))
+            }
+            Some(ApprovalTimeout::Fail) | None => {
+                self.stop_control_task(task, EndReason::TimedOut, ChildStop::Cancel)
+            }
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Queries over control tasks: which ones the leader should start, and what the live ones wait for.
+
+use berth_types::command::{ControlInput, ControlStart};
+use berth_types::encoding::stored::footprint;
+use berth_types::id::{StepHandle, TaskHandle, TenantHandle};
+use berth_types::job_spec::Count;
+use berth_types::model::{ControlAttempt, ControlSubject, RunState, Step};
+use berth_types::reason::WaitReason;
+
+use crate::assignment::{self, DateFormatter};
+use crate::{QueueKey, State};
+
+/// The cost after which a command takes no more tasks, in bytes. It keeps the command within one log entry.
+const COMMAND_COST_MAX: u64 = 256 << 10;
+/// The least that a task costs, which limits a command to 256 tasks.
+const TASK_COST: u64 = 1 << 10;
+/// This much rendering work costs as much as one byte.
+const WORK_PER_BYTE: u64 = 32;
+
+/// Renders the ready control tasks, as many as fit in one command and with an equal share for each tenant. The tasks
+/// of a tenant that has no room for more runs wait.
+pub fn starts(state: &State, format_date: DateFormatter) -> Vec<ControlStart> {
+    let queue_from =
+        |tenant| state.index.control_queue.range(QueueKey { tenant, rank: 0, step: StepHandle(0) }..);
+    let first_from = |tenant| queue_from(TenantHandle(tenant)).next().map(|key| key.tenant);
+    let mut tenants: Vec<TenantHandle> =
+        std::iter::successors(first_from(0), |tenant| first_from(tenant.0 + 1))
+            .filter(|tenant| state.check_room_for_run(*tenant).is_ok())
+            .collect();
+    let Some(share) = COMMAND_COST_MAX.checked_div(tenants.len() as u64) else { return Vec::new() };
+    // One task can exceed a share, so no tenant may always go first.
+    let first =
+        usize::try_from(state.hash() % tenants.len() as u128).expect("the remainder is less than a length");
+    tenants.rotate_left(first);
+    let (mut starts, mut cost) = (Vec::new(), 0);
+    for tenant in tenants {
+        let limit = COMMAND_COST_MAX.min(cost + share);
+        let steps = queue_from(tenant).take_while(|key| key.tenant == tenant).map(|key| state.step(key.step));
+        for (step, index) in steps.flat_map(|step| ready_indexes(state, step).map(move |index| (step, index)))
+        {
+            if cost >= limit {
+                break;
+            }
+            let (input, work) = assignment::control_input(state, step, index, format_date);
+            let input = input.unwrap_or_else(|error| ControlInput::Failed(error.end_reason()));
+            cost += TASK_COST + footprint(&input) + work as u64 / WORK_PER_BYTE;
+            starts.push(ControlStart {
+                task: step.task(index),
+                retried: state.run(step.run).times_retried(),
+                input,
+            });
+        }
+    }
+    starts
+}
+
+/// Returns the indexes of the tasks that may start now. Requeued tasks come first.
+fn ready_indexes(state: &State, step: &Step) -> impl Iterator<Item = u32> {
+    let requeued = state.index.ready_tasks_of(step).map(|task| state.task(task).index);
+    requeued.chain(step.opened..step.size).take(state.placeable(step) as usize)
+}
+
+impl State {
+    /// Returns the latest attempt of a control task.
+    pub fn control_attempt(&self, task: TaskHandle) -> Option<&ControlAttempt> {
+        self.tables.control_attempts.get(&task).map(|attempt| &**attempt)
+    }
+
+    pub fn live_control_attempt(&self, task: TaskHandle) -> Option<&ControlAttempt> {
+        self.control_attempt(task).filter(|attempt| attempt.ended.is_none())
+    }
+
+    /// Explains why a control task that is ready has not started. Returns `None` if it is about to.
+    pub fn control_start_wait_reason(&self, step: &Step) -> Option<WaitReason> {
+        let rejection = self.check_room_for_run(self.tenant_of_step(step)).err()?;
+        Some(WaitReason::Quota { what: rejection.to_string() })
+    }
+
+    /// Explains what a live control task waits for. Returns `None` for any other task.
+    pub fn control_wait_reason(&self, handle: TaskHandle) -> Option<WaitReason> {
+        match &self.live_control_attempt(handle)?.subject {
+            ControlSubject::None => None,
+            ControlSubject::Approval { .. } => {
+                let task = self.task(handle);
+                let step = self.step(task.step);
+                let (run, spec) = (self.run(step.run).id, self.task_spec(step));
+                let index = if spec.count == Count::Single {
+                    String::new()
+                } else {
+                    format!(" --index {}", task.index)
+                };
+                let (role, name) = (spec.approval()?.role, &spec.name);
+                Some(WaitReason::Approval {
+                    what: format!(
+                        "a user with the {role} role must approve or reject it: `berth run approve {run} {name}{index}`"
+                    ),
+                })
+            }
+            ControlSubject::Child { run, .. } => {
+                let child = self.run(self.run_with_id(*run)?);
+                let hold = matches!(child.state, RunState::Waiting(_))
+                    .then(|| self.run_wait_reason(child))
+                    .flatten();
+                let status =
+                    hold.map_or_else(|| "must finish".to_owned(), |hold| format!("has not started: {hold}"));
+                Some(WaitReason::ChildRun {
+                    what: format!("run {run} of job {} {status}", self.job(child.job).name),
+                })
+            }
+        }
+    }
+}

@@ -1,0 +1,19 @@
+apiVersion: berth/v1
+kind: Job
+name: control
+semaphores: deploy
+tasks:
+  - name: build
+    semaphores: { db: 2 }
+    fake: { output: "k=1" }
+  - name: sign-off
+    after: [build]
+    approval: { message: "Deploy to ${tasks.build.outputs.k}?", role: admin, on_timeout: skip }
+    timeout: 4h
+  - name: deploy
+    after: [build]
+    count: "${tasks.build.outputs.k}"
+    job: { name: graph, params: { size: "${task.value}" }, outputs_from: split }
+    retry: { max_attempts: 2, on: [failed] }
+  - name: confirm
+    approval: {}
