@@ -229,7 +229,7 @@ impl LeaderTasks {
             LeaderTask::Place => self.preempt(view, now).or_else(|| self.place(view, now)),
             LeaderTask::Fire => self.fire(view, now),
             LeaderTask::StartControlTasks => {
-                let starts = control::starts(&view.state, berth_calendar::day_in);
+                let starts = control::starts(&view.state, berth_calendar::format_date);
                 (!starts.is_empty()).then_some(Command::StartControlTasks(starts))
             }
             LeaderTask::SetIntervals => {

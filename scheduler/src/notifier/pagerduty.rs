@@ -76,7 +76,9 @@ impl PagerDuty {
             NotificationEvent::Test { .. } => {
                 vec![self.trigger(&message.id, message), self.resolve(&message.id)]
             }
-            NotificationEvent::Succeeded { .. } | NotificationEvent::Data(_) => {
+            NotificationEvent::Succeeded { .. }
+            | NotificationEvent::Data(_)
+            | NotificationEvent::ApprovalRequested { .. } => {
                 vec![self.request(&self.changes_url, describe(message))]
             }
         }
