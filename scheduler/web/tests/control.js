@@ -1,10 +1,8 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 
-import { checkPage, clickButton, setUp, waitForText } from "./support/browser.js";
+import { COLOR_SCHEMES, checkPage, clickButton, setUp, waitForText } from "./support/browser.js";
 import { fake } from "./support/cluster.js";
-
-const COLOR_SCHEMES = ["dark", "light"];
 
 async function submitDialog(page, label, fields = {}) {
   await clickButton(page, `${label}…`);

@@ -50,7 +50,7 @@ export function Semaphores() {
   const { tenant } = useCaller();
   return html`
     <${Heading} title="Semaphores">
-      <${Action} label="Add semaphore" title="Add a semaphore" perform=${save}>
+      <${Action} label="Add semaphore" kind="primary" title="Add a semaphore" perform=${save}>
         <${Field} label="Name" name="name" required />
         <${Field} label="Tenant" name="tenant" required defaultValue=${tenant ?? "default"} />
         <${Settings} />

@@ -220,8 +220,7 @@ fn mapped_children_get_parameters_pass_admission_and_return_outputs() {
     );
     task.count = Count::Each(["de", "fr", "it"].map(str::to_owned).into());
     task.placement.max_parallel = Some(2);
-    let params =
-        vec![Param { name: "shop".into(), kind: ParamKind::Text, default: None, description: String::new() }];
+    let params = vec![Param { name: "shop".into(), kind: ParamKind::Text, ..Param::default() }];
     let mut fixture = Fixture::new(parent(task), [JobSpec { params, max_active_runs: Some(1), ..child() }]);
     assert_eq!(fixture.children().len(), 2);
     let why = fixture.cluster.state.control_wait_reason(fixture.cluster.task(fixture.run, 0, 1)).unwrap();
