@@ -153,6 +153,20 @@ fn oversized_or_over_quota_tasks_do_not_scale_up() {
 }
 
 #[test]
+fn scales_up_only_for_tasks_that_can_get_permits() {
+    let mut pool = TestPool::new(0, 9);
+    pool.cluster.set_semaphore("db", 0);
+    let resources = [("cpu".into(), 4000)].into();
+    let mut task = TaskSpec { count: Count::Fixed(9), resources, ..test_task("work", &[]) };
+    task.placement.semaphores.insert("db".into(), 1);
+    pool.cluster.run(test_job("job", vec![task]));
+    assert_eq!(pool.after(Millis(1)), []);
+    pool.cluster.set_semaphore("db", 2);
+    assert_eq!(pool.after(Millis(1)), [Requested; 2]);
+    assert_eq!(pool.after(COOL_DOWN), [Requested; 2]);
+}
+
+#[test]
 fn undersized_instance_is_not_requested_again() {
     let mut pool = TestPool::new(0, 9);
     pool.submit(1, 4);
