@@ -25,8 +25,8 @@ fn executors(field: &str) -> &'static [&'static str] {
         "files" | "security" | "stop_signal" | "stop_scope" => &["exec", "docker"],
         // The other executors only poll, and request very little.
         "resources" | "connections" => &["exec", "docker", "transfer", "fake"],
-        // A wait has a timeout of its own, and is retried for as long as that lasts.
-        "retry" | "timeout" => &["exec", "docker", "transfer", "remote", "sql", "fake"],
+        // A wait has a timeout of its own, is retried for as long as that lasts, and must not block other tasks.
+        "retry" | "timeout" | "semaphores" => &["exec", "docker", "transfer", "remote", "sql", "fake"],
         _ => &["exec", "docker", "transfer", "remote", "sql", "wait", "fake"],
     }
 }

@@ -15,6 +15,7 @@ defaults: { env: { A: 1, B: 2 }, retry: { max_attempts: 3 }, resources: { cpu: 2
 tasks:
   - { name: a, docker: { command: [x] }, env: { B: own }, resources: { memory: 1Gi } }
   - { name: b, wait: /in/ready }
+  - { name: g, tasks: [{ name: ask, approval: {} }, { name: w, wait: /in/ready }] }
 finally:
   - { name: c, exec: { command: [x] }, retry: { max_attempts: 1 } }";
     let long = "
@@ -22,6 +23,7 @@ tasks:
   - { name: a, docker: { image: etl, command: [x] }, env: { A: 1, B: own }, resources: { cpu: 2, memory: 1Gi },
       retry: { max_attempts: 3 } }
   - { name: b, wait: /in/ready, env: { A: 1, B: 2 } }
+  - { name: g, tasks: [{ name: ask, approval: {} }, { name: w, wait: /in/ready, env: { A: 1, B: 2 } }] }
 finally:
   - { name: c, exec: { command: [x] }, env: { A: 1, B: 2 }, resources: { cpu: 2 }, retry: { max_attempts: 1 } }";
     assert_eq!(parse(short).unwrap().job, parse(long).unwrap().job);

@@ -1,7 +1,7 @@
 //! Reads the outputs of a step. Sizing an array and rendering a template both go through `StepOutput`, so
 //! they agree on which values exist and which task each belongs to.
 
-use berth_types::job_spec::{Count, StepResult};
+use berth_types::job_spec::{Count, StepResult, json};
 use berth_types::model::{Step, StepState};
 
 use crate::State;
@@ -160,6 +160,11 @@ impl State {
         let value = match &self.task_spec(step).count {
             Count::Single | Count::Fixed(_) => return None,
             Count::Each(values) => values.get(index as usize)?,
+            Count::Param(name) => {
+                let run = self.run(step.run);
+                let list = self.spec(run.spec).param(name)?.constant_value(run.params.as_deref())?;
+                &json::items(&list)?.into_iter().nth(index as usize)?
+            }
             Count::LengthOf { task, key } => {
                 let source = self.tables().steps.get(self.run(step.run).step(*task));
                 let output =

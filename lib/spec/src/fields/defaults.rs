@@ -6,6 +6,7 @@ use crate::reader::object::object;
 use crate::shape::OnDisconnectShape;
 use crate::shape::collection::OneOrMore;
 use crate::shape::connections::Connections;
+use crate::shape::control::Semaphores;
 use crate::shape::program::{Env, FileMap, VolumeList};
 use crate::shape::task::ConstraintText;
 use crate::shape::text::{NetworkWord, StopScopeWord, StopSignalWord};
@@ -24,6 +25,8 @@ object! {
         optional retry: RetryFields, aka "retries";
         /// Maximum duration of each attempt, except for `wait` tasks.
         optional timeout: Timeout, aka "execution_timeout";
+        /// Semaphores that each attempt holds, except for `wait` tasks.
+        optional semaphores: Semaphores, aka "pool";
         /// Container settings, such as `image`, for `docker` tasks. Merged.
         optional docker: DockerFields, aka "image", aka "container";
         /// Files to create, for `exec` and `docker` tasks. Merged.
