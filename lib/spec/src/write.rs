@@ -131,7 +131,7 @@ pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, 
     let name = |index: u16| job.tasks.get(usize::from(index)).map_or("", |task| task.name.as_str());
     let some = |field, text: String| Some((field, text));
     let stop = task.runtime.stop;
-    let ControlFlow { condition, after_each, allow_failure, skip_exit_codes } = &task.flow;
+    let ControlFlow { condition, after_each, allow_failure, skip_exit_codes, setup } = &task.flow;
     [
         some("name", double_quote(&task.name)),
         (!task.after.is_empty())
@@ -143,6 +143,7 @@ pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, 
         condition.as_ref().map(|condition| ("if", double_quote(condition.text()))),
         (!after_each.is_empty())
             .then(|| ("after_each", list(after_each.iter().map(|&index| double_quote(name(index)))))),
+        setup.then(|| ("setup", "true".to_owned())),
         allow_failure.map(|allowed| ("allow_failure", allowed.to_string())),
         (!skip_exit_codes.is_empty())
             .then(|| ("skip_exit_codes", list(skip_exit_codes.iter().map(i32::to_string)))),

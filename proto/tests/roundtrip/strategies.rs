@@ -185,6 +185,7 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
                 container,
                 files: files(index, in_container),
                 flow: ControlFlow {
+                    setup: false,
                     condition: Predicate::parse("run.day == 1").ok().filter(|_| index == 1),
                     after_each: Vec::new(),
                     allow_failure: (index == 2).then_some(AllowFailure::Always),

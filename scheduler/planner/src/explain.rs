@@ -43,6 +43,10 @@ pub fn step_wait_reason(state: &State, handle: StepHandle) -> Option<WaitReason>
         RunState::Waiting(_) => return Some(dependency(state, run, step)),
         RunState::Cancelling { .. } | RunState::Ended { .. } => return None,
     }
+    if let Some(setup) = run.current_setup().filter(|setup| *setup != step.position && !step.is_ended()) {
+        let steps = [state.spec(run.spec).tasks[usize::from(setup)].name.clone()].into();
+        return Some(WaitReason::Dependency { steps });
+    }
     match step.state {
         StepState::Waiting if step.awaits_condition => Some(WaitReason::Condition),
         StepState::Waiting => Some(dependency(state, run, step)),

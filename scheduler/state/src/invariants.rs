@@ -254,6 +254,12 @@ fn steps_can_progress(state: &State) -> Check {
         // The `finally` steps of a cancelled run progress like the steps of an active run.
         let run_state = if state.may_run(step) { &RunState::Active } else { &run.state };
         let ok = match (step.state, run_state) {
+            _ if run
+                .current_setup()
+                .is_some_and(|at| at != step.position && !state.step(run.step(at)).is_ended()) =>
+            {
+                true
+            }
             (StepState::Open, RunState::Active) if step.to_retry() > 0 => retries(),
             (StepState::Open, RunState::Active) => in_progress(step) || step.ready() + step.blocked > 0,
             (StepState::Open, RunState::Cancelling { .. }) => in_progress(step) || sweeps(),

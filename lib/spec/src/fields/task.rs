@@ -50,6 +50,9 @@ object! {
         /// tasks or a percentage such as `5%`.
         optional allow_failure: AllowFailureShape, aka "continue_on_error", aka "continue-on-error", aka "continueon",
             aka "ignore_errors", aka "allow_failures";
+        /// Marks a task that creates what `finally` removes. `berth run retry` repeats it before it retries a task
+        /// downstream of it, and keeps the downstream tasks that succeeded.
+        optional setup: Flag, aka "is_setup", aka "as_setup";
         /// Exit codes with which the task ends as skipped instead of failed.
         optional skip_exit_codes: OneOrMore<integer!(RETRY_EXIT_CODE)>, aka "skip_on_exit_code";
         /// Makes the task an array, with an index for each instance. Accepts a number, a list of values

@@ -18,9 +18,11 @@ pub struct ControlFlow {
     pub allow_failure: Option<AllowFailure>,
     /// The exit codes with which the task ends as skipped.
     pub skip_exit_codes: Vec<i32>,
+    /// A retry of the run repeats this task before it retries any task downstream of it.
+    pub setup: bool,
 }
 
-canonical!(ControlFlow { 1: condition, 2: after_each, 3: allow_failure, 4: skip_exit_codes });
+canonical!(ControlFlow { 1: condition, 2: after_each, 3: allow_failure, 4: skip_exit_codes, 5: setup });
 
 impl ControlFlow {
     /// Returns true if the array's tasks become ready one by one, instead of all when the step opens.

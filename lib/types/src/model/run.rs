@@ -372,6 +372,16 @@ impl Run {
         self.retries.as_ref().map_or(0, |retries| retries.count)
     }
 
+    /// Returns the position of the setup step that a retry is repeating. All other steps wait for it.
+    pub fn current_setup(&self) -> Option<u16> {
+        self.retries.as_ref().filter(|retries| !retries.setup_failed)?.setup.first().copied()
+    }
+
+    /// Returns whether the step at `position`, which has this role, may run now.
+    pub fn allows(&self, position: u16, role: TaskRole) -> bool {
+        self.state.allows(role) && self.current_setup().is_none_or(|setup| setup == position)
+    }
+
     /// Returns the name of the run directory on the nodes.
     pub fn dir_name(&self) -> String {
         match self.retries.as_ref().map_or(0, |retries| retries.new_dirs) {
@@ -433,9 +443,23 @@ pub struct RunRetries {
     pub downstream: bool,
     /// Whether the retry of an upstream run caused the latest retry, rather than a request for this run.
     pub automatic: bool,
+    /// The positions of the setup steps that the latest retry has yet to repeat, in ascending order.
+    pub setup: Vec<u16>,
+    /// Whether the first of them has failed, so that the retry cannot continue.
+    pub setup_failed: bool,
 }
 
-canonical!(RunRetries { 1: count, 2: at, 3: by, 4: new_dirs, 5: needs_dir, 6: downstream, 7: automatic });
+canonical!(RunRetries {
+    1: count,
+    2: at,
+    3: by,
+    4: new_dirs,
+    5: needs_dir,
+    6: downstream,
+    7: automatic,
+    8: setup,
+    9: setup_failed
+});
 
 /// A manual override of a step's result.
 #[derive(Debug, Clone, PartialEq, Eq)]

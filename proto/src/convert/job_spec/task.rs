@@ -87,6 +87,7 @@ fn flow_from_proto(task: &v1::TaskSpec) -> Result<ControlFlow, Error> {
     let allow_failure = (!task.allow_failure.is_empty())
         .then(|| AllowFailure::parse(&task.allow_failure).ok_or_else(invalid));
     Ok(ControlFlow {
+        setup: task.setup,
         condition: condition.transpose().map_err(|message| Violation {
             task: None,
             field: "condition".to_owned(),
@@ -112,6 +113,7 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         when: keyword(task.trigger, Trigger::as_str),
         condition: task.flow.condition.as_ref().map_or("", Predicate::text).to_owned(),
         after_each: task.flow.after_each.iter().copied().map(u32::from).collect(),
+        setup: task.flow.setup,
         allow_failure: task.flow.allow_failure.map(|allowed| allowed.to_string()).unwrap_or_default(),
         skip_exit_codes: task.flow.skip_exit_codes.clone(),
         role: keyword(task.role, TaskRole::as_str),

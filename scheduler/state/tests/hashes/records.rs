@@ -380,6 +380,8 @@ fn a_step() -> Step {
 
 fn run_retries() -> RunRetries {
     RunRetries {
+        setup: vec![1],
+        setup_failed: true,
         count: 1,
         at: Timestamp(2),
         by: "ann".into(),

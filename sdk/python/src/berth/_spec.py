@@ -51,6 +51,7 @@ class SharedFields(TypedDict, total=False):
     when: str
     if_: str
     allow_failure: bool | int | str
+    setup: bool
     skip_exit_codes: int | Sequence[int]
     exec: Table
     docker: Table

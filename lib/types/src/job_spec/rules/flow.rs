@@ -4,14 +4,20 @@ use berth_expression::{Expression, Type};
 
 use super::{Checked, distinct, ensure, in_range, no_error};
 use crate::job_spec::{
-    AllowFailure, ControlFlow, Count, DateField, Operand, Param, ParamKind, Predicate, TaskField, TaskSpec,
-    limits,
+    AllowFailure, ControlFlow, Count, DateField, Operand, Param, ParamKind, Predicate, TaskField, TaskRole,
+    TaskSpec, limits,
 };
 use crate::model::RootCause;
 
 pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     // `graph` checks the references to other tasks.
-    let ControlFlow { condition, after_each, allow_failure, skip_exit_codes } = &task.flow;
+    let ControlFlow { condition, after_each, allow_failure, skip_exit_codes, setup } = &task.flow;
+    let is_independent = task.role == TaskRole::Main && after_each.is_empty();
+    ensure(
+        "setup",
+        !setup || is_independent,
+        "cannot be used in `on_failure`, in `finally` or with `after_each`",
+    )?;
     let is_array = task.count != Count::Single;
     no_error("if", condition.as_ref().and_then(|condition| check_types(condition, task, params).err()))?;
     ensure("after_each", is_array || after_each.is_empty(), "requires `count`")?;

@@ -133,7 +133,8 @@ impl Change<'_> {
             let step = self.state.step(handle);
             // A waiting run has files only if it was retried.
             let is_waiting = matches!(self.state.run(run).state, RunState::Waiting(_));
-            let open = !step.is_ended() && (is_waiting || self.state.may_run(step));
+            let is_allowed = self.state.run(step.run).state.allows(self.state.task_spec(step).role);
+            let open = !step.is_ended() && (is_waiting || is_allowed);
             let needs = open && self.state.class(self.state.step_class(step)).uses_run_dir;
             if needs && !self.sweep_step(handle, reason) {
                 return false;

@@ -295,10 +295,16 @@ impl Change<'_> {
         if let Run { job, logical_date, retries: Some(_), .. } = *self.state.run(handle) {
             self.wake_downstream(job, logical_date..=logical_date);
         }
+        self.start_steps(handle);
+    }
+
+    /// Opens the steps of a run that wait for no other step, and resumes those that a retry has reopened.
+    pub(super) fn start_steps(&mut self, handle: RunHandle) {
         // `to_open` is a stack, so push in reverse to open the first steps first.
         for handle in self.state.run(handle).step_handles().rev() {
             let step = self.state.step(handle);
             match step.state {
+                _ if !self.state.may_run(step) => {}
                 StepState::Waiting
                     if step.waits_for == 0 || !self.state.task_spec(step).flow.after_each.is_empty() =>
                 {

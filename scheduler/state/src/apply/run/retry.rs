@@ -10,6 +10,7 @@
 
 mod mark;
 mod plan;
+mod setup;
 
 use std::sync::Arc;
 
@@ -119,6 +120,8 @@ impl Change<'_> {
                 needs_dir: plan.directory == DirAction::Preserve,
                 downstream: plan.downstream,
                 automatic,
+                setup: plan.setup.clone(),
+                setup_failed: false,
             }));
             run.outdated &= !plan.from_start;
             run.retry_pending = false;

@@ -197,7 +197,11 @@ impl Change<'_> {
     pub(in crate::apply) fn close_step(&mut self, handle: StepHandle, state: StepState) {
         self.end_step(handle, state);
         self.trigger_task_dependents(handle);
-        self.update_dependents(handle);
+        if self.is_repeated_setup(handle) {
+            self.continue_setup(self.state.step(handle).run);
+        } else {
+            self.update_dependents(handle);
+        }
         self.end_run_if_done(handle);
     }
 

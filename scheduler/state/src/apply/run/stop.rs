@@ -89,6 +89,9 @@ impl Change<'_> {
         if !run.state.allows(role) {
             return run.state.cancel_reason();
         }
+        if role == TaskRole::Main && run.retries.as_ref().is_some_and(|retries| retries.setup_failed) {
+            return Some(EndReason::UpstreamFailed);
+        }
         let is_overdue = match step.cleanup_until {
             Some(until) => until <= self.now,
             None if role != TaskRole::Main || !self.state.is_timed_out(run, self.now) => false,
@@ -164,7 +167,7 @@ fn applies_to(cause: CancelCause, handle: RunHandle, run: &Run) -> bool {
 impl State {
     /// Returns whether the state of a step's run allows the step to run.
     pub fn may_run(&self, step: &Step) -> bool {
-        self.run(step.run).state.allows(self.task_spec(step).role)
+        self.run(step.run).allows(step.position, self.task_spec(step).role)
     }
 
     /// Returns the result that a run has at the time `now`, judging only by `steps`.

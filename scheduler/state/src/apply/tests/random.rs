@@ -166,6 +166,7 @@ fn add_control_flow(tasks: &mut [TaskSpec], shape: u8) {
     let condition = ["true", "tasks.a.failed", "tasks.a.outputs.k == '1 2'"][usize::from(shape / 3 % 3)];
     tasks[2].flow.condition = Predicate::parse(condition).ok();
     tasks[3].flow.skip_exit_codes = vec![1];
+    tasks[0].flow.setup = shape & 4 != 0;
     tasks[0].flow.allow_failure = (shape & 16 != 0).then_some(AllowFailure::Always);
     if tasks[0].count != Count::Single {
         for position in [1, 2] {

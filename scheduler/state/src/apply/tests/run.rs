@@ -8,5 +8,6 @@ pub(super) mod control;
 mod queue;
 mod retries;
 mod semaphores;
+mod setup;
 mod stopping;
 mod trigger_rules;

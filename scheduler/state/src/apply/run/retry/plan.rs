@@ -11,6 +11,7 @@ use berth_types::job_spec::{
 use berth_types::model::{FileLocation, NodeState, Run, Step, StepState};
 use berth_types::reason::EndReason;
 
+use super::setup;
 use crate::State;
 
 /// Maximum number of tasks listed in an error message.
@@ -42,6 +43,8 @@ pub(super) enum DirAction {
 pub(super) struct Plan {
     /// The action for each step, indexed by position in the spec.
     pub(super) actions: Vec<StepAction>,
+    /// The positions of the setup steps to repeat first.
+    pub(super) setup: Vec<u16>,
     pub(super) directory: DirAction,
     pub(super) spec: SpecHandle,
     /// The job version that the retry uses.
@@ -56,13 +59,14 @@ impl Plan {
     pub(super) fn new(state: &State, run: &Run, retry: &RetryRun) -> Result<Plan, Rejection> {
         let (spec, version) =
             if retry.current { latest_version(state, run)? } else { (run.spec, run.version) };
-        let actions = step_actions(state, run, &state.spec(spec).tasks, &retry.from)?;
+        let mut actions = step_actions(state, run, &state.spec(spec).tasks, &retry.from)?;
+        let setup = setup::plan(state, run, &state.spec(spec).tasks, &mut actions);
         if actions.iter().all(|action| *action == StepAction::Keep) {
             return Err(Rejection::NothingFailed(run.id));
         }
         let directory = dir_action(state, run, &actions)?;
         let from_start = actions.iter().all(|action| matches!(action, StepAction::Reset { .. }));
-        Ok(Plan { actions, directory, spec, version, downstream: retry.downstream, from_start })
+        Ok(Plan { actions, setup, directory, spec, version, downstream: retry.downstream, from_start })
     }
 
     /// Plans how a run continues after a user has marked the step at position `marked` as succeeded or
@@ -94,13 +98,14 @@ impl Plan {
                 StepAction::Keep
             });
         }
+        let setup = setup::plan(state, run, tasks, &mut actions);
         let directory = if actions.iter().all(|action| *action == StepAction::Keep) {
             DirAction::Reuse
         } else {
             dir_action(state, run, &actions)?
         };
         let (spec, version) = (run.spec, run.version);
-        Ok(Plan { actions, directory, spec, version, downstream: false, from_start: false })
+        Ok(Plan { actions, setup, directory, spec, version, downstream: false, from_start: false })
     }
 }
 
@@ -147,6 +152,8 @@ fn step_actions(
             _ if retried > 0 || from.contains(&task.name) => StepAction::Reset { waits_for },
             StepState::Succeeded | StepState::Skipped => StepAction::Keep,
             StepState::Failed if !failures.contains(&position) => StepAction::Keep,
+            // `setup::plan` repeats it without its downstream steps.
+            StepState::Failed if setup::is_pending(run, step) => StepAction::Keep,
             StepState::Failed if resumes => StepAction::Reopen,
             // The step never opened, was manually marked as failed, or has a different array size in the
             // latest job version.

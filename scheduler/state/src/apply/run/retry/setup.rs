@@ -1,0 +1,80 @@
+//! Setup tasks: a retry first recreates what the run's `finally` tasks have removed.
+//!
+//! The setup steps are repeated one at a time, while [`Run::allows`] holds all other steps. Their results do not
+//! propagate through the graph, so downstream steps that have succeeded are kept.
+
+use std::sync::Arc;
+
+use berth_types::id::{RunHandle, StepHandle};
+use berth_types::job_spec::{TaskRole, TaskSpec};
+use berth_types::model::{Run, Step, StepState, Timer};
+
+use super::plan::StepAction;
+use crate::State;
+use crate::apply::Change;
+
+/// Returns true if the run's latest retry had to repeat this step, and has not done so successfully.
+pub(super) fn is_pending(run: &Run, step: &Step) -> bool {
+    step.mark.is_none()
+        && run.retries.as_ref().is_some_and(|retries| retries.setup.binary_search(&step.position).is_ok())
+}
+
+/// Adds to a retry the setup steps upstream of what it retries, and the `finally` steps downstream of those. Returns the
+/// positions of the setup steps.
+pub(super) fn plan(state: &State, run: &Run, tasks: &[TaskSpec], actions: &mut [StepAction]) -> Vec<u16> {
+    let mut is_needed = vec![false; tasks.len()];
+    for (at, task) in tasks.iter().enumerate().rev() {
+        if is_needed[at] || (task.role == TaskRole::Main && actions[at] != StepAction::Keep) {
+            task.after.iter().for_each(|upstream| is_needed[usize::from(*upstream)] = true);
+        }
+    }
+    let (mut setup, mut is_affected) = (Vec::new(), vec![false; tasks.len()]);
+    for (position, task) in (0u16..).zip(tasks) {
+        let (at, step) = (usize::from(position), state.step(run.step(position)));
+        let is_torn_down = task.flow.setup && step.state == StepState::Succeeded && step.mark.is_none();
+        is_affected[at] = task.after.iter().any(|upstream| is_affected[usize::from(*upstream)]);
+        if actions[at] == StepAction::Keep && ((is_needed[at] && is_torn_down) || is_pending(run, step)) {
+            setup.push(position);
+            is_affected[at] = true;
+        } else if is_affected[at] && task.role == TaskRole::Finally {
+            let retried = task.after.iter().filter(|at| actions[usize::from(**at)] != StepAction::Keep);
+            let waits_for = u16::try_from(retried.count()).expect("a spec has at most 5,000 tasks");
+            actions[at] = StepAction::Reset { waits_for };
+        }
+    }
+    setup.iter().for_each(|at| actions[usize::from(*at)] = StepAction::Reset { waits_for: 0 });
+    setup
+}
+
+impl Change<'_> {
+    pub(in crate::apply) fn is_repeated_setup(&self, handle: StepHandle) -> bool {
+        let step = self.state.step(handle);
+        is_pending(self.state.run(step.run), step)
+    }
+
+    /// Moves on from the setup steps that have finished: to the next one, to the retried steps, or after a failure to the
+    /// `on_failure` and `finally` steps.
+    pub(in crate::apply) fn continue_setup(&mut self, handle: RunHandle) {
+        let before = self.state.run(handle).current_setup();
+        while let Some(position) = self.state.run(handle).current_setup()
+            && let step = self.state.step(self.state.run(handle).step(position))
+            && step.is_ended()
+        {
+            let has_failed = step.state == StepState::Failed && !step.tolerated;
+            self.state.tables.runs.update(handle, |run| {
+                let retries = Arc::make_mut(run.retries.as_mut().expect("only a retry repeats setup steps"));
+                retries.setup_failed = has_failed;
+                if !has_failed {
+                    retries.setup.remove(0);
+                }
+            });
+            if has_failed {
+                self.sweep_run(handle, Timer::Cancel(handle));
+            }
+        }
+        if self.state.run(handle).current_setup() != before {
+            self.spend_on_steps(handle);
+            self.start_steps(handle);
+        }
+    }
+}
