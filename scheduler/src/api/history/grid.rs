@@ -81,7 +81,7 @@ fn column(state: &State, rows: &Rows<'_>, found: FoundRun) -> v1::GridColumn {
     let (mut states, mut durations_ms) = (vec!['-'; rows.names.len()], vec![0; rows.names.len()]);
     let (record, mut queue_wait_ms) = (state.run(handle), None);
     for (step, &row) in record.step_handles().map(|step| state.step(step)).zip(&rows.by_spec[&record.spec]) {
-        states[row] = state_code(step);
+        states[row] = state_code(state, step);
         durations_ms[row] = step.times.duration().map_or(0, |duration| duration.0.max(1));
         queue_wait_ms = queue_wait_ms.max(step.times.queue_wait().map(|wait| wait.0));
     }
@@ -89,12 +89,14 @@ fn column(state: &State, rows: &Rows<'_>, found: FoundRun) -> v1::GridColumn {
 }
 
 /// See `GridColumn.states`.
-fn state_code(step: &Step) -> char {
+fn state_code(state: &State, step: &Step) -> char {
     match render::step_state(step) {
         v1::StepState::Unspecified | v1::StepState::Waiting => 'p',
-        v1::StepState::Open if step.live > 0 => 'r',
+        v1::StepState::Open if step.live > 0 && state.task_spec(step).approval().is_none() => 'r',
+        v1::StepState::Open if step.blocked == step.size => 'p',
         v1::StepState::Open => 'w',
         v1::StepState::Succeeded => 's',
+        v1::StepState::Failed if step.tolerated => 't',
         v1::StepState::Failed if step.first_failure == Some(EndReason::UpstreamFailed) => 'u',
         v1::StepState::Failed => 'f',
         v1::StepState::Cancelled => 'c',

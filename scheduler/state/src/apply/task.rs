@@ -15,7 +15,7 @@ use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle};
 use berth_types::job_spec::StepResult;
 use berth_types::model::transition::Phased;
 use berth_types::model::{
-    Attempt, AttemptState, BlockedOn, Outputs, RUN_OUTPUT_BYTES_MAX, Step, Task, TaskState, Timer,
+    Attempt, AttemptState, BlockedOn, Outputs, RUN_OUTPUT_BYTES_MAX, Step, StepTimes, Task, TaskState, Timer,
 };
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::{Millis, Timestamp};
@@ -134,6 +134,12 @@ impl Change<'_> {
             enter(step, next);
             if *next == TaskState::Live {
                 step.times.record_placement(self.now);
+            } else if matches!((before, next), (TaskState::Blocked(_), TaskState::Ready))
+                && step.ready() == 1
+                && step.times.placed().is_none()
+            {
+                // Waiting for upstream items is not time in the queue.
+                step.times = StepTimes::ready_at(self.now);
             }
         });
         // The queue entry changes only when the step gains its first placeable task or loses its last one.

@@ -45,16 +45,7 @@ fn expand_done_task(state: &State, handle: StepHandle, index: u32) -> Option<(Ta
     let step = state.step(handle);
     let done = state.done_task(step, index)?;
     let (started, ended) = done.time_range(state.run(step.run));
-    let task = Task {
-        step: handle,
-        index,
-        attempts: 1,
-        uncounted: 0,
-        state: TaskState::Ended(EndReason::Succeeded),
-        latest: done.attempt,
-        missing_program_failures: 0,
-        node_failures: 0,
-    };
+    let task = Task::new(handle, index, TaskState::Ended(EndReason::Succeeded));
     let attempt = Attempt {
         task: step.task(index),
         number: 1,

@@ -5,7 +5,7 @@ import { duration, number, stepState, taskName, taskState, tone } from "../forma
 import { useNow, usePages } from "../live/hooks.js";
 import { navigate, withQuery } from "../router.js";
 import { html } from "../ui.js";
-import { State, percent } from "./basics.js";
+import { Message, State, percent } from "./basics.js";
 import { DENSE_ROW_PX, PagedTable, VirtualTable, useVirtualRows } from "./table.js";
 
 /** Number of failed tasks shown below a collapsed array. */
@@ -39,9 +39,15 @@ function Track({ task, from, until }) {
 /** One bar for a whole step, divided by the states of its tasks. */
 function StepTrack({ step, from, until }) {
   const [start, end] = [step.placed_ms, step.ended_ms ?? until];
+  if (!start && step.skip_cause) return html`<span class="dim"><${Message} text=${step.skip_cause} /></span>`;
   if (!start || end < from) return html`<span class="track" />`;
-  const counts = { bad: step.failed, good: step.succeeded, busy: step.live };
-  const text = `${step.succeeded} succeeded, ${step.failed} did not succeed, ${step.live} running`;
+  const counts = {
+    [step.tolerated ? "wait" : "bad"]: step.failed,
+    good: step.succeeded,
+    idle: step.skipped,
+    busy: step.live,
+  };
+  const text = `${step.succeeded} succeeded, ${step.failed} failed, ${step.skipped} skipped, ${step.live} running`;
   const part = ([kind, count]) => count > 0 && html`<i class=${kind} style=${{ width: percent(count, step.size) }} />`;
   return html`<span class="track" role="img" aria-label=${text}>
     <span class="delay" style=${span(from, until, from, start)} />
@@ -66,8 +72,9 @@ function Name({ row, open }) {
   </button>`;
 }
 
-function rowState(row) {
+function rowState(row, tolerated) {
   if (!isTask(row)) return row.state === "waiting" ? "pending" : stepState(row);
+  if (tolerated.has(row.name) && tone(taskState(row)) === "bad") return "tolerated";
   return row.state === "waiting" && row.attempts.at(-1)?.preemption ? "preempted" : taskState(row);
 }
 
@@ -86,7 +93,10 @@ function Steps({ run, failures, open, ...table }) {
   const rowsAboveMax = position + 1 + failures.length;
   const singles = usePages(parts, { skip_arrays: true }, 0, last);
   const array = usePages(parts, position >= 0 && { task: open, failures_first: true }, first - rowsAboveMax, last);
-  const byName = new Map(singles.items?.map((task) => [task.name, task]));
+  // Approvals and child jobs have no attempts, so their steps stand in for them.
+  const byName = new Map(
+    singles.items?.filter((task) => !task.approval && !task.child_run).map((task) => [task.name, task]),
+  );
   const failed = Map.groupBy(failures, (task) => task.name);
   const items = run.steps.flatMap((step) => {
     if (!step.array) return [byName.get(step.name) ?? step];
@@ -102,10 +112,11 @@ export function Timeline({ run, failures, from, selected, query: { only, open } 
     const last = isTask(row) ? row.attempts.at(-1) : { started_ms: row.placed_ms, ended_ms: row.ended_ms };
     return last?.started_ms ? duration((last.ended_ms ?? until) - last.started_ms) : "–";
   };
+  const tolerated = new Set(run.steps.filter((step) => step.tolerated).map((step) => step.name));
   const ticks = [1, 2, 3, 4].map((quarter) => html`<span>${duration(((until - from) * quarter) / 4)}</span>`);
   const columns = [
     { name: "Task", width: "20%", cell: (row) => html`<${Name} row=${row} open=${open} />` },
-    { name: "State", width: "10rem", cell: (row) => html`<${State} of=${rowState(row)} />` },
+    { name: "State", width: "10rem", cell: (row) => html`<${State} of=${rowState(row, tolerated)} />` },
     { name: "Node", width: "12rem", cell: nodeOrCounts },
     { name: "Duration", width: "6rem", cell: elapsed },
     {

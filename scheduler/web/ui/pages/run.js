@@ -90,7 +90,10 @@ function Details({ run, query }) {
   const withSpec = useFetch(isGraph && api(["runs", run.id], { with_spec: true }), run.version);
   const useFailures = (isNeeded, filter) =>
     useLive(isNeeded && api(["runs", run.id, "tasks"], { failed_only: true, ...filter })).data?.items ?? [];
-  const failures = useFailures(run.tasks_failed > 0, { page_size: FAILURES_MAX });
+  const isTolerated = (task) => run.steps.some((step) => step.tolerated && step.name === task.name);
+  const failures = useFailures(run.tasks_failed > 0, { page_size: FAILURES_MAX }).toSorted(
+    (one, other) => isTolerated(one) - isTolerated(other),
+  );
   const [failed] = failures;
   // A link to a whole array opens its first failure.
   const isFailedArray = run.steps.some((step) => step.name === query.task && step.array && step.failed > 0);

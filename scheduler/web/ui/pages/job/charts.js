@@ -38,7 +38,12 @@ export function Charts({ grid, rows }) {
     .map((_, index) => successes.slice(Math.max(0, index + 1 - RATE_WINDOW), index + 1))
     .map((recent) => (100 * sum(recent)) / recent.length);
   const waits = [
-    { label: "For a node", color: COLORS.amber, style: "line", values: columns.map((column) => column.queue_wait_ms) },
+    {
+      label: "To start a task",
+      color: COLORS.amber,
+      style: "line",
+      values: columns.map((column) => column.queue_wait_ms),
+    },
     {
       label: "To start the run",
       color: COLORS.purple,

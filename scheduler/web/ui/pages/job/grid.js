@@ -15,6 +15,7 @@ const WIDE_COLUMNS_MAX = 50;
 const STATES = {
   s: "succeeded",
   f: "failed",
+  t: "tolerated",
   u: "upstream_failed",
   r: "running",
   w: "waiting",
@@ -30,7 +31,7 @@ const CELLS = Object.fromEntries(
 );
 const ARROWS = { ArrowLeft: [0, -1], ArrowRight: [0, 1], ArrowUp: [-1, 0], ArrowDown: [1, 0] };
 
-export const failuresOf = (grid, row) => grid.columns.filter(({ states }) => states[row] === "f").length;
+export const failuresOf = (grid, row) => grid.columns.filter(({ states }) => ["f", "t"].includes(states[row])).length;
 
 function Bars({ columns }) {
   const now = useNow(columns.some(({ run }) => !run.ended_ms));
