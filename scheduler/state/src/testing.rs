@@ -132,7 +132,7 @@ impl Cluster {
     pub fn start_control_tasks(&mut self) {
         for _ in 0..10_000 {
             self.advance_all();
-            let starts = crate::control::starts(&self.state, crate::assignment::date_in_utc);
+            let starts = crate::control::starts(&self.state, assignment::date_in_utc);
             if starts.is_empty() {
                 return;
             }

@@ -59,13 +59,7 @@ impl State {
             OutcomeKind::Run(_) | OutcomeKind::Skipped(SkipReason::Full) => true,
             // With a schedule, this means that the run's interval was empty.
             OutcomeKind::Skipped(SkipReason::Upstream) => self.spec(self.job(job).spec).schedule.is_none(),
-            OutcomeKind::Skipped(
-                SkipReason::Overlap
-                | SkipReason::CatchUp
-                | SkipReason::Paused
-                | SkipReason::Superseded
-                | SkipReason::AlreadySucceeded,
-            ) => false,
+            OutcomeKind::Skipped(_) => false,
         }
     }
 

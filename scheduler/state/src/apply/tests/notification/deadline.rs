@@ -63,6 +63,7 @@ impl Fixture {
             | NotificationEvent::NeverStarted { logical_date, .. } => {
                 (event.trigger().unwrap(), logical_date.since(FIRST).0 / MINUTE.0)
             }
+            NotificationEvent::Resolved { .. } => (NotificationTrigger::Resolved, 0),
             NotificationEvent::Failed { .. }
             | NotificationEvent::ApprovalRequested { .. }
             | NotificationEvent::Recovered { .. }
