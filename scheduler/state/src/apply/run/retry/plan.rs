@@ -120,7 +120,7 @@ fn step_actions(
     if let Some(unknown) = from.iter().find(|name| !names.contains(name)) {
         return Err(Rejection::Invalid(format!("run {} has no task `{unknown}`", run.id)));
     }
-    let failures = failures_to_retry(state, run, from.is_empty());
+    let failures = failures_to_retry(state, run);
     let from: BTreeSet<&String> = from.iter().collect();
     let before = &state.spec(run.spec).tasks;
     let mut actions: Vec<StepAction> = Vec::with_capacity(tasks.len());
@@ -168,8 +168,8 @@ fn has_failed_tasks(step: &Step) -> bool {
 }
 
 /// Returns the positions of the failed steps to retry. Retrying a tolerated failure reruns everything downstream of
-/// it, so that happens only if a failed step lacked its success, or if nothing else failed and `may_widen` is set.
-fn failures_to_retry(state: &State, run: &Run, may_widen: bool) -> BTreeSet<u16> {
+/// it, so that happens only if a failed step lacked its success, or if nothing else failed.
+fn failures_to_retry(state: &State, run: &Run) -> BTreeSet<u16> {
     let failed =
         || run.step_handles().map(|step| state.step(step)).filter(|step| step.state == StepState::Failed);
     let mut positions = BTreeSet::new();
@@ -190,7 +190,7 @@ fn failures_to_retry(state: &State, run: &Run, may_widen: bool) -> BTreeSet<u16>
             );
         }
     }
-    if positions.is_empty() && may_widen { failed().map(|step| step.position).collect() } else { positions }
+    if positions.is_empty() { failed().map(|step| step.position).collect() } else { positions }
 }
 
 /// Returns true if everything that is retried upstream of an array is an item that has failed in that array too.
