@@ -56,7 +56,7 @@ tasks:
 }
 
 #[test]
-fn reports_each_mistake_once() {
+fn reports_each_error_once() {
     const LIST: &str = "params: { p: { type: list } }";
     const FAKE: &str = "fake: {}";
     for (job, task, expected) in [

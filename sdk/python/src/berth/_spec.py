@@ -163,7 +163,7 @@ def as_text(value: object) -> str:
             return json.dumps(value, ensure_ascii=False, default=_to_json)
         case None | set() | Mapping() | bytes():
             raise Invalid(
-                f"a parameter cannot be {type(value).__name__}; use a string, a number, a bool, a date or a list"
+                f"a parameter cannot be {type(value).__name__}; use a string, number, bool, date or list"
             )
         case _:
             return str(value)
