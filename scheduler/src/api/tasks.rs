@@ -128,9 +128,10 @@ impl Tasks for Api {
         let found =
             find_attempt(state, &v1::TaskRef { run, tenant, task, index, attempt }, admitted.scope())?;
         let description =
-            assignment::describe(state, found.step, index, found.attempt, berth_calendar::day_in).map_err(
-                |error| error_status(ErrorCode::RunState, format!("cannot render the command: {error}")),
-            )?;
+            assignment::describe(state, found.step, index, found.attempt, berth_calendar::format_date)
+                .map_err(|error| {
+                    error_status(ErrorCode::RunState, format!("cannot render the command: {error}"))
+                })?;
         let entry = |(name, value)| v1::get_command_reply::Entry { name, value };
         Ok(Response::new(v1::GetCommandReply {
             command: description.command,

@@ -10,13 +10,13 @@ use berth_spec::{parse, to_yaml};
 use berth_types::job_spec::{JobSpec, ScheduleOwner};
 use prost_reflect::{DescriptorPool, DynamicMessage};
 
-pub(crate) static CORPUS: LazyLock<[JobSpec; 4]> = LazyLock::new(|| {
+pub(crate) static CORPUS: LazyLock<[JobSpec; SPECS.len()]> = LazyLock::new(|| {
     SPECS.map(|text| {
         parse(text.as_bytes(), "corpus").unwrap_or_else(|report| panic!("{}", report.render(false))).job
     })
 });
 
-static MESSAGES: LazyLock<[DynamicMessage; 4]> = LazyLock::new(|| {
+static MESSAGES: LazyLock<[DynamicMessage; SPECS.len()]> = LazyLock::new(|| {
     let pool = DescriptorPool::decode(berth_proto::DESCRIPTORS).unwrap();
     CORPUS.each_ref().map(|spec| {
         let mut message = DynamicMessage::new(pool.get_message_by_name("berth.v1.JobSpec").unwrap());
