@@ -11,7 +11,9 @@ use crate::pem;
 use crate::server::Result;
 
 /// The options of a connection string that may follow the endpoint. The others contradict a setting or a guarantee.
-const OPTIONS: [&str; 4] = ["authSource", "directConnection", "readPreference", "replicaSet"];
+const OPTIONS: [&str; 5] = ["appName", "authSource", "directConnection", "readPreference", "replicaSet"];
+/// Options that are in effect anyway. The connection strings of Atlas include them.
+const IMPLIED_OPTIONS: [(&str, &str); 2] = [("retryWrites", "true"), ("w", "majority")];
 /// Longer than the election of a new primary usually takes.
 const SERVER_SELECTION_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -22,11 +24,11 @@ pub(super) struct Databases {
     pub(super) admin: Database,
 }
 
-/// Connects to the endpoint, `HOST:PORT[,HOST:PORT...]/DATABASE[?OPTIONS]`.
+/// Connects to the endpoint, `[mongodb[+srv]://]HOST:PORT[,HOST:PORT...]/DATABASE[?OPTIONS]`.
 pub(super) fn connect(connection: &Connection) -> Result<Databases> {
     let setting = |name: &str| connection.settings.get(name).map(String::as_str);
     let mut options = parse_endpoint(setting("endpoint").unwrap_or_default())?;
-    options.app_name = Some("berth".to_owned());
+    options.app_name.get_or_insert_with(|| "berth".to_owned());
     options.server_selection_timeout = Some(SERVER_SELECTION_TIMEOUT);
     options.write_concern = Some(WriteConcern::majority());
     options.credential = credential(connection)?;
@@ -47,11 +49,15 @@ pub(super) fn connect(connection: &Connection) -> Result<Databases> {
 }
 
 fn parse_endpoint(endpoint: &str) -> Result<ClientOptions> {
-    if let Some((name, _)) = query(endpoint).find(|(name, _)| !OPTIONS.contains(name)) {
+    let mut others = query(endpoint).filter(|option| !IMPLIED_OPTIONS.contains(option));
+    if let Some((name, _)) = others.find(|(name, _)| !OPTIONS.contains(name)) {
         return Err(invalid_endpoint(&format!("`{name}` is not one of the options {}", OPTIONS.join(", "))));
     }
-    let options = ClientOptions::parse(format!("mongodb://{endpoint}")).run();
-    options.map_err(|error| invalid_endpoint(&error.kind.to_string()))
+    let scheme = if endpoint.contains("://") { "" } else { "mongodb://" };
+    ClientOptions::parse(format!("{scheme}{endpoint}")).run().map_err(|error| match &*error.kind {
+        error::ErrorKind::DnsResolve { .. } => failure(error),
+        other => invalid_endpoint(&other.to_string()),
+    })
 }
 
 fn query(endpoint: &str) -> impl Iterator<Item = (&str, &str)> {
@@ -60,7 +66,9 @@ fn query(endpoint: &str) -> impl Iterator<Item = (&str, &str)> {
 }
 
 fn invalid_endpoint(cause: &str) -> Error {
-    Error::invalid(format!("invalid `endpoint`: {cause}; use HOST:PORT/DATABASE"))
+    Error::invalid(format!(
+        "invalid `endpoint`: {cause}; use HOST:PORT/DATABASE or mongodb+srv://HOST/DATABASE"
+    ))
 }
 
 /// Returns the user's password or, without a user, the identity of the client certificate.
@@ -107,4 +115,20 @@ pub(super) fn failure(error: error::Error) -> Error {
         _ => UNAVAILABLE,
     };
     Error::new(kind, format!("{cause}; {remedy}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoint_may_be_a_connection_string() {
+        for endpoint in ["a:1,b:2/shop", "mongodb://a:1,b:2/shop?retryWrites=true&w=majority&appName=x"] {
+            let options = parse_endpoint(endpoint).unwrap();
+            assert_eq!((options.hosts.len(), options.default_database.as_deref()), (2, Some("shop")));
+        }
+        for endpoint in ["a:1/shop?w=0", "https://a:1/shop", "mongodb+srv://a.example.org:1/shop"] {
+            assert_eq!(parse_endpoint(endpoint).unwrap_err().kind, ErrorKind::Invalid, "{endpoint}");
+        }
+    }
 }

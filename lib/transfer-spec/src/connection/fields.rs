@@ -132,7 +132,11 @@ fn url(store: Store, settings: &Settings, password: &str) -> Result<String, Erro
         Some(user) if password.is_empty() => format!("{user}@"),
         Some(user) => format!("{user}:{}@", encode(password)),
     };
-    let options: Vec<&str> = [options, &tls].into_iter().filter(|option| !option.is_empty()).collect();
+    // A driver would look for the user in the URL's database, whereas a transfer looks in `admin`.
+    let lacks_source = store == Store::Mongodb && !credentials.is_empty() && !options.contains("authSource=");
+    let source = if lacks_source { "authSource=admin" } else { "" };
+    let options: Vec<&str> =
+        [options, source, &tls].into_iter().filter(|option| !option.is_empty()).collect();
     let separator = if options.is_empty() { "" } else { "?" };
     Ok(format!("{scheme}://{credentials}{authority}/{}{separator}{}", encode(database), options.join("&")))
 }
@@ -163,6 +167,8 @@ mod tests {
         let text = "kind=mongodb\nendpoint=a:1,b:2/shop?replicaSet=rs\nauth=anonymous\n\n";
         assert_eq!(value(text, "url").unwrap(), "mongodb://a:1,b:2/shop?replicaSet=rs&tls=true");
         assert_eq!(value(text, "port").unwrap(), "1");
+        let text = "kind=mongodb\nendpoint=mongodb+srv://h/shop\naccount=ann\n\nx";
+        assert_eq!(value(text, "url").unwrap(), "mongodb+srv://ann:x@h/shop?authSource=admin&tls=true");
         assert_eq!(value("kind=es\nendpoint=https://h:9200\n\nkey", "url").unwrap(), "https://h:9200");
     }
 
