@@ -20,7 +20,7 @@ use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
 use crate::spec::location;
-use crate::spec::options::{Archive, Mode, Options, RowsMode};
+use crate::spec::options::{Archive, Mode, Options};
 use crate::store::Entries;
 use crate::task;
 use crate::task::progress::Counts;
@@ -47,12 +47,12 @@ pub enum Outcome {
 pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
     rules::check(&spec.from, &spec.to, &spec.options)?;
     let outcome = dispatch(spec)?;
-    let is_repeated = matches!(&outcome, Outcome::Copied(summary) if summary.is_repeated);
-    if is_repeated && spec.options.rerun > 0 && spec.options.rows == RowsMode::Append {
-        let reason = "a run appends only once; if its rows were deleted meanwhile, start a new run";
-        spec.report.skipped("the rerun of this append", reason);
-    }
     spec.report.ensure_exact()?;
+    if spec.options.rerun > 0 && spec.receipt().is_some() && !stream::applies_to(spec) {
+        spec.report.warn(
+            "this is a rerun, so rows that the task appended before are duplicated unless they were deleted",
+        );
+    }
     Ok(outcome)
 }
 

@@ -62,7 +62,8 @@ impl TransferSpec {
     /// Returns the key under which the destination notes that this run has appended its rows. A stream needs none,
     /// because it has a position.
     pub(crate) fn receipt(&self) -> Option<String> {
-        task::run_key().filter(|_| self.options.rows == RowsMode::Append && self.batch.is_none())
+        task::receipt_key(self.options.rerun)
+            .filter(|_| self.options.rows == RowsMode::Append && self.batch.is_none())
     }
 
     fn parse(text: &str, dir: &Path) -> Result<TransferSpec, Error> {

@@ -135,7 +135,7 @@ pub struct Script {
     connection: String,
     transaction: bool,
     /// Distinguishes a deliberate rerun of the task from a retry.
-    rerun: Option<String>,
+    rerun: u64,
     statements: Vec<Statement>,
 }
 
@@ -152,7 +152,7 @@ impl Script {
             match (line.name, script.statements.last_mut()) {
                 ("connection", _) => script.connection = line.value,
                 ("transaction", _) => script.transaction = line.value == "true",
-                ("rerun", _) => script.rerun = Some(line.value),
+                ("rerun", _) => script.rerun = line.number()?,
                 ("statement", _) => script.statements.push(Statement::default()),
                 ("text", Some(last)) => last.pieces.push(Piece::Text(line.value)),
                 ("value", Some(last)) => last.pieces.push(Piece::Value(line.value)),
@@ -212,9 +212,8 @@ impl Script {
         connection: &Connection,
         log: fn(&str),
     ) -> Result<Applied, Error> {
-        let key =
-            task::run_key().ok_or_else(|| Error::invalid("statements can run only as a task of a job"))?;
-        let key = self.rerun.iter().fold(key, |key, rerun| format!("{key}/{rerun}"));
+        let key = task::receipt_key(self.rerun)
+            .ok_or_else(|| Error::invalid("statements can run only as a task of a job"))?;
         let execute = |session: &mut dyn Session| self.execute(session, log)?.into_applied(connection, log);
         let applied = match session.begin(&key) {
             Ok(Receipt::Found(outputs)) if outputs.is_empty() => return Err(interrupted()),

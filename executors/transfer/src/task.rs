@@ -15,6 +15,12 @@ pub(crate) fn run_key() -> Option<String> {
     Some(format!("{}/{}", array_key()?, std::env::var("BERTH_TASK_INDEX").unwrap_or_default()))
 }
 
+/// Returns the key under which a database records that this task has committed. Retries share it, whereas each
+/// `rerun` (`berth run retry --from`) has its own, and therefore commits again.
+pub(crate) fn receipt_key(rerun: u64) -> Option<String> {
+    run_key().map(|key| if rerun == 0 { key } else { format!("{key}/{rerun}") })
+}
+
 /// Like [`run_key`], but shared by all tasks of an array.
 pub(crate) fn array_key() -> Option<String> {
     let variable = |name: &str| std::env::var(name).ok();

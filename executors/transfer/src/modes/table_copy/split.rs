@@ -74,10 +74,9 @@ impl Identity {
     fn new(spec: &TransferSpec) -> Result<Identity, Error> {
         let Options { shard, rows, verify, exact, splits, transforms, rerun, .. } = &spec.options;
         let run = if shard.is_some() { task::array_key() } else { task::run_key() };
-        // A rerun loads the source again, except that a run appends only once.
-        let run = run.map(|key| digest(&(key, (*rows != RowsMode::Append).then_some(rerun))));
+        let run = run.map(|key| digest(&(key, rerun)));
         let shard = shard.unwrap_or(Shard { index: 0, count: 1 });
-        let settings = (incremental::load_id(spec, &[])?, rows, verify, exact, splits, transforms, rerun);
+        let settings = (incremental::load_id(spec, &[])?, rows, verify, exact, splits, transforms);
         Ok(Identity { owner: digest(&(&run, shard.count, settings)), run, shard })
     }
 }

@@ -189,9 +189,16 @@ fn tasks_that_run_one_after_another_append_once(servers: &Servers) -> Result<()>
                 .expect_output("rows", rows)?;
             load.ensure_copied()?;
         }
-        load.run("run", "rows append; share 0/3; rerun 1")?.expect(0, "")?;
         load.run("next", "rows append; share 0/3")?.expect(0, "")?;
         ensure!(load.destination("SELECT count(*) FROM $T")? == "200");
+        // A rerun repeats an upstream deletion, so it must append again, but only once.
+        for options in ["share 0/3; rerun 1", "rerun 0", "rerun 1"] {
+            load.destination("DELETE FROM $T")?;
+            for _attempt in 0..2 {
+                load.run("run", &format!("rows append; exact true; {options}"))?.expect(0, "")?;
+                load.ensure_copied()?;
+            }
+        }
     }
     Ok(())
 }
