@@ -45,7 +45,7 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
         let mut destination = Destination::open(spec)?;
         let stored = destination.position(spec, &new_id)?;
         if number == 1 {
-            destination.warn_of_mismatch(spec, stored.as_ref());
+            destination.check_rows(spec, stored.as_ref())?;
         }
         let (id, from) = stored.map_or((new_id.clone(), None), |stored| (stored.id, Some(stored.value)));
         let unfinished = destination.unfinished_end();
@@ -173,30 +173,39 @@ impl Destination {
         Ok(of_stream.or_else(of_location).map(|index| all.swap_remove(index)))
     }
 
-    /// Warns if the destination's rows may not be those up to the `stored` position.
-    fn warn_of_mismatch(&mut self, spec: &TransferSpec, stored: Option<&Position>) {
-        let TransferSpec { from, to, report, .. } = spec;
-        let state = match stored {
-            None if spec.options.changes && self.has_rows(spec) == Some(true) => {
-                return report.warn(format_args!(
-                    "{to} already has rows; those that {from} has deleted before this first run will stay"
-                ));
+    /// Fails if the destination has lost the rows up to the `stored` position, and warns if it may have others.
+    fn check_rows(&mut self, spec: &TransferSpec, stored: Option<&Position>) -> Result<(), Error> {
+        let TransferSpec { from, to, report, options, .. } = spec;
+        match stored {
+            None if options.changes && self.has_rows(spec) == Ok(Some(true)) => report.warn(format_args!(
+                "{to} already has rows; those that {from} has deleted before this first run will stay"
+            )),
+            Some(stored) if stored.predates_rewrite => report.warn(format_args!(
+                "{to} was rewritten or created again, but {from} continues at its stored position; drop the \
+                 destination to start over"
+            )),
+            Some(_) if !options.allow_empty && self.has_rows(spec)? == Some(false) => {
+                let message = format!(
+                    "cannot continue {from}: {to} is empty, but has a stored position; drop it to start over, or set \
+                     `allow_empty` to load only the new records"
+                );
+                return Err(Error::new(Kind::Rejected, message));
             }
-            Some(stored) if stored.predates_rewrite => "was rewritten or created again",
-            Some(_) if self.has_rows(spec) == Some(false) => "is empty",
-            _ => return,
-        };
-        report.warn(format_args!(
-            "{to} {state}, but {from} continues at its stored position; drop the destination to start over"
-        ));
+            _ => {}
+        }
+        Ok(())
     }
 
-    /// Returns `None` if the destination does not exist or cannot tell.
-    fn has_rows(&mut self, spec: &TransferSpec) -> Option<bool> {
-        match self {
-            Destination::Table(table) => table.has_rows().ok(),
-            Destination::Index => search_index::count(spec).ok().map(|count| count > 0),
-            Destination::Files(_) => None,
+    /// Returns `None` if the destination cannot tell, as when it may only be written.
+    fn has_rows(&mut self, spec: &TransferSpec) -> Result<Option<bool>, Error> {
+        let found = match self {
+            Destination::Table(table) => table.has_rows(),
+            Destination::Index => search_index::count(spec).map(|count| count > 0),
+            Destination::Files(_) => return Ok(None),
+        };
+        match found {
+            Err(Error { kind: Kind::AccessDenied | Kind::Invalid, .. }) => Ok(None),
+            found => found.map(Some),
         }
     }
 

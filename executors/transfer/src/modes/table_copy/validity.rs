@@ -2,7 +2,7 @@
 //!
 //! All of them end with the table's rows: when it is dropped, replaced, or known to have been truncated. If rows only
 //! may have been lost, the watermarks end, because reading all rows again is harmless. The positions stay, because
-//! reading a stream again would duplicate records or miss deletions, and the stream warns instead.
+//! reading a stream again would duplicate records or miss deletions, and the stream fails or warns instead.
 
 use berth_connector::Checkpoints;
 

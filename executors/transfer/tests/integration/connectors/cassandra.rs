@@ -181,7 +181,7 @@ fn stream_deletes_rows_and_advances_only_when_verified(
     // An empty table keeps its position.
     fixture.python("db.a.delete_one({'_id': 2})")?;
     copy()?.expect(0, "1 deleted")?;
-    copy()?.expect(0, "is empty, but")?;
+    copy()?.expect(79, "is empty, but")?;
 
     cassandra.cql("UPDATE followed USING TIMESTAMP 9000000000000000 SET n = 0 WHERE id = 3")?;
     fixture.python("db.a.insert_one({'_id': 3, 'n': 3})")?;

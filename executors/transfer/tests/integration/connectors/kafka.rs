@@ -189,7 +189,12 @@ fn position_ends_only_with_the_rows(fixture: &Fixture, broker: &Broker) -> Resul
     copy()?.expect(0, "")?;
     ensure_numbers(fixture, "shared", 3)?;
     fixture.sql("DELETE FROM shared")?;
-    copy()?.expect(0, "is empty, but")?.expect_output("rows", 0).map(drop)
+    broker.send("shared", &numbered(3..4, 1))?;
+    copy()?.expect(79, "is empty, but")?;
+    let options = "rows append\nnew_columns ignore\nallow_empty true";
+    fixture.copy("kafka://bus/shared", "pg://crm/shared", options)?.expect(0, "")?;
+    ensure!(fixture.sql("SELECT array_agg(n) FROM shared")? == "{3}");
+    Ok(())
 }
 
 fn topics_share_an_index(fixture: &Fixture, broker: &Broker) -> Result<()> {
