@@ -192,6 +192,9 @@ const RULES: &[Rule] = &[
         "a source and a destination other than a stream; use `rows: append` for every record, or `rows: merge` for the latest with each key"),
     rule("overwrite", |o| !o.replace, |t| !t.is_stream(), "a source other than a stream, whose files are never overwritten"),
     rule("verify: read_back", |o| o.verify == Verify::ReadBack, |t| t.to != Store::Kafka, "a destination other than Kafka"),
+    rule("verify: read_back", |o| o.verify == Verify::ReadBack,
+        |t| !(t.is_stream() && t.to.has_connector() && t.options.rows == RowsMode::Append),
+        "`rows: merge` for a stream into this store, where an appended batch that differs cannot be rolled back"),
     rule("only verify", |o| o.mode == Mode::Verify, |t| !t.is_stream() && t.to != Store::Kafka, NO_STREAM),
     rule("only plan", |o| o.mode == Mode::Plan, |t| !t.is_stream() && t.to != Store::Kafka, NO_STREAM),
 
@@ -363,6 +366,8 @@ mod tests {
             ("kafka://a/t", "pipe:cat", &[], Some("to")),
             ("kafka://a/t", "pg://b/t", &[merge, ("newer_by", "at")], Some("newer_by")),
             ("pg://a/t", "kafka://b/t", &[], Some("rows")),
+            ("kafka://a/t", "mongodb://b/c", &[("rows", "append"), ("verify", "read_back")], Some("verify")),
+            ("kafka://a/t", "mongodb://b/c", &[merge, ("verify", "read_back")], None),
             ("mongodb://a/c", "es://b/i", &[merge, ("changes", "true")], None),
             ("mongodb://a/c", "/out/", &[("changes", "true")], Some("changes")),
             ("pg://a/t", "pg://b/t", &[merge, ("changes", "true")], Some("changes")),
