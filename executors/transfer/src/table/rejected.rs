@@ -2,7 +2,7 @@
 //! along with the reason.
 
 use std::fs::{self, File};
-use std::io::Write;
+use std::io::{self, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -84,6 +84,24 @@ impl RejectedRows {
     fn log(&self) -> MutexGuard<'_, Log> {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Records the reasons why records of a stream did not become rows. Their values are left out, because no `mask` was
+/// applied to them. `has_rows` says that the load of their batch has started the file.
+pub(crate) fn add_records(reasons: &[String], has_rows: bool) -> Result<(), Error> {
+    let append = || -> io::Result<()> {
+        if !has_rows {
+            fs::write(FILE, "reason\n")?;
+        }
+        let mut file = File::options().read(true).append(true).open(FILE)?;
+        let width = rows::Reader::new(BufReader::new(&file)).read_header()?.len();
+        reasons.iter().try_for_each(|reason| {
+            let mut line = Vec::new();
+            rows::write(&mut line, (1..width).map(|_| None).chain([Some(reason.as_str())]));
+            file.write_all(&line)
+        })
+    };
+    append().map_err(|error| Error::from_disk(format!("write {FILE}"), &error))
 }
 
 /// Renames the file of a stream's batch, which the next batch would overwrite.

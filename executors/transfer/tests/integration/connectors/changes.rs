@@ -138,6 +138,8 @@ fn broken_history_is_an_error_until_the_table_is_dropped() -> Result<()> {
     copy()?.expect(0, "")?;
     fixture.python("db.a.update_one({}, {'$set': {'n': 'one'}})")?;
     copy()?.expect(79, "`n` is text, but was int32 before")?;
+    fixture.copy("mongodb://docs/a", "pg://crm/a", &format!("{CHANGES}\nbad_rows 1"))?.expect(0, "")?;
+    fixture.python("assert str(db.a.find_one()['_id']) in open('bad-rows.csv').read()")?;
     start_over()?;
     fixture.python("db.a.rename('b'); db.b.rename('a')")?;
     copy()?.expect(79, "the event `rename` has ended")?;

@@ -132,6 +132,11 @@ fn malformed_records_are_skipped_only_with_bad_rows(fixture: &Fixture, broker: &
     copy(0)?.expect(79, "offset 2 of partition 0: the value is not JSON")?;
     copy(4)?.expect(79, "0.5")?;
     copy(5)?.expect(0, "tombstone")?.expect_output("rows", 1)?;
+    fixture.python(
+        "import csv
+        reasons = [row['reason'] for row in csv.DictReader(open('bad-rows.csv'))]
+        assert len(reasons) == 5 and reasons[-1].startswith('offset 5 of partition 0: `n` is text'), reasons",
+    )?;
     copy(0)?.expect(0, "")?;
     ensure_numbers(fixture, "mixed", 2)
 }
