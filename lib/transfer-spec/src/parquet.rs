@@ -3,8 +3,6 @@
 use crate::options::Options;
 use crate::{Store, compression};
 
-const TEXT_FORMATS: [&str; 5] = ["csv", "tsv", "json", "ndjson", "jsonl"];
-
 /// Returns `true` if a location, path or pattern has the extension `.parquet`. Spark gives it to directories.
 pub fn is_named(location: &str) -> bool {
     path(location).trim_end_matches('/').ends_with(".parquet")
@@ -32,11 +30,18 @@ fn selects(location: &str, include: &[String], has_format: fn(&str) -> bool) -> 
     has_format(location) || !include.is_empty() && include.iter().all(|pattern| has_format(pattern))
 }
 
-/// Returns `true` if a file is named as CSV or JSON, possibly with the extension of a compression after that.
 fn is_text(location: &str) -> bool {
+    text_format(location).is_some()
+}
+
+/// Returns `CSV` or `JSON` if a file is named as such, possibly with the extension of a compression after that.
+pub(crate) fn text_format(location: &str) -> Option<&'static str> {
     let path = path(location);
-    let name = compression::inner_name(&path).unwrap_or(&path);
-    name.rsplit_once('.').is_some_and(|(_, extension)| TEXT_FORMATS.contains(&extension))
+    match compression::inner_name(&path).unwrap_or(&path).rsplit_once('.')?.1 {
+        "csv" | "tsv" => Some("CSV"),
+        "json" | "ndjson" | "jsonl" => Some("JSON"),
+        _ => None,
+    }
 }
 
 /// Returns a location in lowercase, without the query and fragment of a URL.

@@ -254,6 +254,7 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
             format!("both sides must be schemas of PostgreSQL or MySQL, or neither, {remedy}"),
         ));
     }
+    let formats = parquet::text_format(from).zip(parquet::text_format(to));
     let (from, to) = (store("from", from)?, store("to", to)?);
     let transfer = Transfer {
         from,
@@ -277,6 +278,14 @@ pub fn check(from: &str, to: &str, options: &Options) -> Result<(), Error> {
     }
     if let Some((side, _)) = [("from", from), ("to", to)].iter().find(|side| side.1 == Store::AzureQueue) {
         return Err(Error::new(side, "an Azure queue can only trigger a job; use it in `events.queue`"));
+    }
+    if let Some((actual, named)) = formats
+        && actual != named
+        && transfer.copies_files()
+        && from != Store::Pipe
+    {
+        let remedy = "keep the extension, or convert it by way of a .parquet file or a table";
+        return Err(Error::new("to", format!("a copy does not convert {actual} to {named}; {remedy}")));
     }
     check_limits(&options.limits)?;
     options.csv.check()?;
@@ -373,6 +382,16 @@ mod tests {
             ("pg://a/t", "pg://b/t", &[merge, ("changes", "true")], Some("changes")),
         ] {
             assert_eq!(rejected(from, to, settings).as_deref(), expected, "{from} {to}");
+        }
+    }
+
+    #[test]
+    fn copy_cannot_name_a_file_after_another_format() {
+        for (from, to) in [("/a.ndjson", "/b.csv"), ("https://h/a.CSV.gz?v=1", "s3://c/b/a.json.gz")] {
+            assert_eq!(rejected(from, to, &[]).as_deref(), Some("to"), "{from} {to}");
+        }
+        for from in ["/a.txt", "/a.parquet", "pg://a/public.json", "pipe:./to-csv a.json"] {
+            assert_eq!(rejected(from, "/b.csv", &[]), None, "{from}");
         }
     }
 
