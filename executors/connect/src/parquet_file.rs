@@ -3,6 +3,7 @@
 //! The table is a local file, or for reading a directory of files. `berth-transfer` moves them from and to stores.
 
 mod decode;
+mod durations;
 mod encode;
 
 use std::collections::{BTreeMap, HashSet};
@@ -12,7 +13,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use berth_connector::{Capability, Column, Error, ErrorKind, Hello, Mode, Selection};
-use parquet::arrow::arrow_reader::{ArrowReaderOptions, ParquetRecordBatchReaderBuilder};
+use parquet::arrow::arrow_reader::{
+    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder,
+};
 
 use crate::server::{Connector, Emit, Load, Result};
 
@@ -36,13 +39,13 @@ impl Parquet {
         find_files(&self.path, &mut paths).map_err(disk_error)?;
         paths.sort();
         paths.iter().try_for_each(|path| {
-            // The types come from the Parquet schema alone, whichever library wrote the file.
-            let options = ArrowReaderOptions::new().with_skip_arrow_metadata(true);
-            let reader = Reader::try_new_with_options(File::open(path).map_err(disk_error)?, options);
-            reader.map_err(damaged).and_then(|reader| visit(path, reader)).map_err(|cause| {
-                let name = path.strip_prefix(&self.path).unwrap_or(path).display();
-                Error::new(ErrorKind::Rejected, format!("{name}: {cause}"))
-            })
+            open(File::open(path).map_err(disk_error)?)
+                .map_err(damaged)
+                .and_then(|reader| visit(path, reader))
+                .map_err(|cause| {
+                    let name = path.strip_prefix(&self.path).unwrap_or(path).display();
+                    Error::new(ErrorKind::Rejected, format!("{name}: {cause}"))
+                })
         })
     }
 }
@@ -102,6 +105,17 @@ impl Connector for Parquet {
     fn write(&self, columns: Vec<Column>, _: Mode) -> Result<Box<dyn Load>> {
         Ok(Box::new(encode::Writer::create(&self.path, columns)?))
     }
+}
+
+/// The types come from the Parquet schema, whichever library wrote the file. Only durations are not part of it.
+fn open(file: File) -> parquet::errors::Result<Reader> {
+    let mut metadata =
+        ArrowReaderMetadata::load(&file, ArrowReaderOptions::new().with_skip_arrow_metadata(true))?;
+    if let Some(schema) = durations::restore(&metadata) {
+        let options = ArrowReaderOptions::new().with_schema(schema.into());
+        metadata = ArrowReaderMetadata::try_new(metadata.metadata().clone(), options)?;
+    }
+    Ok(Reader::new_with_metadata(file, metadata))
 }
 
 fn find_files(path: &Path, into: &mut Vec<PathBuf>) -> io::Result<()> {

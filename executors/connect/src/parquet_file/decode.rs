@@ -9,6 +9,7 @@ use arrow_array::types::*;
 use arrow_array::{Array, RecordBatch};
 use arrow_schema::{DataType, Field, TimeUnit};
 use berth_connector::{Column, Row, Type};
+use jiff::SignedDuration;
 use parquet::basic::Type as PhysicalType;
 use parquet::column::reader::ColumnReader;
 use parquet::file::reader::{FileReader as _, SerializedFileReader};
@@ -46,7 +47,7 @@ fn type_of(field: &Field) -> Option<Type> {
             Type::Decimal { precision: (*precision).into(), scale: (*scale).try_into().ok()? }
         }
         DataType::Utf8 if extension == Some(JSON_EXTENSION) => Type::Json,
-        DataType::Utf8 | DataType::Null => Type::Text,
+        DataType::Utf8 | DataType::Null | DataType::Duration(_) => Type::Text,
         DataType::FixedSizeBinary(16) if extension == Some(UUID_EXTENSION) => Type::Uuid,
         DataType::Binary | DataType::FixedSizeBinary(_) => Type::Bytes,
         DataType::Date32 => Type::Date,
@@ -122,11 +123,21 @@ fn to_text(field: &Field, array: &dyn Array, index: usize) -> Option<String> {
             let timestamp = Unit::with_digits(digits(unit)).format_timestamp(time_units(array, index)?)?;
             timestamp + zone.as_ref().map_or("", |_| text::UTC)
         }
+        DataType::Duration(unit) => duration(array, index, unit).to_string(),
         DataType::List(_) | DataType::Map(..) | DataType::Struct(_) => {
             to_json(field, array, index)?.to_string()
         }
         _ => return None,
     })
+}
+
+fn duration(array: &dyn Array, index: usize, unit: &TimeUnit) -> SignedDuration {
+    match unit {
+        TimeUnit::Second => SignedDuration::from_secs(at::<DurationSecondType>(array, index)),
+        TimeUnit::Millisecond => SignedDuration::from_millis(at::<DurationMillisecondType>(array, index)),
+        TimeUnit::Microsecond => SignedDuration::from_micros(at::<DurationMicrosecondType>(array, index)),
+        TimeUnit::Nanosecond => SignedDuration::from_nanos(at::<DurationNanosecondType>(array, index)),
+    }
 }
 
 /// Returns the number that represents a time or a timestamp.

@@ -74,6 +74,21 @@ fn import_reads_a_directory_with_nested_and_unsigned_values() -> Result<()> {
 }
 
 #[test]
+fn durations_keep_their_unit() -> Result<()> {
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    fixture.python(
+        "pq.write_table(pa.table({
+            'a': pa.array([90], pa.duration('s')), 'b': pa.array([-1], pa.duration('ns')),
+            'c': pa.array([[{'d': 1500}]], pa.large_list(pa.struct({'d': pa.duration('ms')}))),
+            'id': pa.array([bytes(16)], pa.uuid())}), 't.parquet')",
+    )?;
+    fixture.copy("$DIR/t.parquet", "pg://crm/t", "types a=interval")?.expect(0, "")?;
+    let row = fixture.sql("SELECT concat_ws('|', a, b, c, pg_typeof(id)) FROM t")?;
+    ensure!(row == r#"00:01:30|-PT0.000000001S|[{"d": "PT1.5S"}]|uuid"#, "{row}");
+    Ok(())
+}
+
+#[test]
 fn legacy_timestamps_are_exact_or_rejected() -> Result<()> {
     let Some(fixture) = Fixture::start()? else { return Ok(()) };
     fixture.python(
