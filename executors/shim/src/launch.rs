@@ -85,7 +85,8 @@ pub(crate) enum Error {
     Secrets(io::Error),
     #[error("{}", .0.text)]
     Fetch(download::Failure),
-    #[error("`{0}` contains a NUL character")]
+    /// Names the text instead of quoting it, because it may contain a secret.
+    #[error("{0} contains a NUL character; pass such a value in a file")]
     Nul(String),
     #[error("cannot {what}: {source}")]
     Prepare { what: String, source: io::Error },
@@ -135,11 +136,16 @@ pub(crate) struct ExecArgs {
 impl ExecArgs {
     /// Builds the arguments from `spec`. `program` is the resolved path of its command.
     pub(crate) fn new(spec: &LaunchSpec, program: &Path, work_dir: &Path) -> Result<ExecArgs, Error> {
+        let arguments = spec
+            .command
+            .iter()
+            .enumerate()
+            .map(|(index, text)| c_string(text.as_bytes(), format_args!("argument {index}")));
         Ok(ExecArgs {
-            program: c_string(program.as_os_str().as_bytes())?,
-            arguments: strings(spec.command.iter().cloned())?,
-            environment: strings(spec.environment.iter().map(|(key, value)| format!("{key}={value}")))?,
-            work_dir: c_string(work_dir.as_os_str().as_bytes())?,
+            program: c_string(program.as_os_str().as_bytes(), "the program's path")?,
+            arguments: strings(arguments)?,
+            environment: strings(spec.environment.iter().map(|(name, value)| variable(name, value)))?,
+            work_dir: c_string(work_dir.as_os_str().as_bytes(), "the working directory")?,
         })
     }
 
@@ -457,12 +463,17 @@ fn pipe() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok(pipe2(OFlag::O_CLOEXEC)?)
 }
 
-fn c_string(text: &[u8]) -> Result<CString, Error> {
-    CString::new(text).map_err(|_| Error::Nul(String::from_utf8_lossy(text).into_owned()))
+fn c_string(text: &[u8], what: impl std::fmt::Display) -> Result<CString, Error> {
+    CString::new(text).map_err(|_| Error::Nul(what.to_string()))
 }
 
-fn strings(texts: impl Iterator<Item = String>) -> Result<ExecStrings, Error> {
-    Ok(ExecStrings::new(texts.map(|text| c_string(text.as_bytes())).collect::<Result<_, _>>()?))
+/// Formats an entry of the environment.
+fn variable(name: &str, value: &str) -> Result<CString, Error> {
+    c_string(format!("{name}={value}").as_bytes(), format_args!("the variable `{name}`"))
+}
+
+fn strings(texts: impl Iterator<Item = Result<CString, Error>>) -> Result<ExecStrings, Error> {
+    texts.collect::<Result<_, _>>().map(ExecStrings::new)
 }
 
 #[cfg(test)]
@@ -480,10 +491,10 @@ mod tests {
         let (failure, failure_end) = pipe().unwrap();
         let touch = ["touch".to_owned(), ran.to_str().unwrap().to_owned()];
         let args = ExecArgs {
-            program: c_string(b"/usr/bin/touch").unwrap(),
-            arguments: strings(touch.into_iter()).unwrap(),
+            program: c"/usr/bin/touch".into(),
+            arguments: strings(touch.iter().map(|text| c_string(text.as_bytes(), ""))).unwrap(),
             environment: strings(std::iter::empty()).unwrap(),
-            work_dir: c_string(home.path().as_os_str().as_bytes()).unwrap(),
+            work_dir: CString::new(home.path().as_os_str().as_bytes()).unwrap(),
         };
         let prepared = Prepared {
             args,

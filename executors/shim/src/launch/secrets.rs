@@ -152,16 +152,19 @@ impl SecretDir {
     /// that `user` can read. Returns its path.
     ///
     /// # Errors
-    /// Returns an error if a secret is missing, or the directory cannot be written.
+    /// Returns an error if a secret is missing or contains NUL, or the directory cannot be written.
     pub fn write_environment(
         &self,
         variables: &[(String, Vec<Part>)],
         user: Option<u32>,
     ) -> io::Result<PathBuf> {
         let (values, file) = (self.values()?, self.files().join(ENVIRONMENT));
-        let entry =
-            |(name, parts): &(String, Vec<Part>)| Ok(format!("{name}={}\0", values.substitute(parts)?));
-        write(&file, variables.iter().map(entry).collect::<io::Result<String>>()?.as_bytes(), 0o400)?;
+        let mut entries = Vec::new();
+        for (name, parts) in variables {
+            let entry = super::variable(name, &values.substitute(parts)?).map_err(io::Error::other)?;
+            entries.extend(entry.as_bytes_with_nul());
+        }
+        write(&file, &entries, 0o400)?;
         chown_to(&self.files(), user)?;
         chown_to(&file, user)?;
         Ok(file)
@@ -204,6 +207,18 @@ mod tests {
         assert!(!format!("{values:?}").contains('a'));
         let values = SecretValues(vec![("a".into(), "pass\nwords".into()), ("b".into(), "password".into())]);
         assert_eq!(values.mask("password, words and pas"), "****, **** and pas");
+    }
+
+    #[test]
+    fn variable_with_nul_is_rejected_without_its_value() {
+        let home = tempfile::tempdir().unwrap();
+        let secrets = SecretDir(home.path().join("s"));
+        secrets.create(&SecretValues(vec![("k".into(), "hidden\0OTHER=1".into())])).unwrap();
+        let error = secrets
+            .write_environment(&[("KEY".into(), vec![Part::Secret("k".into())])], None)
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("`KEY` contains a NUL") && !error.contains("hidden"), "{error}");
     }
 
     #[test]
