@@ -6,7 +6,7 @@ mod record;
 mod source;
 mod topic_id;
 
-use std::cell::OnceCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -22,6 +22,7 @@ pub(crate) struct Kafka {
     topic: String,
     /// Created by the first request that concerns a load.
     writer: OnceCell<Rc<Writer>>,
+    history: RefCell<Option<source::History>>,
 }
 
 impl Kafka {
@@ -30,7 +31,12 @@ impl Kafka {
             return Err(Error::invalid("it is not the name of a topic; use kafka://CONNECTION/TOPIC"));
         }
         let cluster = Rc::new(Cluster::connect(&hello.connection)?);
-        Ok(Kafka { cluster, topic: hello.table.clone(), writer: OnceCell::new() })
+        Ok(Kafka {
+            cluster,
+            topic: hello.table.clone(),
+            writer: OnceCell::new(),
+            history: RefCell::default(),
+        })
     }
 
     fn writer(&self) -> Result<&Rc<Writer>> {
@@ -72,7 +78,7 @@ impl Connector for Kafka {
     }
 
     fn batch(&self, range: &Range) -> Result<(Batch, Replay)> {
-        source::batch(&self.cluster, &self.topic, range)
+        source::batch(&self.cluster, &self.topic, range, &mut self.history.borrow_mut())
     }
 
     fn read(&self, _: &Selection, _: &mut Emit<'_>) -> Result<()> {

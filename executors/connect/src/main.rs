@@ -5,6 +5,8 @@
 mod cassandra;
 #[cfg(feature = "kafka")]
 mod kafka;
+#[cfg(any(feature = "cassandra", feature = "kafka"))]
+mod key_index;
 #[cfg(feature = "mongodb")]
 mod mongo;
 #[cfg(feature = "parquet")]

@@ -12,10 +12,11 @@ use scylla::statement::prepared::PreparedStatement;
 use scylla::value::{CqlValue, MaybeUnset};
 
 use super::client::{Client, Values};
-use super::spool::{Keys, Spool};
+use super::spool::Spool;
 use super::table::{Table, quoted, quoted_list};
 use super::types::{self, CqlType};
 use super::{checkpoints, value};
+use crate::key_index::Keys;
 use crate::server::{self, Load, Result};
 use crate::text;
 

@@ -1,4 +1,7 @@
 //! Reads a topic in batches. A position has the topic's ID and the next offset of each partition.
+//!
+//! Adding partitions moves keys, and offsets order records only within a partition. A merge therefore compares the
+//! timestamps of a key's records in different partitions, across all batches up to the end of the range.
 
 use std::collections::{HashMap, HashSet};
 use std::ops::{self, ControlFlow};
@@ -10,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::client::{Cluster, Topic};
 use super::record;
+use crate::key_index::{KeyIndex, Keys};
 use crate::server::{Replay, Result};
 use crate::stream::{self, Fields, KEY_OVERHEAD, KnownFields, MAX_KEY_BYTES, Spool};
 
@@ -17,6 +21,7 @@ use crate::stream::{self, Fields, KEY_OVERHEAD, KnownFields, MAX_KEY_BYTES, Spoo
 const MAX_BATCH_BYTES: usize = 128 << 20;
 /// Leaves room for about this much text in the reason why a record is rejected.
 const REASON_BYTES: usize = 256;
+const MOVED_KEYS: &str = "some keys are in several partitions, so their records were ordered by timestamp";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Position {
@@ -24,20 +29,61 @@ pub(super) struct Position {
     offsets: Vec<i64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     fields: KnownFields,
+    /// Until a merge of several partitions has reached the end of its range, the offsets at which it started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    merge_start: Option<Vec<i64>>,
+}
+
+/// The keys of the earlier batches of a merge, each with the [`Origin`] of its latest record as JSON.
+pub(super) struct History {
+    index: KeyIndex,
+    /// The offsets at which these batches end.
+    offsets: Vec<i64>,
+}
+
+impl History {
+    /// Returns the index for the batch that starts at `from`, unless that is the first of its merge. Reads the
+    /// earlier batches again if another process has collected them.
+    fn resume(
+        known: Option<History>,
+        cluster: &Cluster,
+        topic: &Topic<'_>,
+        from: &Position,
+    ) -> Result<Option<KeyIndex>> {
+        let Some(start) = &from.merge_start else { return Ok(None) };
+        if let Some(known) = known.filter(|known| known.offsets == from.offsets) {
+            return Ok(Some(known.index));
+        }
+        let bounds = start.iter().zip(&from.offsets).zip(cluster.offsets(topic)?);
+        let mut unread =
+            Vec::from_iter(bounds.map(|((start, end), retained)| retained.start.max(*start)..*end));
+        let (index, mut flow) = (KeyIndex::new()?, ControlFlow::Break(()));
+        while flow.is_break() {
+            let mut collector = Collector::new(true, from.fields.clone())?;
+            flow = collector.read(cluster, topic, &mut unread, Some(&index))?;
+            collector.save_keys(&index)?;
+        }
+        Ok(Some(index))
+    }
 }
 
 /// Returns the position after the last committed record.
 pub(super) fn end(cluster: &Cluster, name: &str) -> Result<Position> {
     let topic = require(cluster, name)?;
     let offsets = cluster.offsets(&topic)?.into_iter().map(|retained| retained.end).collect();
-    Ok(Position { topic_id: topic.id, offsets, fields: Vec::new() })
+    Ok(Position { topic_id: topic.id, offsets, ..Position::default() })
 }
 
 fn require<'a>(cluster: &Cluster, name: &'a str) -> Result<Topic<'a>> {
     cluster.topic(name)?.ok_or_else(|| Error::new(ErrorKind::NotFound, "the topic does not exist; create it"))
 }
 
-pub(super) fn batch(cluster: &Cluster, name: &str, range: &Range) -> Result<(Batch, Replay)> {
+pub(super) fn batch(
+    cluster: &Cluster,
+    name: &str,
+    range: &Range,
+    history: &mut Option<History>,
+) -> Result<(Batch, Replay)> {
     let from: Option<Position> = range.from.as_deref().map(stream::parse_position).transpose()?;
     let to: Position = stream::parse_position(&range.to)?;
     let topic = require(cluster, name)?;
@@ -53,23 +99,27 @@ pub(super) fn batch(cluster: &Cluster, name: &str, range: &Range) -> Result<(Bat
     let mut collector =
         Collector::new(range.latest, from.as_ref().map(|from| from.fields.clone()).unwrap_or_default())?;
     let starts = |unread: &[ops::Range<i64>]| Vec::from_iter(unread.iter().map(|offsets| offsets.start));
-    let mut flow = cluster.read(&topic, &mut unread, |record| collector.add(record))?;
+    let merge_start =
+        from.as_ref().and_then(|from| from.merge_start.clone()).unwrap_or_else(|| starts(&unread));
+    let earlier = match &from {
+        Some(from) if range.latest => History::resume(history.take(), cluster, &topic, from)?,
+        _ => None,
+    };
+    let mut flow = collector.read(cluster, &topic, &mut unread, earlier.as_ref())?;
     if flow.is_continue() && !unread.iter().all(ops::Range::is_empty) {
         // A partition has ended early. That is a gap only if it does so again, with a leader that has caught up.
         unread = unread_offsets(&cluster.offsets(&topic)?, Some(&starts(&unread)), &to.offsets)?;
-        flow = cluster.read(&topic, &mut unread, |record| collector.add(record))?;
+        flow = collector.read(cluster, &topic, &mut unread, earlier.as_ref())?;
     }
     ensure_same_topic(&require(cluster, name)?)?;
-    let end = Position { topic_id: topic.id, offsets: starts(&unread), fields: Vec::new() };
-    let (mut batch, replay) = collector.finish(end, flow.is_continue())?;
-    // Only within a batch is a key noticed in two partitions.
-    if range.latest && !batch.last && from.is_some_and(|from| from.offsets.len() < unread.len()) {
-        let risk = "a key that has moved may keep an older value";
-        batch
-            .warnings
-            .push(format!("the topic has new partitions, and more records than one batch holds; {risk}"));
+    let mut end = Position { topic_id: topic.id, offsets: starts(&unread), ..Position::default() };
+    if range.latest && flow.is_break() && unread.len() > 1 {
+        let index = earlier.map_or_else(KeyIndex::new, Ok)?;
+        collector.save_keys(&index)?;
+        *history = Some(History { index, offsets: end.offsets.clone() });
+        end.merge_start = Some(merge_start);
     }
-    Ok((batch, replay))
+    collector.finish(end, flow.is_continue())
 }
 
 /// Returns the offsets to read in each partition.
@@ -112,9 +162,22 @@ fn unread_offsets(
     retained.iter().enumerate().map(unread).collect()
 }
 
+/// Where and when a record was written.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct Origin {
+    partition: i32,
+    millis: Option<i64>,
+}
+
+impl Origin {
+    fn of(record: &BorrowedMessage<'_>) -> Origin {
+        Origin { partition: record.partition(), millis: record.timestamp().to_millis() }
+    }
+}
+
 /// The latest record with a key.
 struct Latest {
-    partition: i32,
+    origin: Origin,
     /// The record's number in the spool, or `None` for a tombstone.
     number: Option<usize>,
 }
@@ -127,6 +190,7 @@ struct Collector {
     /// `None` if every record becomes a row.
     latest: Option<HashMap<String, Latest>>,
     rejected: Vec<String>,
+    has_moved_keys: bool,
     /// The size of all records so far, and the memory that their keys and reasons take.
     bytes: usize,
     memory: usize,
@@ -140,19 +204,67 @@ impl Collector {
             fields: Fields::new(fields),
             latest: latest.then(HashMap::new),
             rejected: Vec::new(),
+            has_moved_keys: false,
             bytes: 0,
             memory: 0,
         })
     }
 
+    /// Adds records until the batch is full. `earlier` is the index of a [`History`].
+    fn read(
+        &mut self,
+        cluster: &Cluster,
+        topic: &Topic<'_>,
+        unread: &mut [ops::Range<i64>],
+        earlier: Option<&KeyIndex>,
+    ) -> Result<ControlFlow<()>> {
+        let earlier = earlier.map(KeyIndex::open).transpose()?;
+        cluster.read(topic, unread, |record| self.add(record, earlier.as_ref()))
+    }
+
+    fn save_keys(&self, index: &KeyIndex) -> Result<()> {
+        let (mut keys, mut all) = (index.open()?, Vec::from_iter(self.latest.iter().flatten()));
+        // In this order, each page of the index is written once.
+        all.sort_unstable_by_key(|(key, _)| *key);
+        all.into_iter()
+            .try_for_each(|(key, latest)| keys.set(key, &serde_json::json!(latest.origin).to_string()))
+    }
+
+    /// Returns the origin of the latest record so far that has the same key, if this is a merge.
+    fn previous(&self, record: &BorrowedMessage<'_>, earlier: Option<&Keys<'_>>) -> Result<Option<Origin>> {
+        let Some((latest, key)) = self.latest.as_ref().zip(record.key()) else { return Ok(None) };
+        let key = record::readable(key);
+        match (latest.get(&key), earlier) {
+            (None, Some(earlier)) => {
+                earlier.get(&key)?.map(|text| serde_json::from_str(&text).map_err(Error::invalid)).transpose()
+            }
+            (found, _) => Ok(found.map(|found| found.origin)),
+        }
+    }
+
     /// Adds a record, unless the batch is full.
-    fn add(&mut self, record: &BorrowedMessage<'_>) -> Result<ControlFlow<()>> {
+    fn add(&mut self, record: &BorrowedMessage<'_>, earlier: Option<&Keys<'_>>) -> Result<ControlFlow<()>> {
         let bytes = self.bytes + record.key_len() + record.payload_len() + KEY_OVERHEAD;
         if self.bytes > 0 && (bytes > MAX_BATCH_BYTES || self.memory > MAX_KEY_BYTES) {
             return Ok(ControlFlow::Break(()));
         }
         self.bytes = bytes;
-        if let Err(reason) = self.accept(record) {
+        let own = Origin::of(record);
+        let accepted = match self.previous(record, earlier)? {
+            Some(other) if other.partition != own.partition => {
+                self.has_moved_keys = true;
+                match own.millis.zip(other.millis) {
+                    Some((own, other)) if own > other => self.accept(record),
+                    Some((own, other)) if own < other => return Ok(ControlFlow::Continue(())),
+                    _ => Err(format!(
+                        "its key is also in partition {}, and their timestamps do not show the order",
+                        other.partition
+                    )),
+                }
+            }
+            _ => self.accept(record),
+        };
+        if let Err(reason) = accepted {
             self.memory += reason.len().max(REASON_BYTES);
             self.rejected.push(format!(
                 "offset {} of partition {}: {reason}",
@@ -180,17 +292,13 @@ impl Collector {
             return self.fields.add(&types);
         };
         let key = record::readable(record.key().ok_or("it has no key, which `rows: merge` requires")?);
-        let partition = record.partition();
-        if let Some(other) = latest.get(&key).filter(|other| other.partition != partition) {
-            return Err(format!(
-                "its key is also in partition {}, so their order is unknown",
-                other.partition
-            ));
-        }
         self.fields.add(&types)?;
         let memory = key.len() + KEY_OVERHEAD;
         if latest
-            .insert(key, Latest { partition, number: members.is_some().then_some(self.spooled) })
+            .insert(
+                key,
+                Latest { origin: Origin::of(record), number: members.is_some().then_some(self.spooled) },
+            )
             .is_none()
         {
             self.memory += memory;
@@ -199,7 +307,7 @@ impl Collector {
     }
 
     fn finish(self, end: Position, last: bool) -> Result<(Batch, Replay)> {
-        let Collector { mut spool, spooled, fields, latest, rejected, .. } = self;
+        let Collector { mut spool, spooled, fields, latest, rejected, has_moved_keys, .. } = self;
         let (own, members) = (record::metadata_columns(latest.is_some()), fields.columns());
         let current: Option<HashSet<usize>> =
             latest.as_ref().map(|latest| latest.values().filter_map(|record| record.number).collect());
@@ -211,7 +319,7 @@ impl Collector {
             rows: current.as_ref().map_or(spooled, HashSet::len) as u64,
             deleted: tombstones.map(|(key, _)| vec![Some(key)]).collect(),
             rejected,
-            warnings: Vec::new(),
+            warnings: Vec::from_iter(has_moved_keys.then(|| MOVED_KEYS.to_owned())),
         };
         let replay: Replay = Box::new(move |emit| {
             let mut numbers = 0..;

@@ -21,7 +21,7 @@ type Case = fn(&Fixture, &Broker) -> Result<()>;
 
 #[test]
 fn transfers_with_kafka() -> Result<()> {
-    let cases: [(&str, Case); 15] = [
+    let cases: [(&str, Case); 16] = [
         ("committed", only_committed_records_are_appended_once),
         ("merge", merge_keeps_the_latest_record_and_applies_tombstones),
         ("malformed", malformed_records_are_skipped_only_with_bad_rows),
@@ -31,6 +31,7 @@ fn transfers_with_kafka() -> Result<()> {
         ("index", topics_share_an_index),
         ("files", files_continue_after_the_newest_position),
         ("batches", large_range_is_committed_in_batches),
+        ("moved", keys_that_have_moved_keep_their_newest_record),
         ("killed reads", killed_reads_leave_nothing_missing_or_duplicated),
         ("rows", rows_become_keyed_records_once_per_run),
         ("killed writes", killed_writes_leave_nothing_missing_or_duplicated),
@@ -266,8 +267,40 @@ fn large_range_is_committed_in_batches(fixture: &Fixture, broker: &Broker) -> Re
     broker.send("large", &numbered(3..8, 1))?;
     // Two keys are in both batches.
     let copy = fixture.copy("kafka://bus/large", "pg://crm/large", "rows merge")?;
-    copy.expect(0, "400 deleted")?.expect(0, "a key that has moved")?.expect_output("rows", 10)?;
+    copy.expect(0, "400 deleted")?.expect_output("rows", 10)?;
     ensure_numbers(fixture, "large", 8)
+}
+
+fn keys_that_have_moved_keep_their_newest_record(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    let copy = |table: &str| {
+        fixture.copy("kafka://bus/grown", &format!("pg://crm/{table}"), "rows merge\nnew_columns ignore")
+    };
+    let now = jiff::Timestamp::now().as_millisecond();
+    let record =
+        |partition: u32, key: &str, n: i64| json!([partition, key, json!({ "n": n }).to_string(), now + n]);
+    // Whichever partition is read first, a newer record is followed by an older one in a later batch.
+    broker.call(&json!(["create", "grown", 2]))?;
+    broker.send("grown", &json!([record(0, "a", 0), record(1, "b", 1)]))?;
+    broker.send(
+        "grown",
+        &(0..700).map(|n| json!([n % 2, format!("{n}{}", "k".repeat(50_000)), null])).collect(),
+    )?;
+    broker.send(
+        "grown",
+        &json!([record(1, "a", -1), record(0, "b", -1), record(0, "c", 2), record(1, "d", 3)]),
+    )?;
+    copy("grown")?.expect(0, "ordered by timestamp")?;
+    ensure_numbers(fixture, "grown", 4)?;
+
+    fixture.sql("CREATE TABLE resumed (_key text PRIMARY KEY, n bigint CONSTRAINT early CHECK (n < 2))")?;
+    copy("resumed")?.expect(79, "early")?;
+    ensure!(fixture.sql("SELECT count(*) FROM resumed")? != "0");
+    fixture.sql("ALTER TABLE resumed DROP CONSTRAINT early")?;
+    copy("resumed")?.expect(0, "")?;
+    ensure_numbers(fixture, "resumed", 4)?;
+
+    broker.send("grown", &json!([record(0, "e", 4), record(1, "e", 4)]))?;
+    copy("grown")?.expect(79, "do not show the order").map(drop)
 }
 
 fn killed_reads_leave_nothing_missing_or_duplicated(fixture: &Fixture, broker: &Broker) -> Result<()> {

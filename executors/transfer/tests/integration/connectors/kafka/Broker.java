@@ -66,7 +66,8 @@ public class Broker {
             case "begin" -> {
                 producer.beginTransaction();
                 for (JsonNode fields : command.get(2)) {
-                    var record = new ProducerRecord<>(topic, fields.get(0).asInt(), fields.get(1).textValue(), fields.get(2).textValue());
+                    Long time = fields.has(3) ? fields.get(3).asLong() : null;
+                    var record = new ProducerRecord<>(topic, fields.get(0).asInt(), time, fields.get(1).textValue(), fields.get(2).textValue());
                     record.headers().add("origin", "test".getBytes());
                     producer.send(record);
                 }

@@ -60,7 +60,7 @@ impl Broker {
             .with_context(|| String::from_utf8_lossy(&self.home.read("log").unwrap_or_default()).into_owned())
     }
 
-    /// Commits records, each of which is an array of partition, key and value.
+    /// Commits records, each of which is an array of partition, key, value and optionally timestamp.
     pub(crate) fn send(&self, topic: &str, records: &Value) -> Result<()> {
         self.call(&json!(["begin", topic, records]))?;
         self.call(&json!(["commit", topic])).map(drop)
