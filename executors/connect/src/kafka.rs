@@ -1,6 +1,7 @@
 //! Apache Kafka, through librdkafka. A topic is a stream of records whose values are JSON objects (ADR 96).
 
 mod client;
+mod headers;
 mod load;
 mod record;
 mod source;

@@ -2,10 +2,11 @@
 
 use berth_connector::{Column, Row, Type};
 use rdkafka::Message;
-use rdkafka::message::{BorrowedMessage, Headers as _};
+use rdkafka::message::BorrowedMessage;
 use serde::de::IgnoredAny;
 use serde_json::{Map, Number, Value, json};
 
+use super::headers;
 use crate::stream::FieldType;
 use crate::text::{self, Unit};
 
@@ -31,18 +32,16 @@ pub(super) fn metadata_columns(latest: bool) -> Vec<Column> {
 pub(super) fn metadata(record: &BorrowedMessage<'_>) -> Row {
     let timestamp =
         record.timestamp().to_millis().and_then(|millis| Unit::with_digits(3).format_timestamp(millis));
-    let headers = record.headers().map(|all| {
-        all.iter()
-            .map(|header| json!([header.key, header.value.map(readable)]))
-            .collect::<Value>()
-            .to_string()
-    });
+    let headers: Vec<_> = headers::read(record)
+        .into_iter()
+        .map(|(name, value)| (readable(name), value.map(readable)))
+        .collect();
     vec![
         record.key().map(readable),
         Some(record.partition().to_string()),
         Some(record.offset().to_string()),
         timestamp.map(|timestamp| timestamp + text::UTC),
-        headers,
+        (!headers.is_empty()).then(|| json!(headers).to_string()),
     ]
 }
 
