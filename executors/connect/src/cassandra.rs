@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use berth_connector::{
-    Capability, Checkpoints, Column, Error, ErrorKind, Hello, Mode, Selection, Since, Type,
+    Capability, Checkpoints, Column, Error, ErrorKind, Hello, Mode, Row, Selection, Since, Type,
 };
 use jiff::civil::DateTime;
 use scylla::statement::prepared::PreparedStatement;
@@ -91,9 +91,12 @@ impl Cassandra {
 
 impl Connector for Cassandra {
     fn capabilities(&self) -> Vec<Capability> {
-        use Capability::{Checkpoints, Delete, Merge, Query, Read, Schema, Since, Splits};
+        use Capability::{Checkpoints, Delete, Merge, Normalize, Query, Read, Schema, Since, Splits};
         let splits = self.query.is_none().then_some(Splits);
-        [Read, Query, Since, Schema, Merge, Delete, Checkpoints].into_iter().chain(splits).collect()
+        [Read, Query, Since, Schema, Merge, Delete, Normalize, Checkpoints]
+            .into_iter()
+            .chain(splits)
+            .collect()
     }
 
     /// Does nothing, because opening the connector has logged in and found the keyspace.
@@ -165,9 +168,12 @@ impl Connector for Cassandra {
         let indexes: Option<Vec<usize>> = columns.iter().map(find).collect();
         let indexes = indexes.filter(|found| *mapped || found.len() == current.len()).ok_or_else(changed)?;
         let since = since.as_ref().map(|since| LowerBound::new(columns, since)).transpose()?;
-        self.client.scan(select, |values| {
+        self.client.scan(select, |mut values| {
             if values.len() != current.len() {
                 return Err(changed());
+            }
+            if *mapped {
+                values.iter_mut().flatten().for_each(value::sort);
             }
             let text = |index: &usize| {
                 let value = values[*index].as_ref();
@@ -197,6 +203,20 @@ impl Connector for Cassandra {
             Ok(Column { kind, key, ..stored })
         };
         columns.into_iter().map(map).collect()
+    }
+
+    fn normalize(&self, columns: &[Column], rows: &mut [Row]) -> Result<()> {
+        let table = self.existing_table()?;
+        let cells = rows.iter_mut().flat_map(|row| columns.iter().zip(row));
+        for (column, cell) in cells.filter(|(column, _)| column.kind == Type::Json) {
+            if let Some((text, cql_type)) = cell.as_deref().zip(table.type_of(&column.name))
+                && let Some(mut stored) = value::to_cell(text, cql_type, column.key.is_some())
+            {
+                stored.iter_mut().for_each(value::sort);
+                *cell = stored.map(|value| value::to_text(&value).unwrap_or_else(|| text.to_owned()));
+            }
+        }
+        Ok(())
     }
 
     fn checkpoints(&self) -> Result<Checkpoints> {

@@ -12,7 +12,7 @@ mod value;
 use std::collections::{BTreeMap, HashMap};
 
 use berth_connector::{
-    Batch, Capability, Checkpoints, Column, Error, ErrorKind, Hello, Mode, Range, Selection, Since, Type,
+    Batch, Capability, Checkpoints, Column, Error, ErrorKind, Hello, Mode, Range, Row, Selection, Since, Type,
 };
 use bson::{Bson, Document, RawDocument, RawDocumentBuf, doc};
 use mongodb::sync::{Collection, Cursor};
@@ -77,7 +77,7 @@ impl Connector for Mongo {
     fn capabilities(&self) -> Vec<Capability> {
         use Capability::*;
         let splits = self.pipeline.is_empty().then_some(Splits);
-        [Read, Query, Since, Stream, Replace, Merge, Append, Delete, Checkpoints]
+        [Read, Query, Since, Stream, Replace, Merge, Append, Delete, Normalize, Checkpoints]
             .into_iter()
             .chain(splits)
             .collect()
@@ -175,6 +175,16 @@ impl Connector for Mongo {
             schema::map(Column { key, ..column })
         };
         Ok(columns.into_iter().map(map).collect())
+    }
+
+    fn normalize(&self, columns: &[Column], rows: &mut [Row]) -> Result<()> {
+        let cells = rows.iter_mut().flat_map(|row| columns.iter().zip(row));
+        for (column, cell) in cells.filter(|(column, _)| column.kind == Type::Json) {
+            if let Some(Ok(value)) = cell.as_deref().map(json::parse) {
+                *cell = Some(value::to_json(value, column));
+            }
+        }
+        Ok(())
     }
 
     fn checkpoints(&self) -> Result<Checkpoints> {

@@ -77,6 +77,11 @@ pub(crate) trait Connector {
     /// Returns the columns as the store would keep them. `types` is empty without [`Capability::Schema`].
     fn map(&self, columns: Vec<Column>, types: &BTreeMap<String, String>) -> Result<Vec<Column>>;
 
+    /// Only for [`Capability::Normalize`]. Leaves the values that the store cannot hold as they are.
+    fn normalize(&self, _columns: &[Column], _rows: &mut [Row]) -> Result<()> {
+        Err(unsupported("normalize"))
+    }
+
     /// Only for [`Capability::Checkpoints`].
     fn checkpoints(&self) -> Result<Checkpoints> {
         Err(unsupported("checkpoints"))
@@ -186,6 +191,10 @@ impl Session {
             Frame::Control(Request::Plan { count }) => Reply::Splits { splits: connector.plan(count)? },
             Frame::Control(Request::Map { columns, types }) => {
                 Reply::Columns { columns: Some(connector.map(columns, &types)?) }
+            }
+            Frame::Control(Request::Normalize { columns, mut rows }) => {
+                connector.normalize(&columns, &mut rows)?;
+                Reply::Normalized { rows }
             }
             Frame::Control(Request::Checkpoints) => {
                 Reply::Checkpoints { checkpoints: connector.checkpoints()? }

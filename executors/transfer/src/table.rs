@@ -67,6 +67,12 @@ pub(crate) trait Table: Send {
         Ok(None)
     }
 
+    /// Rewrites rows of the mapped columns as the store would return them, where it has its own idea of equal
+    /// values, such as sets in any order.
+    fn normalize(&mut self, rows: Vec<rows::Row>) -> Result<Vec<rows::Row>, Error> {
+        Ok(rows)
+    }
+
     /// Announces, before anything is read, that the rows go to a store of the same kind. The transfer needs the
     /// values of the `interpreted` columns in their usual form.
     fn keep_native_types(&mut self, _interpreted: Vec<String>) {}

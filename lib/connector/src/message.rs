@@ -37,6 +37,11 @@ pub enum Request {
         /// The store's own types for some of the columns, by name.
         types: BTreeMap<String, String>,
     },
+    /// Asks how a read that verifies a load would spell the JSON values in these rows of mapped columns.
+    Normalize {
+        columns: Vec<Column>,
+        rows: Vec<Row>,
+    },
     /// Asks for the checkpoints that were last committed.
     Checkpoints,
     /// Starts a load of mapped columns. Each frame of rows that follows gets its own reply.
@@ -203,6 +208,7 @@ pub enum Capability {
     Checkpoints,
     Stream,
     Delete,
+    Normalize,
     Execute,
     /// A capability of a later release.
     #[serde(other)]
@@ -236,6 +242,9 @@ pub enum Reply {
         stream_id: Option<String>,
     },
     Batch(Batch),
+    Normalized {
+        rows: Vec<Row>,
+    },
     /// Answers `begin`, with the outputs of a receipt that exists.
     Receipt {
         outputs: Option<String>,

@@ -61,19 +61,9 @@ impl Field {
 
     /// Returns the reason if the value cannot be stored exactly.
     fn encode(&self, text: Option<&str>) -> Result<Option<CqlValue>, String> {
-        // A collection has no value for JSON's null but NULL.
-        let is_json = !matches!(self.cql_type, ColumnType::Native(_));
-        let Some(text) = text.filter(|text| !is_json || *text != "null") else { return Ok(None) };
-        let value = value::from_text(text, &self.cql_type)
-            .ok_or_else(|| text::unfit(&self.name, text, &self.type_name()))?;
-        // Unless a collection is frozen, Cassandra does not distinguish an empty one from NULL.
-        let is_null = matches!(self.cql_type, ColumnType::Collection { frozen: false, .. })
-            && !self.is_key()
-            && match &value {
-                CqlValue::List(items) | CqlValue::Set(items) => items.is_empty(),
-                other => other.as_map().is_some_and(Vec::is_empty),
-            };
-        Ok(Some(value).filter(|_| !is_null))
+        let Some(text) = text else { return Ok(None) };
+        value::to_cell(text, &self.cql_type, self.is_key())
+            .ok_or_else(|| text::unfit(&self.name, text, &self.type_name()))
     }
 }
 

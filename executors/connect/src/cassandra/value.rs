@@ -94,7 +94,44 @@ fn to_json(value: &CqlValue) -> Option<Value> {
     }
 }
 
-pub(super) fn from_text(text: &str, cql_type: &CqlType) -> Option<CqlValue> {
+/// Returns what a column stores for a text, which may be NULL.
+pub(super) fn to_cell(text: &str, cql_type: &CqlType, is_key: bool) -> Option<Option<CqlValue>> {
+    // A collection has no value for JSON's null but NULL.
+    if text == "null" && !matches!(cql_type, ColumnType::Native(_)) {
+        return Some(None);
+    }
+    let value = from_text(text, cql_type)?;
+    // Unless a collection is frozen, Cassandra does not distinguish an empty one from NULL.
+    let is_null = matches!(cql_type, ColumnType::Collection { frozen: false, .. })
+        && !is_key
+        && match &value {
+            CqlValue::List(items) | CqlValue::Set(items) => items.is_empty(),
+            other => other.as_map().is_some_and(Vec::is_empty),
+        };
+    Some((!is_null).then_some(value))
+}
+
+/// Sorts all sets and maps within a value by their text, so that equal values have equal texts.
+pub(super) fn sort(value: &mut CqlValue) {
+    match value {
+        CqlValue::Set(items) => {
+            items.iter_mut().for_each(sort);
+            items.sort_by_cached_key(to_text);
+        }
+        CqlValue::Map(entries) => {
+            entries.iter_mut().flat_map(|(key, value)| [key, value]).for_each(sort);
+            entries.sort_by_cached_key(|(key, _)| to_text(key));
+        }
+        CqlValue::List(items) | CqlValue::Vector(items) => items.iter_mut().for_each(sort),
+        CqlValue::Tuple(items) => items.iter_mut().flatten().for_each(sort),
+        CqlValue::UserDefinedType { fields, .. } => {
+            fields.iter_mut().flat_map(|(_, value)| value).for_each(sort)
+        }
+        _ => {}
+    }
+}
+
+fn from_text(text: &str, cql_type: &CqlType) -> Option<CqlValue> {
     let ColumnType::Native(native) = cql_type else {
         return from_json(&serde_json::from_str(text).ok()?, cql_type);
     };

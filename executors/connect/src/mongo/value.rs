@@ -16,7 +16,7 @@ pub(super) const MILLIS: Unit = Unit::with_digits(3);
 pub(super) fn to_text(value: RawBsonRef<'_>, column: &Column) -> Option<Option<String>> {
     use RawBsonRef as Raw;
     Some(Some(match (column.kind, value) {
-        (Type::Json, _) => to_json(value, column)?,
+        (Type::Json, _) => to_json(value.try_into().ok()?, column),
         (_, Raw::Null) => return Some(None),
         (Type::Bool, Raw::Boolean(value)) => text::format_bool(value),
         (Type::Int32 | Type::Int64 | Type::Float64 | Type::Numeric, Raw::Int32(value)) => value.to_string(),
@@ -39,14 +39,13 @@ pub(super) fn to_text(value: RawBsonRef<'_>, column: &Column) -> Option<Option<S
     }))
 }
 
-fn to_json(value: RawBsonRef<'_>, column: &Column) -> Option<String> {
-    let value = Bson::try_from(value).ok()?;
+pub(super) fn to_json(value: Bson, column: &Column) -> String {
     let json = if is_native(column, CANONICAL) {
         value.into_canonical_extjson()
     } else {
         value.into_relaxed_extjson()
     };
-    Some(json.to_string())
+    json.to_string()
 }
 
 /// Converts a value of a mapped column.

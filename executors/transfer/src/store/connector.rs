@@ -6,7 +6,7 @@ use std::path::Path;
 
 use berth_connector::{
     Capability, CheckpointUpdate, Checkpoints, Commit, Frame, Hello, Mode, Reply, Request, Selection, Since,
-    VERSION,
+    Type, VERSION,
 };
 use berth_transfer_spec::Store;
 use berth_transfer_spec::connection::TlsMode;
@@ -290,6 +290,22 @@ impl Table for Connector {
     fn map_columns(&mut self, source: &[Column]) -> Result<Option<Vec<Column>>, Error> {
         self.is_mapped = true;
         if source.is_empty() { Ok(Some(Vec::new())) } else { self.map(source, self.types.clone()).map(Some) }
+    }
+
+    fn normalize(&mut self, rows: Vec<Row>) -> Result<Vec<Row>, Error> {
+        let columns = self.columns.clone().unwrap_or_default();
+        if columns.iter().all(|column| column.kind != Type::Json) || !self.supports(Capability::Normalize)? {
+            return Ok(rows);
+        }
+        let (count, width) = (rows.len(), columns.len());
+        self.exchange("verify", |process| match process.call(Request::Normalize { columns, rows })? {
+            Reply::Normalized { rows }
+                if rows.len() == count && rows.iter().all(|row| row.len() == width) =>
+            {
+                Ok(rows)
+            }
+            _ => Err(process.unexpected()),
+        })
     }
 
     fn keep_native_types(&mut self, interpreted: Vec<String>) {

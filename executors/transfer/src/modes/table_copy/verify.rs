@@ -6,6 +6,7 @@
 
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek, Write};
+use std::mem;
 
 use super::mapping::{self, Mapping};
 use super::source::{self, RowSource, TableSource};
@@ -21,6 +22,8 @@ use crate::table::{Export, Table, value};
 
 /// Number of temporary files. Matching takes 32 bytes of memory per row, divided by this number.
 const PARTITIONS: usize = 128;
+/// The size of the source's rows that are normalized at a time.
+const BATCH_BYTES: usize = 256 << 10;
 /// The property that Azure Table Storage sets itself.
 const SERVICE_TIMESTAMP: &str = "Timestamp";
 
@@ -126,17 +129,30 @@ pub(super) fn compare(
         Ok(())
     };
     mapping.reset();
+    let mut add = |batch| {
+        table.normalize(batch)?.iter().try_for_each(|row| {
+            digests.add(&digest(&columns, row.iter().map(Option::as_deref)), Side::Source)
+        })
+    };
     source.with_rows(&mut count_malformed, |next| {
+        let (mut batch, mut bytes) = (Vec::new(), 0);
         while let Some(row) = next()? {
             match mapping.convert(row) {
-                Ok(row) => digests.add(&digest(&columns, row.iter().map(Option::as_deref)), Side::Source)?,
+                Ok(row) => {
+                    bytes += size_of_val(&row[..]) + row.iter().flatten().map(String::len).sum::<usize>();
+                    batch.push(row);
+                }
                 Err(failure) => {
                     difference.missing += 1;
                     difference.first_failure.get_or_insert(failure.reason);
                 }
             }
+            if bytes >= BATCH_BYTES {
+                add(mem::take(&mut batch))?;
+                bytes = 0;
+            }
         }
-        Ok(())
+        add(batch)
     })?;
     difference.missing += malformed;
     difference.data_version = read_digests(table, &columns, |digest| digests.add(digest, Side::Destination))?;

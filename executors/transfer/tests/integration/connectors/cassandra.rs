@@ -30,6 +30,7 @@ fn tables_are_read_and_merged() -> Result<()> {
     conformance::check(&fixture, "cassandra", "wide")?;
     token_ranges_cover_each_row_once(&fixture)?;
     all_types_are_exact(&fixture, &cassandra)?;
+    sets_are_equal_in_any_order_but_lists_are_not(&fixture, &cassandra)?;
     cqlsh_exports_are_read(&fixture, &cassandra)?;
     null_clears_values_without_needless_tombstones(&fixture, &cassandra)?;
     rows_and_schema_are_checked_before_any_change(&fixture, &cassandra)?;
@@ -77,6 +78,17 @@ fn all_types_are_exact(fixture: &Fixture, cassandra: &Cassandra) -> Result<()> {
     ensure!(stored == expected, "{stored}");
     fixture.copy("pg://crm/typed", "cassandra://wide/returned", MERGE)?.expect(0, "")?;
     ensure_equal(cassandra, "typed", "returned")
+}
+
+fn sets_are_equal_in_any_order_but_lists_are_not(fixture: &Fixture, cassandra: &Cassandra) -> Result<()> {
+    let copy = |options: &str| fixture.copy("pg://crm/sets", "cassandra://wide/sets", options);
+    fixture.sql(
+        "CREATE TABLE sets (id int PRIMARY KEY, tags text[], nested jsonb);
+        INSERT INTO sets VALUES (1, '{b,a}', '[[3, 10, 2], [1]]'), (2, '{}', NULL)",
+    )?;
+    copy(&format!("{MERGE}types tags=set<text>\ntypes nested=list<frozen<set<int>>>"))?.expect(0, "")?;
+    cassandra.cql("UPDATE sets SET nested = [{1}, {2, 3, 10}] WHERE id = 1")?;
+    copy("rows merge\nonly verify")?.expect(79, "1 rows are missing").map(drop)
 }
 
 fn cqlsh_exports_are_read(fixture: &Fixture, cassandra: &Cassandra) -> Result<()> {

@@ -99,6 +99,17 @@ fn import_of_extended_json_keeps_the_indexes_and_reports_bad_documents() -> Resu
 }
 
 #[test]
+fn any_form_of_extended_json_can_be_read_back() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    let line =
+        r#"{"_id": {"$numberInt": "1"}, "a": [{"$numberLong": "2"}], "at": {"$date": {"$numberLong": "0"}}}"#;
+    fixture.workspace.write("a.json", line)?;
+    fixture.copy("$DIR/a.json", "mongodb://docs/a", "verify read_back")?.expect(0, "")?;
+    fixture.python("assert db.a.update_one({'a': [2]}, {'$set': {'a': [3]}}).modified_count")?;
+    fixture.copy("$DIR/a.json", "mongodb://docs/a", "only verify")?.expect(79, "1 rows are missing").map(drop)
+}
+
+#[test]
 fn killed_or_overtaken_load_publishes_nothing_and_the_next_one_cleans_up() -> Result<()> {
     let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
     fixture.sql(
