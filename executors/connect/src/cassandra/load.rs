@@ -35,6 +35,14 @@ pub(super) struct Merge {
     deleted: Vec<Values>,
 }
 
+struct Statements {
+    insert: PreparedStatement,
+    /// Writes only the partition key and the static columns, if there are any.
+    insert_static: Option<PreparedStatement>,
+    /// Reads the row that is replaced, unless the table was empty.
+    lookup: Option<PreparedStatement>,
+}
+
 /// A column that is written.
 struct Field {
     name: String,
@@ -53,6 +61,10 @@ enum Role {
 impl Field {
     fn is_key(&self) -> bool {
         matches!(self.role, Role::PartitionKey | Role::ClusteringKey)
+    }
+
+    fn is_per_partition(&self) -> bool {
+        matches!(self.role, Role::PartitionKey | Role::Static)
     }
 
     fn type_name(&self) -> String {
@@ -112,6 +124,12 @@ impl Merge {
             .map(|(_, value)| value.as_ref())
     }
 
+    /// Returns `true` for the row that a read returns for a partition that has only static values.
+    fn is_static_row(&self, values: &Values) -> bool {
+        let has_value = |role| self.select(values, role).any(|value| value.is_some());
+        has_value(Role::Static) && !has_value(Role::ClusteringKey) && !has_value(Role::Regular)
+    }
+
     /// Returns why no row can have the key of these values, if none can.
     fn key_defect(&self, values: &Values) -> Option<&'static str> {
         let length = |value: Option<&CqlValue>| match value? {
@@ -119,7 +137,8 @@ impl Merge {
             other => Some(other.as_blob().map_or(1, Vec::len)),
         };
         let key_length = |role| self.select(values, role).map(length).sum::<Option<usize>>();
-        match key_length(Role::PartitionKey).zip(key_length(Role::ClusteringKey)) {
+        let clustering = if self.is_static_row(values) { Some(0) } else { key_length(Role::ClusteringKey) };
+        match key_length(Role::PartitionKey).zip(clustering) {
             None => Some("contains NULL"),
             Some((0, _)) if self.table.partition_key.len() == 1 => Some("is empty"),
             Some((partition, clustering)) => {
@@ -196,17 +215,27 @@ impl Merge {
         }))
     }
 
+    fn prepare_insert(&self, is_written: fn(&Field) -> bool) -> Result<PreparedStatement> {
+        let names =
+            Vec::from_iter(self.fields.iter().filter(|field| is_written(field)).map(|field| &field.name));
+        let (table, markers) = (self.table.quoted_name(), vec!["?"; names.len()].join(", "));
+        self.client.prepare(&format!("INSERT INTO {table} ({}) VALUES ({markers})", quoted_list(names)))
+    }
+
     fn write_all(&self, was_empty: bool) -> Result<()> {
         let (table, names) =
             (self.table.quoted_name(), quoted_list(self.fields.iter().map(|field| &field.name)));
-        let markers = vec!["?"; self.fields.len()].join(", ");
-        let insert = self.client.prepare(&format!("INSERT INTO {table} ({names}) VALUES ({markers})"))?;
+        let has_statics = self.fields.iter().any(|field| field.role == Role::Static);
         let lookup = format!("SELECT {names} FROM {table} WHERE {}", self.key_condition());
-        let lookup = (!was_empty).then(|| self.client.prepare(&lookup)).transpose()?;
+        let statements = Statements {
+            insert: self.prepare_insert(|_| true)?,
+            insert_static: has_statics.then(|| self.prepare_insert(Field::is_per_partition)).transpose()?,
+            lookup: (!was_empty).then(|| self.client.prepare(&lookup)).transpose()?,
+        };
         self.spool.replay(|rows| {
             let writes = stream::iter(rows)
                 .map(Ok)
-                .try_for_each_concurrent(CONCURRENCY, |row| self.write(row, &insert, lookup.as_ref()));
+                .try_for_each_concurrent(CONCURRENCY, |row| self.write(row, &statements));
             self.client.block_on(writes)
         })
     }
@@ -216,11 +245,18 @@ impl Merge {
     async fn write(
         &self,
         row: &Row,
-        insert: &PreparedStatement,
-        lookup: Option<&PreparedStatement>,
+        Statements { insert, insert_static, lookup }: &Statements,
     ) -> Result<()> {
         let values = self.encode(row).map_err(Error::invalid)?;
-        let old = match lookup.filter(|_| values.contains(&None)) {
+        if let Some(insert) = insert_static.as_ref().filter(|_| self.is_static_row(&values)) {
+            let written = self.fields.iter().zip(values).filter(|(field, _)| field.is_per_partition());
+            return self
+                .client
+                .execute(insert, Values::from_iter(written.map(|(_, value)| value)))
+                .await
+                .map(drop);
+        }
+        let old = match lookup.as_ref().filter(|_| values.contains(&None)) {
             Some(lookup) => {
                 let key: Vec<_> = self
                     .fields

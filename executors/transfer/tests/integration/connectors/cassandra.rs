@@ -31,6 +31,7 @@ fn tables_are_read_and_merged() -> Result<()> {
     token_ranges_cover_each_row_once(&fixture)?;
     all_types_are_exact(&fixture, &cassandra)?;
     sets_are_equal_in_any_order_but_lists_are_not(&fixture, &cassandra)?;
+    sparse_partitions_are_copied(&fixture, &cassandra)?;
     cqlsh_exports_are_read(&fixture, &cassandra)?;
     null_clears_values_without_needless_tombstones(&fixture, &cassandra)?;
     rows_and_schema_are_checked_before_any_change(&fixture, &cassandra)?;
@@ -89,6 +90,26 @@ fn sets_are_equal_in_any_order_but_lists_are_not(fixture: &Fixture, cassandra: &
     copy(&format!("{MERGE}types tags=set<text>\ntypes nested=list<frozen<set<int>>>"))?.expect(0, "")?;
     cassandra.cql("UPDATE sets SET nested = [{1}, {2, 3, 10}] WHERE id = 1")?;
     copy("rows merge\nonly verify")?.expect(79, "1 rows are missing").map(drop)
+}
+
+fn sparse_partitions_are_copied(fixture: &Fixture, cassandra: &Cassandra) -> Result<()> {
+    cassandra.cql("CREATE TYPE point (x int)")?;
+    for table in ["partial", "partial_copy"] {
+        cassandra.cql(&format!(
+            r#"CREATE TABLE {table} (k int, "Order" text, s text STATIC, p frozen<point>, PRIMARY KEY (k, "Order"))"#
+        ))?;
+    }
+    // Only a static value, only an empty clustering key, and a value that predates a field of its type.
+    for row in [
+        "(k, s) VALUES (1, 's')",
+        r#"(k, "Order") VALUES (2, '')"#,
+        r#"(k, "Order", p) VALUES (3, 'a', {x: 1})"#,
+    ] {
+        cassandra.cql(&format!("INSERT INTO partial {row}"))?;
+    }
+    cassandra.cql("ALTER TYPE point ADD y int")?;
+    fixture.copy("cassandra://wide/partial", "cassandra://wide/partial_copy", MERGE)?.expect(0, "")?;
+    ensure_equal(cassandra, "partial", "partial_copy")
 }
 
 fn cqlsh_exports_are_read(fixture: &Fixture, cassandra: &Cassandra) -> Result<()> {
