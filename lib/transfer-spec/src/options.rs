@@ -28,7 +28,7 @@ pub struct Options {
     pub archive: Option<Archive>,
     /// Set if each source file is a page that becomes one document.
     pub extract: Option<Extract>,
-    /// The field that contains the document ID, for search indexes.
+    /// The fields of the destination's primary key or document ID, separated by commas.
     pub id: Option<String>,
     pub rows: RowsMode,
     /// A query to read rows from instead of a table.
@@ -207,6 +207,11 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Returns the names in `id`, if it is set.
+    pub fn id_fields(&self) -> Option<Vec<&str>> {
+        Some(self.id.as_ref()?.split(',').map(str::trim).collect())
+    }
+
     /// Parses options from names and values. List options repeat their name.
     pub fn parse<'a>(settings: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<Options, Error> {
         let mut options = Options::default();

@@ -150,12 +150,15 @@ const RULES: &[Rule] = &[
         "a database, a Parquet file or a search index as the destination"),
     rule("new_columns", |o| o.new_columns != NewColumns::Fail, |t| t.to.is_sql() || t.to.has_connector(),
         "a database as the destination"),
+    rule("id", |o| o.id.is_some(), |t| t.to.is_index() || t.to.is_sql() || t.to.has_connector(),
+        "a database or a search index as the destination"),
     rule("row_security", |o| o.row_security, |t| t.from == Store::Postgres, "PostgreSQL as the source"),
 
     // Splits and schemas.
     rule("splits", |o| o.splits.is_some(), |t| t.can_split,
         "one table of a database as the source, PostgreSQL or MySQL as the destination, and no `query`, `newer_by` or `bad_rows`"),
     rule("rows", |o| o.rows != RowsMode::Replace, |t| !t.copies_schema, ONE_TABLE),
+    rule("id", |o| o.id.is_some(), |t| !t.copies_schema, ONE_TABLE),
     rule("query", |o| o.query.is_some(), |t| !t.copies_schema, ONE_TABLE),
     rule("bad_rows", |o| o.bad_rows > 0, |t| !t.copies_schema, ONE_TABLE),
     rule("lookup", |o| !o.transforms.lookups.is_empty(), |t| !t.copies_schema, ONE_TABLE),
@@ -199,7 +202,6 @@ const RULES: &[Rule] = &[
     rule("only plan", |o| o.mode == Mode::Plan, |t| !t.is_stream() && t.to != Store::Kafka, NO_STREAM),
 
     // Search indexes.
-    rule("id", |o| o.id.is_some(), |t| t.to.is_index(), "a search index as the destination"),
     rule("data_stream", |o| o.data_stream, |t| t.to == Store::Search && t.options.rows != RowsMode::Replace,
         "Elasticsearch or OpenSearch as the destination, and `rows: append` or `rows: merge`"),
     rule("rows: append", |o| o.rows == RowsMode::Append, |t| t.to != Store::Solr,

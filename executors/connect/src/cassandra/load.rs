@@ -286,7 +286,9 @@ fn new_table(name: &str, columns: &[Column]) -> Result<Table> {
     key.sort_by_key(|column| column.key);
     let mut key = key.into_iter().map(|column| column.name.clone());
     let keyless = || {
-        Error::invalid("the table does not exist, and the source has no primary key; create the table first")
+        Error::invalid(
+            "the table does not exist, and the source has no primary key; set `id`, or create the table first",
+        )
     };
     let partition_key = vec![key.next().ok_or_else(keyless)?];
     Ok(Table { name: name.to_owned(), partition_key, clustering_key: key.collect(), ..Table::default() })

@@ -98,7 +98,7 @@ fn remaining_options(spec: &TransferSpec, key: Option<&str>) -> Options {
         limits: Limits::default(),
         extract: None,
         query: None,
-        id: options.id.clone().or(key),
+        id: options.id.clone().or(key.filter(|_| Store::of(&spec.to).is_some_and(Store::is_index))),
         ..options
     }
 }

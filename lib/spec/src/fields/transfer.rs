@@ -42,8 +42,8 @@ object! {
         optional archive: ArchiveWord, aka "compress", aka "zip", aka "unpack";
         /// Turns each file into one document. `html` gives it the fields `path`, `title`, `text` and `language`.
         optional extract: ExtractWord;
-        /// Field to use as the document ID when writing to a search index. Defaults to the source's primary
-        /// key.
+        /// Comma-separated fields of a document's ID or a new table's primary key. Defaults to the source's
+        /// primary key.
         optional id: FreeText, aka "key", aka "document_id", aka "primary_key";
         /// Reads a MongoDB collection once, and from then on only its inserts, updates and deletions. Requires
         /// `rows: merge`.

@@ -119,7 +119,7 @@ pub(super) struct RowFlags {
     /// Turn each file into a document with its path, title, main text and language
     #[arg(long, value_name = "FORMAT", value_parser = ["html"], help_heading = ROWS)]
     extract: Option<String>,
-    /// Field that holds the document ID in a search index [default: the primary key]
+    /// Fields of a document's ID or a new table's primary key [default: the source's key]
     #[arg(long, value_name = "FIELD", help_heading = ROWS)]
     id: Option<String>,
     /// Copy a MongoDB collection once, and from then on only its changes

@@ -71,8 +71,7 @@ impl Collector<'_, '_> {
     /// Chooses the key: the fields in `id`, or else the table's primary key.
     fn set_key(&mut self, primary_key: &[&str]) -> Result<(), Error> {
         let TransferSpec { to, options, .. } = self.spec;
-        let mut key =
-            options.id.as_ref().map_or(primary_key.to_vec(), |id| id.split(',').map(str::trim).collect());
+        let mut key = options.id_fields().unwrap_or_else(|| primary_key.to_vec());
         // A stream's records are written again if their position was not stored.
         if key.is_empty() && (options.rows == RowsMode::Merge || self.spec.batch.is_some()) {
             let cause = "the source has no primary key; set `id` to the fields that identify a row";

@@ -11,7 +11,7 @@ use crate::spec::TransferSpec;
 use crate::spec::options::NewColumns;
 use crate::store::Source;
 use crate::table::Table;
-use crate::table::column::{Column, Kind};
+use crate::table::column::{self, Column, Kind};
 use crate::table::rows::Row;
 use crate::table::value::Converter;
 
@@ -73,7 +73,7 @@ pub(super) fn declared_columns(
 /// [`declared_columns`].
 ///
 /// # Errors
-/// Returns an error if `types` names a column that the source lacks.
+/// Returns an error if `types` or `id` names a column that the source lacks.
 pub(super) fn definitions(
     spec: &TransferSpec,
     table: &dyn Table,
@@ -98,6 +98,16 @@ pub(super) fn definitions(
     }
     for column in &mut columns {
         column.is_required &= !cast_of(spec, &column.name).is_some_and(|cast| cast.zero_date_to_null);
+    }
+    if let Some(key) = spec.options.id_fields() {
+        columns.iter_mut().for_each(|column| column.key_position = None);
+        for (position, name) in (0..=u16::MAX).zip(key) {
+            let column = columns.iter_mut().find(|column| column.name == name);
+            let missing =
+                || Error::invalid(format!("cannot use `{name}` as `id`: the source has no such column"));
+            let column = column.ok_or_else(missing)?;
+            (column.key_position, column.is_required) = (Some(position), true);
+        }
     }
     Ok(columns)
 }
@@ -148,6 +158,7 @@ impl Mapping {
         source: &[Column],
         existing: &[Column],
     ) -> Result<Mapping, Error> {
+        ensure_key(spec, table, existing)?;
         let mut pairs = Vec::new();
         for (index, from) in source.iter().enumerate() {
             let Some(to) = find(table, existing, &from.name) else {
@@ -294,6 +305,23 @@ impl Mapping {
             report.altered_many(*altered, subject, format_args!("cast {}", converter.types()));
         }
     }
+}
+
+/// Fails if the spec has an `id` that is not the primary key of the `existing` columns.
+fn ensure_key(spec: &TransferSpec, table: &dyn Table, existing: &[Column]) -> Result<(), Error> {
+    let Some(wanted) = spec.options.id_fields() else { return Ok(()) };
+    let actual = column::primary_key(existing);
+    let is_key =
+        |name: &&str| find(table, existing, name).is_some_and(|column| column.key_position.is_some());
+    if wanted.len() == actual.len() && wanted.iter().all(is_key) {
+        return Ok(());
+    }
+    let found = if actual.is_empty() {
+        "no primary key".to_owned()
+    } else {
+        format!("the key `{}`", actual.join(","))
+    };
+    Err(Error::invalid(format!("cannot apply `id`: {} has {found}; change its key, or remove `id`", spec.to)))
 }
 
 fn skip_new_column(spec: &TransferSpec, name: &str) -> Result<(), Error> {

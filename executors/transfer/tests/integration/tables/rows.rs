@@ -18,8 +18,23 @@ fn rows_are_neither_hidden_nor_collapsed() -> Result<()> {
         column_privileges_do_not_hide_columns,
         replace_cannot_reach_other_tables,
         hidden_files_are_skipped,
+        id_is_the_key_of_a_new_table,
         missing_table_gets_types_that_hold_the_values_of_files,
     ])
+}
+
+fn id_is_the_key_of_a_new_table(servers: &Servers) -> Result<()> {
+    for (connection, to) in [("b", "pg://b"), ("shop", "mysql://shop")] {
+        let route = format!("keyed.csv -> {to}/keyed");
+        for n in [1, 2] {
+            servers.write("keyed.csv", &format!("region,number,n\neu,1,{n}\nus,1,0\n"))?;
+            servers.copy(&route, "rows merge; id region, number", 0, "2 rows")?;
+        }
+        servers.expect(connection, "SELECT n FROM keyed ORDER BY region", "2;0")?;
+        servers.copy(&route, "rows merge; id region", 64, "has the key `region,number`")?;
+        servers.copy(&route, "id nothing", 64, "no such column")?;
+    }
+    Ok(())
 }
 
 fn column_privileges_do_not_hide_columns(servers: &Servers) -> Result<()> {
