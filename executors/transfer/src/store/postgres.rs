@@ -26,6 +26,7 @@ mod types;
 
 /// The URL scheme.
 const SCHEME: &str = "pg";
+const MAX_NAME_BYTES: usize = 63;
 /// SQL that configures each session. Without the TCP keepalives, a transfer whose node lost power would hold
 /// its locks for hours. `row_security = off` makes a policy an error instead of a filter. The other settings
 /// ensure that values are formatted and parsed consistently, and that no index returns a sample of the rows. The
@@ -59,6 +60,16 @@ pub(crate) struct Postgres {
 
 fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// Rejects a name that the server would silently truncate, so that it could stand for another table or column.
+fn check_name(name: &str) -> Result<(), Error> {
+    if name.len() <= MAX_NAME_BYTES {
+        return Ok(());
+    }
+    Err(Error::invalid(format!(
+        "cannot use the name `{name}`: PostgreSQL allows {MAX_NAME_BYTES} bytes; rename it"
+    )))
 }
 
 /// Quotes a string as an SQL literal.
@@ -213,6 +224,7 @@ impl Table for Postgres {
     }
 
     fn create(&mut self, columns: &[Column]) -> Result<(), Error> {
+        columns.iter().try_for_each(|column| check_name(&column.name))?;
         let declared = column::table_definition(columns, quoted, |column| {
             types::to_sql(column) + if column.is_required { " NOT NULL" } else { "" }
         });
@@ -286,6 +298,7 @@ impl SqlTable for Postgres {
     }
 
     fn add_column(&mut self, column: &Column) -> Result<(), Error> {
+        check_name(&column.name)?;
         let (name, sql_type) = (quoted(&column.name), types::to_sql(column));
         self.execute(&format!("ALTER TABLE {} ADD COLUMN {name} {sql_type}", self.name))
     }

@@ -93,6 +93,7 @@ impl Schema for Postgres {
     }
 
     fn switch_to(&mut self, table: &str) -> Result<(), Error> {
+        [&self.schema, table].into_iter().try_for_each(super::check_name)?;
         let prefix = self.display_name.strip_suffix(&self.table).unwrap_or_default();
         self.display_name = format!("{prefix}{table}");
         (self.table, self.name) = (table.to_owned(), self.qualified(table));

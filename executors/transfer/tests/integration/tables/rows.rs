@@ -18,6 +18,7 @@ fn rows_are_neither_hidden_nor_collapsed() -> Result<()> {
         column_privileges_do_not_hide_columns,
         replace_cannot_reach_other_tables,
         hidden_files_are_skipped,
+        long_names_are_not_truncated,
         id_is_the_key_of_a_new_table,
         missing_table_gets_types_that_hold_the_values_of_files,
     ])
@@ -35,6 +36,21 @@ fn id_is_the_key_of_a_new_table(servers: &Servers) -> Result<()> {
         servers.copy(&route, "id nothing", 64, "no such column")?;
     }
     Ok(())
+}
+
+fn long_names_are_not_truncated(servers: &Servers) -> Result<()> {
+    let name = "é".repeat(32);
+    servers.write("long.csv", &format!("{name}\n1\n"))?;
+    servers.copy("long.csv -> pg://b/long", "", 64, "allows 63 bytes")?;
+    servers.copy(
+        &format!("long.csv -> pg://b/{name}"),
+        &format!("rename {name}=n"),
+        64,
+        "allows 63 bytes",
+    )?;
+    servers
+        .copy("long.csv -> pg://b/long", &format!("rename {name}={}", "n".repeat(63)), 0, "1 rows")
+        .map(drop)
 }
 
 fn column_privileges_do_not_hide_columns(servers: &Servers) -> Result<()> {
