@@ -29,9 +29,9 @@ pub(crate) const WATERMARKS_TABLE: &str = "berth_watermarks";
 /// The temporary staging table for merges.
 pub(crate) const STAGING_TABLE: &str = "berth_arrived";
 
-/// Returns `true` for the tables in which transfers keep their records and splits.
+/// Returns `true` for the tables in which transfers and `sql` tasks keep their records and splits.
 pub(crate) fn is_internal(name: &str) -> bool {
-    [RECEIPTS_TABLE, WATERMARKS_TABLE, split::SPLITS_TABLE].contains(&name)
+    [RECEIPTS_TABLE, crate::sql::RECEIPTS_TABLE, WATERMARKS_TABLE, split::SPLITS_TABLE].contains(&name)
         || name.starts_with(split::STAGING_PREFIX)
 }
 

@@ -69,6 +69,7 @@ fn postgres_keeps_its_own_definitions(servers: &Servers) -> Result<()> {
         "lines;orders",
     )?;
     servers.copy("pg://a/public.* -> pg://reader/*", "", 64, "they are the same")?;
+    servers.sql("a", "CREATE SCHEMA \"none\"; CREATE TABLE \"none\".berth_sql_receipts AS SELECT 1 AS n")?;
     servers.copy("pg://a/none.* -> pg://b/none.*", "", 66, "it has no tables")?;
     servers.copy("pg://a/own.* -> pg://b/t", "", 64, "both sides must be schemas").map(drop)
 }
