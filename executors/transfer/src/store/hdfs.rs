@@ -142,7 +142,18 @@ impl Source for Hdfs {
             // A read has no preconditions, so neither its data nor its error counts if the file has changed.
             let current = unless(Kind::NotFound, Status::fetch(&self.client, &path))?;
             let is_same = |now: Status| now.length == entry.size && now.version(&path) == entry.version;
-            current.is_some_and(is_same).then_some(read).transpose()
+            let Some(has_more) = current.is_some_and(is_same).then_some(read).transpose()? else {
+                return Ok(None);
+            };
+            // The NameNode learns the length of a file's last block only when the writer closes it.
+            if has_more && offset + buffer.len() as u64 == entry.size {
+                let remedy = "exclude it, or close it with `hdfs debug recoverLease` if its writer has died";
+                return Err(Error::new(
+                    Kind::Rejected,
+                    format!("cannot read {path}: it is still being written; {remedy}"),
+                ));
+            }
+            Ok(Some(()))
         })
     }
 }

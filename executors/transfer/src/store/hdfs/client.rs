@@ -138,7 +138,7 @@ impl Client {
         let operation = Operation::put("CREATE", path).with("overwrite", true).with_mode(mode);
         let create = |body| {
             let redirect = self.ask_name_nodes(&operation, None)?;
-            self.follow(&operation, &redirect, body, None)
+            self.follow(&operation, &redirect, body, None).map(drop)
         };
         self.retry(|| match create(bytes) {
             // A DataNode that rejects a file closes the connection during the upload. Without a body, its
@@ -148,15 +148,19 @@ impl Client {
         })
     }
 
-    pub(super) fn read_once(&self, path: &str, offset: u64, buffer: &mut [u8]) -> Result<(), Error> {
-        // The NameNode rejects an offset at the end of the file, even for no bytes.
-        if buffer.is_empty() {
-            return Ok(());
+    /// Fills `buffer`, and returns `true` if the DataNode has more data after it.
+    pub(super) fn read_once(&self, path: &str, offset: u64, buffer: &mut [u8]) -> Result<bool, Error> {
+        // The NameNode rejects an offset at the end of a file that is not empty.
+        if buffer.is_empty() && offset > 0 {
+            return Ok(false);
         }
-        let operation = Operation::get("OPEN", path).with("offset", offset).with("length", buffer.len());
-        let response = self.ask_name_nodes(&operation, Some(buffer))?;
+        let operation = Operation::get("OPEN", path).with("offset", offset).with("length", buffer.len() + 1);
+        let mut response = self.ask_name_nodes(&operation, Some(buffer))?;
         // A gateway sends the data itself.
-        if response.is_success() { Ok(()) } else { self.follow(&operation, &response, &[], Some(buffer)) }
+        if !response.is_success() {
+            response = self.follow(&operation, &response, &[], Some(buffer))?;
+        }
+        Ok(response.header("content-length").and_then(|length| length.parse().ok()) > Some(buffer.len()))
     }
 
     fn call_once(&self, operation: &Operation<'_>) -> Result<Response, Error> {
@@ -204,7 +208,7 @@ impl Client {
         redirect: &Response,
         body: &[u8],
         buffer: Option<&mut [u8]>,
-    ) -> Result<(), Error> {
+    ) -> Result<Response, Error> {
         let Some(url) = redirect.header("location").filter(|_| redirect.status == 307) else {
             return Err(self.failure(operation, redirect, Kind::Rejected));
         };
@@ -222,7 +226,7 @@ impl Client {
             Error::new(error.kind, format!("{error} (DataNode {node})"))
         })?;
         if response.is_success() {
-            Ok(())
+            Ok(response)
         } else {
             Err(self.failure(operation, &response, Kind::Unavailable))
         }

@@ -6,7 +6,9 @@ import java.net.Socket;
 import java.nio.charset.StandardCharsets;
 import org.apache.commons.io.FileUtils;
 import org.apache.hadoop.conf.Configuration;
+import org.apache.hadoop.fs.FileSystem;
 import org.apache.hadoop.fs.FsShell;
+import org.apache.hadoop.fs.Path;
 import org.apache.hadoop.ha.HAServiceProtocol.RequestSource;
 import org.apache.hadoop.ha.HAServiceProtocol.StateChangeRequestInfo;
 import org.apache.hadoop.hdfs.HdfsConfiguration;
@@ -16,7 +18,8 @@ import org.apache.hadoop.metrics2.lib.DefaultMetricsSystem;
 
 /**
  * An HDFS cluster with a standby NameNode, an active one and a DataNode. The argument is a port on which it
- * runs FsShell commands and `failover`. A reply is the command's output, and then its exit code.
+ * runs FsShell commands, `failover`, and `leave-open`, which flushes two lines to /open/log.csv.
+ * A reply is the command's output, and then its exit code.
  */
 public class Hdfs {
   static final StateChangeRequestInfo BY_USER = new StateChangeRequestInfo(RequestSource.REQUEST_BY_USER);
@@ -60,6 +63,13 @@ public class Hdfs {
         if (command.equals("failover")) {
           second.getRpcServer().transitionToStandby(BY_USER);
           first.getRpcServer().transitionToActive(BY_USER);
+          output.print(0);
+        } else if (command.equals("leave-open")) {
+          var file = FileSystem.get(new HdfsConfiguration()).create(new Path("/open/log.csv"));
+          for (String line : new String[] {"n\n", "1\n"}) {
+            file.writeBytes(line);
+            file.hflush();
+          }
           output.print(0);
         } else if (!command.isEmpty()) {
           System.setOut(output);

@@ -106,6 +106,7 @@ fn files_are_copied_to_and_from_a_cluster() -> Result<()> {
     archives_and_backups_work(&cluster)?;
     tables_are_exported_and_loaded(&cluster)?;
     errors_name_a_remedy(&cluster)?;
+    open_file_is_not_truncated(&cluster)?;
     completed_parts_are_kept(&cluster)?;
     killed_uploads_leave_nothing_missing(&cluster)
 }
@@ -113,7 +114,8 @@ fn files_are_copied_to_and_from_a_cluster() -> Result<()> {
 fn tree_survives_a_round_trip(cluster: &Cluster) -> Result<()> {
     let workspace = cluster.workspace()?;
     // HDFS lists `a` before `a-b`, and `é` before both, in batches of seven.
-    for name in ["a/x", "a-b", "é 😀", "1+1", "50%41", "x;y=z&w", "#?", "b\\c", "[{*}]", "day=1/_SUCCESS"]
+    for name in
+        ["a/x", "a-b", "é 😀", "1+1", "50%41", "x;y=z&w", "#?", "b\\c", "[{*}]", "at=00%3A00/_SUCCESS"]
     {
         workspace.write(format!("in/{name}"), name)?;
     }
@@ -178,6 +180,12 @@ fn tables_are_exported_and_loaded(cluster: &Cluster) -> Result<()> {
     workspace.run("from pg://crm/a\nto hdfs://lake/export/a.csv\nverify read_back")?.expect(0, "")?;
     ensure!(cluster.shell(&["-cat", "/export/*"])? == rows);
     Ok(())
+}
+
+fn open_file_is_not_truncated(cluster: &Cluster) -> Result<()> {
+    cluster.shell(&["leave-open"])?;
+    ensure!(cluster.shell(&["-cat", "/open/log.csv"])? == "n\n1\n");
+    cluster.workspace()?.run("from hdfs://lake/open/\nto out/\n")?.expect(79, "still being written").map(drop)
 }
 
 fn completed_parts_are_kept(cluster: &Cluster) -> Result<()> {
