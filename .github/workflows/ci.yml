@@ -44,4 +44,4 @@ jobs:
       - uses: EmbarkStudios/cargo-deny-action@v2
         with:
           manifest-path: ${{ matrix.manifest }}
-          command: check advisories
+          command: check advisories licenses
