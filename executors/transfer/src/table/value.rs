@@ -72,7 +72,7 @@ fn parse_bool(value: &str) -> Option<bool> {
 }
 
 /// Parses a UUID with or without hyphens and braces, and returns its standard form.
-fn parse_uuid(value: &str) -> Option<String> {
+pub(crate) fn parse_uuid(value: &str) -> Option<String> {
     let hex = value.trim_matches(['{', '}']).replace('-', "").to_ascii_lowercase();
     (hex.len() == 32 && hex.bytes().all(|byte| byte.is_ascii_hexdigit()))
         .then(|| [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"))

@@ -3,9 +3,16 @@
 
 use std::borrow::Cow;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use jiff::Timestamp;
 use serde_json::Value;
 use serde_json::value::RawValue;
+
+use crate::table::rows::hex;
+use crate::table::value::parse_uuid;
+
+const UUID_SUBTYPE: &str = "04";
 
 /// Returns the JSON text of the string or number that `text` wraps, or else `text` itself.
 pub(crate) fn plain(text: &str) -> Cow<'_, str> {
@@ -21,6 +28,14 @@ fn unwrap(text: &str) -> Option<String> {
         ("$date", _) => {
             let millis = value.get("$numberLong")?.as_str()?.parse().ok()?;
             Some(format!("\"{}\"", Timestamp::from_millisecond(millis).ok()?))
+        }
+        ("$binary", _) => {
+            let bytes = hex(&BASE64.decode(value.get("base64")?.as_str()?).ok()?);
+            let is_uuid = value.get("subType")? == UUID_SUBTYPE;
+            Some(
+                Value::from(if is_uuid { parse_uuid(bytes.strip_prefix("\\x")?)? } else { bytes })
+                    .to_string(),
+            )
         }
         ("$numberInt" | "$numberLong" | "$numberDouble" | "$numberDecimal", Value::String(number)) => {
             // `NaN` and `Infinity` stay strings.
@@ -42,6 +57,11 @@ mod tests {
             (r#"{ "$oid": "00ff" }"#, r#""00ff""#),
             (r#"{"$date":{"$numberLong":"-1"}}"#, r#""1969-12-31T23:59:59.999Z""#),
             (r#"{"$numberDecimal":"0.10000000000000000001"}"#, "0.10000000000000000001"),
+            (r#"{"$binary":{"base64":"AP8=","subType":"00"}}"#, r#""\\x00ff""#),
+            (
+                r#"{"$binary":{"base64":"AAAAAAAAAAAAAAAAAAAA/w==","subType":"04"}}"#,
+                r#""00000000-0000-0000-0000-0000000000ff""#,
+            ),
             (r#"{"$numberDouble":"NaN"}"#, r#""NaN""#),
             (r#"{"$numberInt":"[1]"}"#, r#""[1]""#),
         ] {

@@ -35,8 +35,13 @@ fn collect<'a>(fields: &mut BTreeMap<String, Values<'a>>, path: &str, value: &'a
     match value {
         Json::Null => {}
         Json::Object(members) => {
-            let separator = if path.is_empty() { "" } else { "." };
             for (name, value) in members {
+                // Solr does not allow the `$` of MongoDB's references, and `rename` cannot reach a nested field.
+                let (separator, name) = match name.strip_prefix('$') {
+                    _ if path.is_empty() => ("", name.as_str()),
+                    Some(rest) => ("._", rest),
+                    None => (".", name.as_str()),
+                };
                 collect(fields, &format!("{path}{separator}{name}"), value, position);
             }
         }
@@ -60,14 +65,20 @@ mod tests {
 
     #[test]
     fn joins_paths_and_notes_lost_structure() {
-        let document = Json::parse(r#"{"a":{"b":1,"c":null},"d":[1],"e":[{"f":1},{"f":2}],"g":[]}"#).unwrap();
+        let document =
+            Json::parse(r#"{"a":{"$id":1,"b":1,"c":null},"d":[1],"e":[{"f":1},{"f":2}],"g":[]}"#).unwrap();
         let fields = flatten(&document);
         let found = fields.iter().map(|(name, values)| {
             (name.as_str(), values.scalars.len(), values.is_list, values.has_lost_structure)
         });
         assert_eq!(
             found.collect::<Vec<_>>(),
-            [("a.b", 1, false, false), ("d", 1, true, false), ("e.f", 2, true, true)]
+            [
+                ("a._id", 1, false, false),
+                ("a.b", 1, false, false),
+                ("d", 1, true, false),
+                ("e.f", 2, true, true)
+            ]
         );
     }
 }
