@@ -83,8 +83,8 @@ tasks:
   - { name: u, after: [t], exec: { command: [x, '--in=${tasks.t.outputs.file[*]}.csv', end] } }";
     let mut cluster = cluster_with(&[("a", fields)]);
     let run = start(&mut cluster, &[("images", r#"[{"tag": 3.10}, {"tag": "x\"y"}]"#)]).unwrap();
-    assert_eq!(finish(&mut cluster, run, 0, 1, "file=c\n"), ["x\"y"]);
     assert_eq!(finish(&mut cluster, run, 0, 0, "file=a b\n"), ["3.10"]);
+    assert_eq!(finish(&mut cluster, run, 0, 1, "file=c\n"), ["x\"y"]);
     assert_eq!(finish(&mut cluster, run, 1, 0, ""), ["--in=a b.csv", "--in=c.csv", "end"]);
 }
 
