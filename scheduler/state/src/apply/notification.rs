@@ -83,7 +83,8 @@ impl Change<'_> {
     fn notify_success(&mut self, handle: RunHandle, ended_streak: Option<Arc<FailureStreak>>) {
         let run = self.state.run(handle);
         let (job, id, alerts) = (run.job, run.id, run.alerts.clone());
-        let began_streak = ended_streak.as_ref().is_some_and(|streak| streak.first == id);
+        let streak = ended_streak.as_ref().or(self.state.job(job).failing.as_ref());
+        let began_streak = streak.is_some_and(|streak| streak.first == id);
         match ended_streak {
             Some(failing) => self.notify(job, &NotificationEvent::Recovered { run: id, failing }),
             None if run.root_cause().is_batch() => {}
@@ -92,7 +93,7 @@ impl Change<'_> {
         let Some(alerts) = alerts else { return };
         self.state.tables.runs.update(handle, |run| run.alerts = None);
         self.notify_channels(job, &NotificationEvent::Resolved { run: id }, |rule| {
-            // A recovery already resolves the failure that began the streak.
+            // The alert about the first run of a streak stands for all of it, so only a recovery resolves it.
             rule.includes(NotificationTrigger::Resolved)
                 && alerts.iter().any(|trigger| rule.includes(*trigger))
                 && !(began_streak && rule.includes(NotificationTrigger::Recovered))

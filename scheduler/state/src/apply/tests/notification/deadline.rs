@@ -101,7 +101,8 @@ fn notifies_late_run_once_and_disarms_timer_on_finish() {
     fixture.cluster.end(attempt, EndReason::Succeeded);
     let attempt = fixture.begin(1);
     fixture.cluster.end(attempt, EndReason::Succeeded);
-    assert_eq!((fixture.sent().len(), fixture.timers()), (1, 0));
+    assert_eq!(fixture.sent(), [(NotificationTrigger::Late, 0), (NotificationTrigger::Resolved, 0)]);
+    assert_eq!(fixture.timers(), 0);
 }
 
 #[test]
