@@ -62,8 +62,12 @@ impl Series {
 
     pub(super) fn samples(&self) -> impl Iterator<Item = UsageSample> {
         self.points.iter().map(|point| {
-            let [cpu, memory] = point.values.map(unpack).map(Some);
-            UsageSample { time_ms: point.time.0, cpu, memory }
+            let [mut cpu, mut memory] = point.values.map(unpack);
+            // Tasks ran, but only the idle part of the interval has a measurement.
+            if memory.measured == Some(0) && memory.requested > 0 {
+                (cpu.measured, memory.measured) = (None, None);
+            }
+            UsageSample { time_ms: point.time.0, cpu: Some(cpu), memory: Some(memory) }
         })
     }
 }
