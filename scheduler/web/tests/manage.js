@@ -79,7 +79,7 @@ describe("credentials and bulk actions", () => {
     const runs = [await cluster.submit("bulk/one", spec), await cluster.submit("bulk/two", spec)];
     const page = await suite.visit("runs?tenant=bulk");
     await selectAll(page);
-    await submitAction(page, "Cancel");
+    await submitAction(page, "Cancel runs");
     await Promise.all(runs.map((run) => cluster.waitForRun(run)));
     await page.goto(`${cluster.url}/jobs?tenant=bulk`);
     await selectAll(page);

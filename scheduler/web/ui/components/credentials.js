@@ -55,9 +55,17 @@ export function NameFields({ tenant, children }) {
   </div>`;
 }
 
+/** A line break at the end of a masked value would go unnoticed. */
+function submitOnEnter(event) {
+  if (event.key !== "Enter" || event.shiftKey) return;
+  event.preventDefault();
+  event.target.form.querySelector("button:not([type])").click();
+}
+
 /** A masked field. Unlike a password input, it keeps the line breaks of a pasted key. */
 export const SecretField = (field) =>
-  html`<${Field} as="textarea" class="masked" rows="2" required autocomplete="off" spellcheck=${false} ...${field} />`;
+  html`<${Field} as="textarea" class="masked" rows="2" required autocomplete="off" spellcheck=${false}
+    onKeyDown=${submitOnEnter} ...${field} />`;
 
 /** Setting a secret overwrites it, which a user who adds one does not expect. */
 export async function checkIsNew(tenant, name) {

@@ -70,12 +70,12 @@ export const RUN_ACTIONS = {
   name: (run) => `${run.job} ${shortId(run.id)}`,
   actions: [
     {
-      label: "Retry",
+      label: "Retry runs",
       form: html`<p>This reruns the failed tasks of each run.</p>`,
       perform: (run) => request("POST", api(["runs", run.id, "retry"])),
     },
     {
-      label: "Cancel",
+      label: "Cancel runs",
       kind: "danger",
       form: html`<p>This stops the running tasks and then runs any <code>finally</code> tasks.</p>`,
       perform: cancel,

@@ -8,7 +8,7 @@ import { html, useState } from "../ui.js";
 import { Action } from "./action.js";
 
 /** Performs an action on one item after another. Throws an error that lists the items for which it failed. */
-async function performEach({ noun, id, name = id }, items, perform, onDone) {
+async function performEach({ noun, name }, items, perform, onDone) {
   const [done, details] = [[], []];
   for (const item of items) {
     try {
@@ -50,12 +50,13 @@ export function useSelection(bulk, columns, items) {
   const button = ({ form, perform, ...action }) => {
     const run = (values) =>
       performEach(
-        bulk,
+        { noun, name },
         selected,
         (item) => perform(item, values),
         (done) => choose(done, false),
       );
-    return html`<${Action} ...${action} title="${action.label} ${plural(selected.length, noun)}" perform=${run}>
+    const [verb] = action.label.split(" ");
+    return html`<${Action} ...${action} title="${verb} ${plural(selected.length, noun)}" perform=${run}>
       <p class="names dim" tabindex="0">${selected.map(name).join(", ")}</p>
       ${form}
     <//>`;

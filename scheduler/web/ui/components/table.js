@@ -3,7 +3,7 @@
 
 import { api } from "../api.js";
 import { usePages } from "../live/hooks.js";
-import { html, useState } from "../ui.js";
+import { html, useLayoutEffect, useRef, useState } from "../ui.js";
 import { Empty, ErrorMessage, Loaded } from "./basics.js";
 import { useSelection } from "./selection.js";
 
@@ -49,10 +49,16 @@ export function VirtualTable({
   error,
 }) {
   const rowPx = dense ? DENSE_ROW_PX : ROW_PX;
+  const box = useRef();
+  useLayoutEffect(() => {
+    // Start with the selected row in view.
+    const top = (isSelected ? items.findIndex(isSelected) : 0) * rowPx;
+    if (top + 2 * rowPx > box.current.clientHeight) box.current.scrollTop = top - 3 * rowPx;
+  }, []);
   const row = (item, offset) => html`<${Row} key=${first + offset} columns=${columns} item=${item}
     style=${{ height: `${rowPx}px` }} aria-rowindex=${first + offset + 2} aria-current=${isSelected?.(item)} />`;
   return html`<div class="rows paged ${dense ? "dense" : ""}" tabindex="0" role="group" aria-label=${label}
-    onScroll=${onScroll}>
+    ref=${box} onScroll=${onScroll}>
     <table aria-rowcount=${hasMore ? -1 : items.length + 1}>
       <${Head} columns=${columns} />
       <tbody>

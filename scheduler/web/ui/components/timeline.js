@@ -48,7 +48,7 @@ function StepTrack({ step, from, until }) {
     busy: step.live,
   };
   const text = `${step.succeeded} succeeded, ${step.failed} failed, ${step.skipped} skipped, ${step.live} running`;
-  const part = ([kind, count]) => count > 0 && html`<i class=${kind} style=${{ width: percent(count, step.size) }} />`;
+  const part = ([kind, count]) => count > 0 && html`<i class=${kind} style=${{ height: percent(count, step.size) }} />`;
   return html`<span class="track" role="img" aria-label=${text}>
     <span class="delay" style=${span(from, until, from, start)} />
     <span class="attempt whole" style=${span(from, until, start, end)} title=${text}>

@@ -22,6 +22,8 @@ import { html, useState } from "../ui.js";
 const PEM = ":pem";
 const TLS_SETTINGS = ["tls", "ca", "client_cert"];
 
+const label = (name) =>
+  capitalize(name.replace("_", " ").replace(/\b(id|tls|ca|sasl)\b/, (word) => word.toUpperCase()));
 const encode = (text) => btoa(String.fromCharCode(...new TextEncoder().encode(text)));
 
 function decode(base64) {
@@ -50,7 +52,7 @@ async function add(connection) {
 
 function Setting({ setting: { name, description, pem }, value = "" }) {
   const field = pem ? { as: "textarea", name: name + PEM, defaultValue: decode(value) } : { name, defaultValue: value };
-  return html`<${Field} ...${field} label=${name} hint=${html`<${Message} text=${description} />`} autocomplete="off" />`;
+  return html`<${Field} ...${field} label=${label(name)} hint=${html`<${Message} text=${description} />`} autocomplete="off" />`;
 }
 
 function Settings({ stored = { kind: "pg" } }) {
@@ -83,7 +85,7 @@ function Settings({ stored = { kind: "pg" } }) {
         html`<details open=${TLS_SETTINGS.some((name) => stored[name])}>
           <summary>TLS</summary>
           ${fields(true)}
-          <${SecretField} label="client_key" name="client_key" required=${false} hint="Private key of client_cert" />
+          <${SecretField} label="Client key" name="client_key" required=${false} hint="Private key of the certificate" />
         </details>`
       }`;
   };

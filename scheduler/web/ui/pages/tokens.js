@@ -55,8 +55,12 @@ function Create({ tenant }) {
 
 export function Tokens({ query }) {
   const [alsoRevoked, setAlsoRevoked] = useState([]);
+  const cascaded = new Set();
   const revoke = async ({ tenant, name }, { keep }) => {
+    // It went with a selected token that had created it.
+    if (cascaded.has(qualified({ tenant, name }))) return;
     const reply = await request("DELETE", api(["tokens", name], { tenant, keep_created: Boolean(keep) }));
+    reply.also_revoked.forEach((name) => cascaded.add(name));
     setAlsoRevoked((names) => [...names, ...reply.also_revoked]);
   };
   const form = html`<p>This takes effect at once, and also revokes the tokens that were created with them.</p>

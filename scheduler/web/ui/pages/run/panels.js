@@ -45,7 +45,10 @@ export function Resources({
     const properties = {
       "CPU request": amount("cpu", cpu.requested),
       "Average CPU":
-        cpu_ms && started_ms && ended_ms > started_ms && amount("cpu", (1000 * cpu_ms) / (ended_ms - started_ms)),
+        cpu_ms &&
+        started_ms &&
+        ended_ms - started_ms >= 1000 &&
+        amount("cpu", (1000 * cpu_ms) / (ended_ms - started_ms)),
       "CPU time": cpu_ms && duration(cpu_ms),
       "Memory request": bytes(memory.requested),
       "Peak memory": memory_peak_bytes && bytes(memory_peak_bytes),

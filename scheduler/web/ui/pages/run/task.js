@@ -7,7 +7,7 @@ import { Log } from "../../components/log.js";
 import { bytes, duration, number, taskName } from "../../format.js";
 import { useLive } from "../../live/hooks.js";
 import { navigate, withQuery } from "../../router.js";
-import { html } from "../../ui.js";
+import { html, useEffect, useRef } from "../../ui.js";
 import { Files } from "./files.js";
 import { Command, Outputs, Resources } from "./panels.js";
 
@@ -23,6 +23,10 @@ const TABS = Object.fromEntries([...PANELS].map(([name, { title }]) => [name, ti
 export function Task({ run, selected, query }) {
   const tasks = useLive(api(["runs", run.id, "tasks"], { ...selected, with_outputs: true }));
   const task = tasks.data?.items[0];
+  const anchor = useRef();
+  useEffect(() => {
+    if (tasks.data && location.hash === "#task") anchor.current.parentNode.scrollIntoView({ block: "nearest" });
+  }, [Boolean(tasks.data)]);
   const attempts = task?.attempts ?? [];
   const attempt = attempts.find((entry) => entry.number === Number(query.attempt)) ?? attempts.at(-1);
   const usage = useLive(attempt && attempt.state !== "ended" && api(["usage"], { run: run.id, ...selected }));
@@ -56,6 +60,7 @@ export function Task({ run, selected, query }) {
           task=${task} attempt=${attempt} />`
       : html`<${Empty} text=${task?.approval || task?.child_run ? "This task runs on no node, so it has no log." : "This task has not started."} />`;
   return html`<${Card} title="${panel.title} of ${task ? taskName(task) : selected.task}" tools=${tools}>
+    <div ref=${anchor} />
     <${Tabs} name="panel" value=${query.panel} choices=${TABS} />
     ${progress && html`<${Progress} ...${progress} />`}
     <${Warnings} outputs=${task?.outputs} />
