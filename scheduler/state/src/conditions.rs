@@ -4,7 +4,7 @@ use berth_expression::{COST_MAX, Error, Expression, VALUE_COST, Value};
 use berth_types::command::{ConditionResult, Verdict};
 use berth_types::id::{StepHandle, TenantHandle};
 use berth_types::job_spec::template::Variable;
-use berth_types::job_spec::{Count, DateField, Operand, ParamKind, TaskField, json};
+use berth_types::job_spec::{Count, DateField, Operand, ParamKind, StepResult, TaskField, json};
 use berth_types::model::{Run, Step};
 
 use crate::assignment::{DateFormatter, run_value};
@@ -176,6 +176,13 @@ impl Evaluation<'_> {
         Ok(match field {
             TaskField::Is(expected) => {
                 let result = item.map_or(source.result(), |index| self.state.item_result(source, index));
+                // A task has not succeeded unless its postconditions hold.
+                let result = match (result, item, self.state.deciding_step(self.run, name)) {
+                    (Some(StepResult::Succeeded), None, Some(check)) => {
+                        self.state.step(self.run.step(check)).result()
+                    }
+                    _ => result,
+                };
                 Some(Value::Bool(result == Some(expected)))
             }
             TaskField::Output(key) => {

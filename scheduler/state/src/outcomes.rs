@@ -78,9 +78,15 @@ impl State {
         })
     }
 
+    /// Returns true if a task has succeeded and its postconditions hold. Part of an array may be tolerated failures.
     pub(crate) fn has_task_succeeded(&self, run: &Run, task: &str) -> bool {
-        self.deciding_step(run, task)
-            .is_some_and(|position| self.step(run.step(position)).state == StepState::Succeeded)
+        [self.spec_record(run.spec).position_of(task), self.deciding_step(run, task)].into_iter().all(
+            |position| {
+                position.map(|position| self.step(run.step(position))).is_some_and(|step| {
+                    step.state == StepState::Succeeded || (step.tolerated && step.succeeded > 0)
+                })
+            },
+        )
     }
 
     /// Returns the position of the step whose success completes a task: the check of its postconditions if it has

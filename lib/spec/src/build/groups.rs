@@ -143,7 +143,9 @@ impl Groups<'_, '_> {
                 allowed.value = AllowFailureShape(Some(AllowFailure::Percent(100)));
             }
         }
-        if matches!(member.allow_failure, Slot::Absent) {
+        // A rejected approval must stop the tasks after it.
+        let would_bypass_approval = member.approval.valid().is_some() && group.count.valid().is_none();
+        if matches!(member.allow_failure, Slot::Absent) && !would_bypass_approval {
             member.allow_failure = allowed;
         }
         self.inherit("count", &group.count, &mut member.count)

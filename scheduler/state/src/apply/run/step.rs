@@ -198,6 +198,8 @@ impl Change<'_> {
         self.end_step(handle, state);
         self.trigger_task_dependents(handle);
         if self.is_repeated_setup(handle) {
+            // Arrays that were stopped meanwhile can finish only now.
+            self.item_dependents_of(handle).into_iter().for_each(|array| self.release_all_items(array));
             self.continue_setup(self.state.step(handle).run);
         } else {
             self.update_dependents(handle);

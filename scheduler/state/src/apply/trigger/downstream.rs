@@ -65,9 +65,7 @@ impl Change<'_> {
 
     /// Propagates the success of a step to the downstream jobs for which it was the last required task.
     pub(in crate::apply) fn trigger_task_dependents(&mut self, step: StepHandle) {
-        let Step { run: handle, position, state: StepState::Succeeded, .. } = *self.state.step(step) else {
-            return;
-        };
+        let Step { run: handle, position, .. } = *self.state.step(step);
         let Run { job, logical_date, no_downstream, .. } = *self.state.run(handle);
         let mut is_required = false;
         for downstream in self.state.downstream_of(job).collect::<Vec<_>>() {

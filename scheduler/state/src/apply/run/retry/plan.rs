@@ -6,10 +6,10 @@ use berth_types::command::RetryRun;
 use berth_types::command::reply::Rejection;
 use berth_types::id::SpecHandle;
 use berth_types::job_spec::{
-    self, AllowFailure, Control, Count, JobSpec, TaskRole, TaskSpec, TriggerDecision,
+    self, AllowFailure, Control, Count, JobSpec, ProgramSpec, TaskRole, TaskSpec, TriggerDecision,
 };
 use berth_types::model::{FileLocation, NodeState, Run, Step, StepState};
-use berth_types::reason::EndReason;
+use berth_types::reason::{EndReason, SkipReason};
 
 use super::setup;
 use crate::State;
@@ -60,7 +60,7 @@ impl Plan {
         let (spec, version) =
             if retry.current { latest_version(state, run)? } else { (run.spec, run.version) };
         let mut actions = step_actions(state, run, &state.spec(spec).tasks, &retry.from)?;
-        let setup = setup::plan(state, run, &state.spec(spec).tasks, &mut actions);
+        let setup = setup::plan(state, run, &state.spec(spec).tasks, &mut actions)?;
         if actions.iter().all(|action| *action == StepAction::Keep) {
             return Err(Rejection::NothingFailed(run.id));
         }
@@ -88,7 +88,8 @@ impl Plan {
                     || task.trigger.decide(state.upstream_results(step)) == TriggerDecision::Start);
             let waits_for = u16::try_from(retried).expect("a spec has at most 5,000 tasks");
             let is_unblocked = retried > 0
-                || (task.flow.follows_items_of(marked)
+                || (!task.flow.after_each.is_empty()
+                    && task.after.contains(&marked)
                     && state.step(run.step(marked)).state == StepState::Succeeded);
             actions.push(if resumes {
                 StepAction::Reset { waits_for }
@@ -98,7 +99,7 @@ impl Plan {
                 StepAction::Keep
             });
         }
-        let setup = setup::plan(state, run, tasks, &mut actions);
+        let setup = setup::plan(state, run, tasks, &mut actions)?;
         let directory = if actions.iter().all(|action| *action == StepAction::Keep) {
             DirAction::Reuse
         } else {
@@ -133,7 +134,7 @@ fn step_actions(
         let retried =
             task.after.iter().filter(|&&before| actions[usize::from(before)] != StepAction::Keep).count();
         let waits_for = u16::try_from(retried).expect("a spec has at most 5,000 tasks");
-        let resumes = has_failed_tasks(step) && task.count == before.count;
+        let resumes = has_failed_tasks(step) && task.count == before.count && !task.flow.setup;
         if retried > 0 && resumes && !is_requested && follows_retried_items(task, tasks, &actions) {
             actions.push(StepAction::Reopen);
             continue;
@@ -144,6 +145,13 @@ fn step_actions(
             return Err(Rejection::Invalid(format!(
                 "cannot retry run {}: task `{name}` would process values again that it has already processed; to \
                  allow that, add `--from {name}`",
+                run.id,
+                name = task.name
+            )));
+        }
+        if retried > 0 && step.opened > 0 && appends_rows(task) && !is_requested {
+            return Err(Rejection::Invalid(format!(
+                "cannot retry run {}: task `{name}` would append its rows a second time; to allow that, add `--from {name}`",
                 run.id,
                 name = task.name
             )));
@@ -160,7 +168,43 @@ fn step_actions(
             StepState::Failed | StepState::Waiting | StepState::Open => StepAction::Reset { waits_for },
         });
     }
+    check_approvals(state, run, tasks, &actions)?;
     Ok(actions)
+}
+
+fn appends_rows(task: &TaskSpec) -> bool {
+    let ProgramSpec::Transfer(transfer) = &task.program else { return false };
+    task.role == TaskRole::Main
+        && transfer.options.iter().any(|(name, value)| name == "rows" && value.to_string() == "append")
+}
+
+/// Rejects a retry that would start a step which was skipped because nobody decided an approval in time.
+fn check_approvals(
+    state: &State,
+    run: &Run,
+    tasks: &[TaskSpec],
+    actions: &[StepAction],
+) -> Result<(), Rejection> {
+    let mut skipped_by: Vec<Option<&str>> = Vec::with_capacity(tasks.len());
+    for ((position, task), action) in (0u16..).zip(tasks).zip(actions) {
+        let step = state.step(run.step(position));
+        let inherited = task
+            .after
+            .iter()
+            .find_map(|at| skipped_by[usize::from(*at)])
+            .filter(|_| step.state == StepState::Skipped);
+        if let (Some(approval), StepAction::Reset { waits_for: 0 }) = (inherited, action) {
+            return Err(Rejection::Invalid(format!(
+                "cannot retry run {}: task `{}` was not approved; use `--from {approval}`",
+                run.id, task.name
+            )));
+        }
+        let has_expired = task.control().is_some() && step.skip_reason == Some(SkipReason::Timeout);
+        skipped_by.push(
+            inherited.or(has_expired.then_some(task.name.as_str())).filter(|_| *action == StepAction::Keep),
+        );
+    }
+    Ok(())
 }
 
 fn has_failed_tasks(step: &Step) -> bool {

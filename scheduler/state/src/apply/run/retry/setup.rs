@@ -5,8 +5,9 @@
 
 use std::sync::Arc;
 
+use berth_types::command::reply::Rejection;
 use berth_types::id::{RunHandle, StepHandle};
-use berth_types::job_spec::{TaskRole, TaskSpec};
+use berth_types::job_spec::{Count, TaskRole, TaskSpec};
 use berth_types::model::{Run, Step, StepState, Timer};
 
 use super::plan::StepAction;
@@ -21,7 +22,12 @@ pub(super) fn is_pending(run: &Run, step: &Step) -> bool {
 
 /// Adds to a retry the setup steps upstream of what it retries, and the `finally` steps downstream of those. Returns the
 /// positions of the setup steps.
-pub(super) fn plan(state: &State, run: &Run, tasks: &[TaskSpec], actions: &mut [StepAction]) -> Vec<u16> {
+pub(super) fn plan(
+    state: &State,
+    run: &Run,
+    tasks: &[TaskSpec],
+    actions: &mut [StepAction],
+) -> Result<Vec<u16>, Rejection> {
     let mut is_needed = vec![false; tasks.len()];
     for (at, task) in tasks.iter().enumerate().rev() {
         if is_needed[at] || (task.role == TaskRole::Main && actions[at] != StepAction::Keep) {
@@ -31,8 +37,17 @@ pub(super) fn plan(state: &State, run: &Run, tasks: &[TaskSpec], actions: &mut [
     let (mut setup, mut is_affected) = (Vec::new(), vec![false; tasks.len()]);
     for (position, task) in (0u16..).zip(tasks) {
         let (at, step) = (usize::from(position), state.step(run.step(position)));
-        let is_torn_down = task.flow.setup && step.state == StepState::Succeeded && step.mark.is_none();
+        let is_torn_down = task.flow.setup && step.succeeded > 0 && step.mark.is_none();
         is_affected[at] = task.after.iter().any(|upstream| is_affected[usize::from(*upstream)]);
+        if let (&Count::LengthOf { task: source, .. }, StepAction::Reopen) = (&task.count, actions[at])
+            && setup.binary_search(&source).is_ok()
+        {
+            return Err(Rejection::Invalid(format!(
+                "cannot retry run {}: the items of `{name}` come from a setup task and may change; to rerun all of them, add `--from {name}`",
+                run.id,
+                name = task.name
+            )));
+        }
         if actions[at] == StepAction::Keep && ((is_needed[at] && is_torn_down) || is_pending(run, step)) {
             setup.push(position);
             is_affected[at] = true;
@@ -43,7 +58,7 @@ pub(super) fn plan(state: &State, run: &Run, tasks: &[TaskSpec], actions: &mut [
         }
     }
     setup.iter().for_each(|at| actions[usize::from(*at)] = StepAction::Reset { waits_for: 0 });
-    setup
+    Ok(setup)
 }
 
 impl Change<'_> {

@@ -1,9 +1,11 @@
 //! Tests of setup tasks.
 
+use berth_types::command::reply::Reply;
 use berth_types::command::{Command, RetryRun};
 use berth_types::fixtures::{test_job, test_task};
 use berth_types::id::{NodeHandle, RunHandle};
-use berth_types::job_spec::{Count, TaskRole, TaskSpec, Trigger};
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{Count, ProgramSpec, TaskRole, TaskSpec, Transfer, Trigger};
 use berth_types::model::StepState;
 use berth_types::reason::EndReason;
 
@@ -16,8 +18,8 @@ struct Pipeline {
 }
 
 impl Pipeline {
-    /// Returns a run of `net`, `up`, `build`, `test` and `down` in which `test[1]` has failed.
-    fn failed() -> Pipeline {
+    /// Starts a run of `net`, `up`, `build`, `test` and `down`.
+    fn new(change: impl FnOnce(&mut [TaskSpec])) -> Pipeline {
         let mut tasks = vec![
             test_task("net", &[]),
             test_task("up", &[0]),
@@ -30,17 +32,23 @@ impl Pipeline {
             },
         ];
         tasks[..2].iter_mut().for_each(|task| task.flow.setup = true);
+        change(&mut tasks);
         let mut cluster = Cluster::new();
         let (node, run) = (cluster.node("n1"), cluster.run(test_job("j", tasks)));
-        let mut pipeline = Pipeline { cluster, node, run };
+        Pipeline { cluster, node, run }
+    }
+
+    /// Returns a run in which `test[1]` has failed.
+    fn failed() -> Pipeline {
+        let mut pipeline = Pipeline::new(|_| {});
         assert_eq!(pipeline.drain("test1"), ["net0", "up0", "build0", "test0", "test1", "down0"]);
         pipeline
     }
 
-    fn retry(&mut self) {
+    fn retry(&mut self) -> Reply {
         let run = self.cluster.state.run(self.run).id;
         let retry = RetryRun { run, from: Vec::new(), current: false, downstream: false, repair: None };
-        self.cluster.execute(Command::RetryRun(retry));
+        self.cluster.execute(Command::RetryRun(retry))
     }
 
     /// Runs whatever can be placed, trying the last step first, and returns the tasks that ran.
@@ -93,4 +101,38 @@ fn cancelled_setup_is_cleaned_up_and_can_be_retried() {
     pipeline.cluster.execute(Command::CancelRun { run, skip_finally: false });
     assert_eq!(pipeline.drain(""), ["down0"]);
     pipeline.assert_retry_repeats_only_setup_and_failure();
+}
+
+#[test]
+fn cancellation_during_setup_ends_a_mapped_group() {
+    let mut pipeline = Pipeline::new(|tasks| {
+        (tasks[2].count, tasks[2].flow.setup) = (Count::Fixed(2), true);
+        tasks[3].flow.after_each = vec![2];
+    });
+    pipeline.drain("test1");
+    pipeline.retry();
+    let run = pipeline.cluster.state.run(pipeline.run).id;
+    pipeline.cluster.execute(Command::CancelRun { run, skip_finally: false });
+    assert_eq!(pipeline.drain(""), ["down0"]);
+    assert!(pipeline.cluster.result_of(pipeline.run).is_some());
+}
+
+#[test]
+fn partly_failed_setup_array_is_repeated_in_full() {
+    let mut pipeline = Pipeline::new(|tasks| tasks[0].count = Count::Fixed(2));
+    assert_eq!(pipeline.drain("net1"), ["net0", "net1", "down0"]);
+    pipeline.retry();
+    assert_eq!(pipeline.drain("")[..2], ["net0", "net1"]);
+}
+
+#[test]
+fn retry_does_not_append_rows_again_unasked() {
+    let mut pipeline = Pipeline::new(|tasks| {
+        let [from, to, append] = ["/in.csv", "pg://db/t", "append"].map(Template::literal);
+        tasks[3].program =
+            ProgramSpec::Transfer(Transfer { from, to, options: vec![("rows".into(), append)] });
+        tasks[3].trigger = Trigger::AllDone;
+    });
+    assert!(pipeline.drain("build0").contains(&"test0".to_owned()));
+    assert!(format!("{:?}", pipeline.retry()).contains("append its rows a second time"));
 }
