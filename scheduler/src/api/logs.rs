@@ -172,6 +172,11 @@ pub(super) fn find_attempt(
             format!("task `{}` has {} indexes, starting at 0", state.task_spec(step).name, step.size);
         return Err(error_status(ErrorCode::UnknownTask, message));
     }
+    if state.task_spec(step).control().is_some() {
+        let (name, id) = (&state.task_spec(step).name, state.run(run).id);
+        let message = format!("task `{name}` runs on no node, so it has no logs; see `berth run show {id}`");
+        return Err(error_status(ErrorCode::UnknownTask, message));
+    }
     let requested = (request.attempt > 0).then_some(request.attempt);
     let (attempt, number, node) =
         state.attempt_numbered(step, request.index, requested).ok_or_else(|| match requested {

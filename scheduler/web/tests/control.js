@@ -45,7 +45,7 @@ describe("semaphores, approvals and child runs", () => {
       { name: "ship", after: ["sign-off"], count: 2, job: { name: "deploy" } },
     ];
     const run = await cluster.submit("default/release", { tasks });
-    const token = await cluster.newToken("sam", "submitter", "--tenant default");
+    const token = await cluster.newToken("default/sam", "submitter");
     const statusAsSubmitter = async (verb, body = {}) =>
       (await cluster.request("POST", `runs/${run}/tasks/sign-off/${verb}`, { token, body })).status;
     const page = await suite.visit(`runs/${run}`);
@@ -61,6 +61,7 @@ describe("semaphores, approvals and child runs", () => {
     await waitForText(page.locator(".heading [role=status]"), "succeeded");
     await waitForText(page.getByRole("group", { name: "Approvals" }), "olivia");
     await checkPage(page, "child-runs", COLOR_SCHEMES);
+    await waitForText(await suite.visit(`runs/${run}?task=sign-off&panel=outputs`), "approver");
     await page.getByRole("group", { name: "Child runs" }).locator('a[href^="/runs/"]').first().click();
     await waitForText(page, "Parent run");
   });

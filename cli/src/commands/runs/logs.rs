@@ -146,7 +146,7 @@ impl Logs {
         let ran: Vec<&TaskView> = tasks.iter().filter(|task| !task.attempts.is_empty()).collect();
         if ran.is_empty() {
             let message = if is_finished(run) {
-                "none of the run's tasks ran"
+                "none of the run's tasks ran on a node"
             } else {
                 "none of the run's tasks has started yet"
             };

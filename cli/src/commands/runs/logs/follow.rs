@@ -133,7 +133,8 @@ impl<'a> Follower<'a> {
         let cause =
             cause.map_or_else(|| "the run has finished".to_owned(), |reason| labels::reason(Some(reason)));
         let subject = self.step.as_ref().map_or_else(|| "the run".to_owned(), |step| format!("`{step}`"));
-        Err(Failure::new(Exit::NotFound, Code::LogsUnavailable, format!("no task of {subject} ran: {cause}")))
+        let message = format!("no task of {subject} ran on a node: {cause}");
+        Err(Failure::new(Exit::NotFound, Code::LogsUnavailable, message))
     }
 
     /// Fetches the current tasks. Returns true if the run has finished.

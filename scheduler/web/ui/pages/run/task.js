@@ -54,11 +54,12 @@ export function Task({ run, selected, query }) {
     }`;
   const source = { run: run.id, ...selected, attempt: attempt?.number };
   const panel = PANELS.get(query.panel) ?? PANELS.get("");
+  const isControlTask = task?.approval || task?.child_run;
   const content = () =>
-    attempt
+    attempt || (isControlTask && panel.view === Outputs)
       ? html`<${panel.view} key=${JSON.stringify([source, query.at])} source=${source} query=${query}
           task=${task} attempt=${attempt} />`
-      : html`<${Empty} text=${task?.approval || task?.child_run ? "This task runs on no node, so it has no log." : "This task has not started."} />`;
+      : html`<${Empty} text=${isControlTask ? "This task runs on no node, so it has only outputs." : "This task has not started."} />`;
   return html`<${Card} title="${panel.title} of ${task ? taskName(task) : selected.task}" tools=${tools}>
     <div ref=${anchor} />
     <${Tabs} name="panel" value=${query.panel} choices=${TABS} />

@@ -55,7 +55,7 @@ fn permit_is_released_however_the_attempt_ends() {
 }
 
 #[test]
-fn runs_of_different_jobs_take_turns_in_order_of_arrival() {
+fn runs_of_different_jobs_take_turns_oldest_first() {
     let mut cluster = Cluster::new();
     cluster.set_semaphore("db", 1);
     let (node, holder) = (cluster.node("n0"), cluster.run(task_lock("loader")));
