@@ -100,7 +100,9 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
         text.push_str(&failure(failed));
         after_lines = failed.lines.is_some();
     }
-    let more = run.tasks_failed.saturating_sub(failed.len() as u64);
+    // Items that an upstream failure has stopped are not listed as failed tasks.
+    let stopped = run.steps.iter().filter(|step| failed_upstream(step)).map(|step| u64::from(step.failed));
+    let more = run.tasks_failed.saturating_sub(failed.len() as u64 + stopped.sum::<u64>());
     if !failed.is_empty() && more > 0 {
         let id = labels::short_id(&run.id);
         if after_lines {
@@ -200,8 +202,11 @@ pub(crate) fn is_unfinished(step: &StepView) -> bool {
 
 /// Returns true if upstream steps caused this step to finish before any of its tasks started.
 fn never_ran(step: &StepView) -> bool {
-    let word = step.first_failure.as_ref().map(labels::reason_kind);
-    step.succeeded == 0 && word == Some("upstream_failed")
+    step.succeeded == 0 && failed_upstream(step)
+}
+
+fn failed_upstream(step: &StepView) -> bool {
+    step.first_failure.as_ref().map(labels::reason_kind) == Some("upstream_failed")
 }
 
 /// Explains why a step is waiting and what would unblock it, or why it failed.
