@@ -6,7 +6,7 @@ use berth_types::id::{RunHandle, RunId, TaskHandle};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     Count, ExecutorKind, FakeProgram, JobSpec, Param, ParamKind, ProgramSpec, Remote, Retry, TaskSpec,
-    Transfer,
+    Transfer, Trigger,
 };
 use berth_types::model::{Progress, Usage};
 use berth_types::reason::{EndReason, FailureSource};
@@ -332,7 +332,8 @@ fn missing_output_is_named_in_error() {
 fn empty_array_has_empty_outputs() {
     let none =
         TaskSpec { count: Count::LengthOf { task: 0, key: "part".into() }, ..exec("none", &[0], &["n"]) };
-    let merge = exec("merge", &[1], &["[${tasks.none.outputs.sum}]"]);
+    let mut merge = exec("merge", &[1], &["[${tasks.none.outputs.sum}]"]);
+    merge.trigger = Trigger::NoneFailed;
     let mut scenario = Scenario::of(vec![exec("split", &[], &["s"]), none, merge]);
     scenario.done(0, 0, "");
     assert_eq!(scenario.command(2, 0), ["[]"]);

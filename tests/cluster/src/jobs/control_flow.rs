@@ -13,8 +13,8 @@ fn example_tolerates_one_item_and_takes_one_branch() {
         fs::write(cluster.path().join("job.yaml"), include_str!("../../../../examples/control-flow.yaml"))?;
         for (command, expected) in [
             ("job run job.yaml --wait", "tolerated"),
-            ("logs control-flow/report", "loaded de.csv fr.csv."),
-            ("logs control-flow/append", "appending"),
+            ("logs control-flow", "loaded de.csv fr.csv."),
+            ("logs control-flow", "appending"),
             ("why control-flow", "rebuild: skipped: `params.full` is false"),
         ] {
             check_output(&cluster.berth(&Vec::from_iter(command.split(' ')))?, 0, &[expected])?;

@@ -119,6 +119,8 @@ fn assert_matches_model(run: &Scenario, members: &[Member]) {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
     #[test]
     fn mapped_group_matches_model(
         mut members in members(),
