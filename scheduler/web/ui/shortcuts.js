@@ -5,9 +5,8 @@ import { navigate, useEvent } from "./router.js";
 import { html, useRef, useState } from "./ui.js";
 
 function moveFocus(step) {
-  const links = [
-    ...document.querySelectorAll("main td:first-child a, main a.node, main a.step, main a[aria-expanded]"),
-  ];
+  const rowLinks = ":is(td:first-child, td:has(> [type=checkbox]) + td) :is(a, .disclosure)";
+  const links = [...document.querySelectorAll(`main :is(${rowLinks}, a.node, a.step, a[aria-expanded])`)];
   links[Math.max(0, links.indexOf(document.activeElement) + step)]?.focus();
 }
 
