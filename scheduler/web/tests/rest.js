@@ -75,6 +75,7 @@ describe("REST", () => {
 
   it("conforms to its OpenAPI document", async () => {
     await cluster.berth("pool apply acme");
+    await cluster.rest("PUT", "calendars/acme/acme");
     for (const { path, content } of operations.filter(
       ({ verb, path }) => verb === "get" && !/logs|notifications\//.test(path),
     )) {
@@ -221,7 +222,9 @@ describe("REST", () => {
     const token = await cluster.newToken("other/eve", "admin");
     for (const { path } of operations.filter(({ verb }) => verb === "get")) {
       const { status, body } = await cluster.request("GET", path, { token });
-      assert.ok(status === 200 ? !/acme|hello|"n1"/.test(JSON.stringify(body)) : [403, 404].includes(status), path);
+      // The audit log quotes the caller's own denied requests.
+      const text = JSON.stringify(body).replaceAll("tenant `acme` does not exist or is not visible", "");
+      assert.ok(status === 200 ? !/acme|hello|"n1"/.test(text) : [403, 404].includes(status), `${path}: ${text}`);
     }
   });
 
