@@ -36,6 +36,9 @@ use crate::auth::vault::Vault;
 
 /// Maximum number of bytes read from the file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+/// Bounds the depth of a tenant's TOML, and with it the parser's stack. The parser's own limits on dotted keys and on
+/// nesting multiply.
+const NESTING_MARKS_MAX: usize = 96;
 /// Minimum length of a signing secret. Shorter ones would allow forged signatures.
 const SECRET_BYTES_MIN: usize = 24;
 /// The permission bits for group and others.
@@ -165,6 +168,9 @@ pub(crate) fn check_tenant_channel(name: &str, definition: &str, is_operator: bo
 }
 
 fn parse_definition(definition: &str) -> Result<Channel, String> {
+    if definition.matches(['.', '{', '[']).count() > NESTING_MARKS_MAX {
+        return Err(format!("a channel can contain at most {NESTING_MARKS_MAX} dots and opening brackets"));
+    }
     let section = toml::from_str(definition)
         .map_err(|error| format!("the channel is not valid TOML: {}", error.message()))?;
     parse_channel(&Value::Table(section))

@@ -55,7 +55,9 @@ impl State {
     /// work, such as that of a single customer, so its result says nothing about its logical date.
     pub(crate) fn is_variant(&self, run: &Run) -> bool {
         let spec = self.spec(run.spec);
-        run.cause.is_explicit() && run.params.is_some() && (spec.schedule.is_some() || spec.after.is_some())
+        // The children of one parent share a logical date.
+        let shares_date = spec.schedule.is_some() || spec.after.is_some() || run.cause.parent().is_some();
+        run.cause.is_explicit() && run.params.is_some() && shares_date
     }
 
     /// Returns true if a date has succeeded, or if its data is fresh because a run for another date produced it.

@@ -60,7 +60,8 @@ def test_typed_parameters_and_map_over_a_list(client: berth.Client) -> None:
 def test_map_creates_one_task_per_value(client: berth.Client, values: list[Any]) -> None:
     @berth.job()
     def fan() -> None:
-        same([times.map(times.map(same(values)), factor=3), times.map(range(2))])
+        collect = same.options(when="none_failed")
+        collect([times.map(times.map(same(values)), factor=3), times.map(range(2))])
 
     run, expected = client.run(fan), [value * 6 for value in values]
     assert client.result(run, "times-2") == expected

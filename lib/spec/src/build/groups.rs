@@ -48,6 +48,7 @@ struct Groups<'a, 's> {
 impl Groups<'_, '_> {
     fn append(&mut self, entries: Vec<Task>, list: &mut TaskList) -> Option<()> {
         for mut entry in entries {
+            self.check_implicit_trigger(&entry.value)?;
             match mem::replace(&mut entry.value.tasks, Slot::Absent) {
                 Slot::Invalid => return None,
                 Slot::Absent if list.tasks.len() == TASKS_MAX => {
@@ -69,6 +70,19 @@ impl Groups<'_, '_> {
             }
         }
         Some(())
+    }
+
+    /// A condition on results implies `when: all_done`. That must not hide the failure of a task that it does not mention.
+    fn check_implicit_trigger(&mut self, task: &TaskFields) -> Option<()> {
+        let is_implicit = task.tests_results() && task.when.valid().is_none();
+        let Some(condition) = task.condition.valid().filter(|_| is_implicit) else { return Some(()) };
+        let upstream = task.after.value().into_iter().chain(task.after_each.value()).flatten();
+        let is_ignored = |name: &&String| !condition.value.0.sources().any(|source| source == name.as_str());
+        let Some(name) = upstream.map(|name| &name.value.0).find(is_ignored) else { return Some(()) };
+        let message = format!("`if` tests results, so this task would run even if `{name}` failed");
+        let help =
+            format!("also test the result of `{name}`, or set `when` explicitly, for example to `all_done`");
+        self.reader.reject(condition.diagnostic(Code::IllegalValue, message).help(help))
     }
 
     /// Passes the fields of a group on to its members, whose own groups are already flattened.
@@ -237,7 +251,7 @@ mod tests {
     fn groups_equal_their_flat_form() {
         let grouped = parse(
             "
-- { name: z, after: [outer], if: tasks.c.failed, F }
+- { name: z, after: [outer], when: all_done, if: tasks.c.failed, F }
 - { name: a, F }
 - name: outer
   after: [a]
@@ -271,6 +285,7 @@ mod tests {
             ("if: all_done, F", "use `when: all_done`"),
             ("if: params.ful, F", "no parameter `ful`"),
             ("if: tasks.a.failed, F", "not upstream"),
+            ("after: [a], if: tasks.c.failed, F", "even if `a` failed"),
             ("after: [a], if: tasks.a.outputs.n > 0, F", "(string, int)"),
             ("if: tasks.a-b.failed, F", "tasks['a-b']"),
             ("if: task.index == 0, F", "requires `count`"),

@@ -75,9 +75,18 @@ fn only_operators_let_a_tenant_reach_private_addresses_or_send_email() {
     }
     let public = "kind = 'webhook'\nurl = 'https://example.org'\n";
     assert_eq!(check_tenant_channel("ops", public, false), Ok(()));
-    let large_body = format!("body = '[{}0]'", "${text},".repeat(1000));
+    let large_body = format!("body = '[{}0]'", "${text},".repeat(50));
     for hostile in ["headers = { Content-Length = '1' }", &large_body, &format!("a = {}", "[".repeat(60_000))]
     {
         assert!(check_tenant_channel("ops", &format!("{public}{hostile}"), true).is_err());
+    }
+}
+
+#[test]
+fn deep_definitions_do_not_overflow_the_stack() {
+    for (dots, tables) in [(75, 75), (47, 2), (0, 79), (1, 48)] {
+        let level = format!("{{{}a=", "a.".repeat(dots));
+        let definition = format!("a={}1{}", level.repeat(tables), "}".repeat(tables));
+        assert!(check_tenant_channel("ops", &definition, false).is_err());
     }
 }

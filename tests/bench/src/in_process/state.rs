@@ -94,7 +94,7 @@ fn assert_thirds(state: &State, tasks: u32) {
             TaskState::Ready => 0,
             TaskState::Live => 1,
             TaskState::Backoff { .. } => 2,
-            TaskState::Ended(_) => panic!("no task should have finished"),
+            TaskState::Ended(_) | TaskState::Blocked(_) => panic!("unexpected state {:?}", task.state),
         };
         counts[kind] += 1;
     }

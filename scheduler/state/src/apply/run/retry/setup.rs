@@ -39,13 +39,16 @@ pub(super) fn plan(
         let (at, step) = (usize::from(position), state.step(run.step(position)));
         let is_torn_down = task.flow.setup && step.succeeded > 0 && step.mark.is_none();
         is_affected[at] = task.after.iter().any(|upstream| is_affected[usize::from(*upstream)]);
-        if let (&Count::LengthOf { task: source, .. }, StepAction::Reopen) = (&task.count, actions[at])
+        let is_reset = |at: &u16| matches!(actions[usize::from(*at)], StepAction::Reset { .. });
+        let kept = std::iter::once(&position).chain(&task.flow.after_each).find(|at| !is_reset(at));
+        if let (&Count::LengthOf { task: source, .. }, Some(kept)) = (&task.count, kept)
+            && actions[at] != StepAction::Keep
             && setup.binary_search(&source).is_ok()
         {
             return Err(Rejection::Invalid(format!(
                 "cannot retry run {}: the items of `{name}` come from a setup task and may change; to rerun all of them, add `--from {name}`",
                 run.id,
-                name = task.name
+                name = tasks[usize::from(*kept)].name
             )));
         }
         if actions[at] == StepAction::Keep && ((is_needed[at] && is_torn_down) || is_pending(run, step)) {

@@ -2,10 +2,10 @@
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, RetryRun};
-use berth_types::fixtures::{test_job, test_task};
+use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{NodeHandle, RunHandle};
 use berth_types::job_spec::template::Template;
-use berth_types::job_spec::{Count, ProgramSpec, TaskRole, TaskSpec, Transfer, Trigger};
+use berth_types::job_spec::{Count, ExecutorKind, ProgramSpec, TaskRole, TaskSpec, Transfer, Trigger};
 use berth_types::model::StepState;
 use berth_types::reason::EndReason;
 
@@ -34,7 +34,12 @@ impl Pipeline {
         tasks[..2].iter_mut().for_each(|task| task.flow.setup = true);
         change(&mut tasks);
         let mut cluster = Cluster::new();
-        let (node, run) = (cluster.node("n1"), cluster.run(test_job("j", tasks)));
+        let mut registration = test_node("n1");
+        let ready = registration.facts.executors[&ExecutorKind::Fake].clone();
+        registration.facts.executors.insert(ExecutorKind::Transfer, ready);
+        cluster.execute(Command::RegisterNode(registration));
+        let (node, _) = cluster.state.tables().nodes.iter().next().unwrap();
+        let run = cluster.run(test_job("j", tasks));
         Pipeline { cluster, node, run }
     }
 
