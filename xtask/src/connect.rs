@@ -28,6 +28,11 @@ pub(crate) fn build_and_test() -> Result<()> {
     run(&mut command("test", &[STAND_IN]))
 }
 
+/// Builds the binary without the drivers that take longest to compile.
+pub(crate) fn build_core() -> Result<()> {
+    run(&mut command("build", &["--no-default-features", "--features=mongodb,parquet"]))
+}
+
 pub(crate) fn build_release() -> Result<()> {
     run(&mut command("build", &["--release"]))
 }

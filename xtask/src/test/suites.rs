@@ -73,6 +73,14 @@ const CORE_CLUSTER_TESTS: &[&str] = &[
     "upgrade::next_release::",
 ];
 
+const CORE_CONNECTOR_TESTS: &[&str] = &[
+    "connectors::conformance::custom",
+    "connectors::conformance::mongodb",
+    "connectors::mongodb::",
+    "connectors::parquet::",
+    "connectors::protocol::",
+];
+
 pub(super) const SUITES: &[Suite] = &[
     Suite {
         name: DEFAULT,
@@ -117,8 +125,21 @@ pub(super) const SUITES: &[Suite] = &[
         ],
     },
     Suite {
+        name: "mongodb",
+        about: "berth-connect with only MongoDB and Parquet, and the connector protocol",
+        steps: &[
+            other("mongodb: berth-connect", &[], |_| connect::build_core()),
+            tests(
+                "mongodb: transfers",
+                &[MongoDb, Postgres, ConnectorClients],
+                "integration",
+                CORE_CONNECTOR_TESTS,
+            ),
+        ],
+    },
+    Suite {
         name: "connectors",
-        about: "berth-connect against real servers and pyarrow, and the conformance test of connectors",
+        about: "berth-connect with all drivers: lints, unit tests and the remaining tests with real servers",
         steps: &[
             lint("connectors: lints", &[], |_| connect::lint()),
             other("connectors: berth-connect", &[], |_| connect::build_and_test()),

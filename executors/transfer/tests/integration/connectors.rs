@@ -1,7 +1,7 @@
 //! Connectors, with results checked by pymongo, pyarrow and PostgreSQL.
 //!
 //! These tests need `berth-connect` next to `berth-transfer`, and `BERTH_TEST_MONGODB`, `BERTH_TEST_POSTGRES` and
-//! `BERTH_TEST_CLIENTS`, a Python interpreter with both libraries. `cargo xtask test connectors` provides them.
+//! `BERTH_TEST_CLIENTS`, a Python interpreter with both libraries. `cargo xtask test mongodb connectors` provides them.
 
 mod cassandra;
 mod changes;
