@@ -11,7 +11,7 @@ use berth_types::command::{
 };
 use berth_types::fixtures::{SimpleCalendar, test_job, test_node, test_task};
 use berth_types::id::{AttemptHandle, EntryId, JobHandle, NodeHandle, RequestId, RunHandle};
-use berth_types::job_spec::{Count, JobSpec, JoinPolicy, Overlap, UpstreamJobs, UpstreamResult};
+use berth_types::job_spec::{Count, JobSpec, JoinPolicy, Overlap, Trigger, UpstreamJobs, UpstreamResult};
 use berth_types::model::{OutcomeKind, RunState, Usage};
 use berth_types::reason::{EndReason, FailureSource, SkipReason};
 use berth_types::time::{Millis, Timestamp};
@@ -250,7 +250,10 @@ fn long_chain_of_empty_steps_finishes() {
     on_small_stack(|| {
         let mut metered = Metered::new();
         let mut spec = long_job("j", 600);
-        spec.tasks.iter_mut().skip(1).for_each(|task| task.count = Count::Each(Vec::new()));
+        spec.tasks
+            .iter_mut()
+            .skip(1)
+            .for_each(|task| (task.count, task.trigger) = (Count::Each(Vec::new()), Trigger::NoneFailed));
         let job = metered.register(spec);
         let run = metered.start(job, 1);
         metered.settle();
