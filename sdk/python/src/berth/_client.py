@@ -209,8 +209,10 @@ class AsyncClient:
         return outputs
 
     async def result(self, run: Run | str, task: str) -> Any:
-        """Returns the return value of a task's function, or a list of them for `map`."""
+        """Returns the return value of a task's function, or a list of them for `map` (empty if skipped)."""
         step = next((step for step in (await self.get(run)).view.steps if step.name == task), None)
+        if step and step.array and step.state == runs_pb2.STEP_STATE_SKIPPED:
+            return []
         values = (await self.outputs(run, task)).get(RESULT, [])
         if not step or step.state != runs_pb2.STEP_STATE_SUCCEEDED or len(values) != step.size:
             raise NotFound(f"`{task}` has no result: it did not succeed, or it is not a function task")
