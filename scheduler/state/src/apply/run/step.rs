@@ -12,7 +12,7 @@ use crate::outputs::StepOutput;
 use crate::{State, assignment};
 
 /// The cost of opening, updating or finishing a step, in reads.
-const STEP_CHANGE_READS: usize = 8;
+const STEP_CHANGE_READS: usize = 16;
 
 impl Change<'_> {
     /// Opens the steps in `to_open`, releases the tasks in `to_release`, and continues with whatever becomes ready
