@@ -104,7 +104,7 @@ impl Change<'_> {
         }
     }
 
-    fn dispatch_later(&mut self, job: JobHandle) {
+    pub(super) fn dispatch_later(&mut self, job: JobHandle) {
         if self.state.index.has_queued_runs(job) {
             self.enqueue_work(WorkItem::Dispatch(job));
         }

@@ -77,6 +77,8 @@ impl Change<'_> {
         let timed_out = termination == Termination::QueueTimeout;
         self.set_run_state(handle, RunState::Cancelling { by: by.to_owned(), timed_out, runs_finally });
         self.emit(StateEvent::RunCancelling(handle));
+        // The run may have been at the head of its job's queue, waiting for a semaphore that the next one does not need.
+        self.dispatch_later(self.state.run(handle).job);
         for step in self.state.run(handle).step_handles() {
             self.state.index.requeue(&self.state.tables, step);
         }

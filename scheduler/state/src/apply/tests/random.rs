@@ -430,8 +430,13 @@ pub(super) fn settle(cluster: &mut Cluster) {
             cluster.end(attempt, EndReason::Succeeded);
         }
     }
-    let stuck: Vec<RunHandle> = cluster.state.index().active_runs.iter().map(|(_, run)| *run).collect();
-    panic!("runs did not finish: {stuck:?}");
+    let state = &cluster.state;
+    let describe = |run: RunHandle| {
+        let steps = state.run(run).step_handles().map(|step| format!("\n  {:?}", state.step(step)));
+        format!("\n{:?}{}", state.run(run), steps.collect::<String>())
+    };
+    let stuck: String = state.index().active_runs.iter().map(|(_, run)| describe(*run)).collect();
+    panic!("runs did not finish: {stuck}");
 }
 
 proptest! {
