@@ -71,6 +71,20 @@ impl Change<'_> {
         rewind_retained(tables, shift);
         metering::delete_days(self.state, (metering::day_of(to) + 1, TenantHandle(0))..);
         self.state.rebuild_index();
+        self.rearm_run_timeouts(to);
+    }
+
+    /// A timeout that has fired may lie in the future again. It must then fire again, to end the tasks that were
+    /// requeued in between.
+    fn rearm_run_timeouts(&mut self, now: Timestamp) {
+        for (_, handle) in self.state.index.active_runs.clone() {
+            let run = self.state.run(handle);
+            if let Some(at) =
+                self.state.times_out_at(run).filter(|at| *at > now && run.state == RunState::Active)
+            {
+                self.arm(at, Timer::Timeout(handle));
+            }
+        }
     }
 
     fn rewind_timers(&mut self, shift: Shift) {

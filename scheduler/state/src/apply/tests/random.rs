@@ -440,7 +440,7 @@ pub(super) fn settle(cluster: &mut Cluster) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 200, max_shrink_time: 30_000, ..ProptestConfig::default() })]
 
     #[test]
     fn random_commands_preserve_invariants_and_liveness(
