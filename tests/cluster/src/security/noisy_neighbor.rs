@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::{Client, Config, Submit};
+use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 use crate::cli::command_line::check_output;
@@ -25,6 +26,8 @@ const GOOD_JOB: &str = "apiVersion: berth/v1\nkind: Job\nname: work\ntenant: goo
 
 #[test]
 fn hostile_tenant_cannot_fail_the_work_of_another() {
+    // On a shared runtime, the attacker would delay the good tenant's requests before they reach the server.
+    let attacker_runtime = Runtime::new().expect("cannot build the runtime");
     with_cluster(0, async |cluster| {
         let mut secure = SecureServer::start(cluster).await?;
         let mut node = secure.node("n1").await?;
@@ -38,11 +41,11 @@ fn hostile_tenant_cannot_fail_the_work_of_another() {
         let idle = Box::pin(work(&good, &monitor, Duration::from_secs(2))).await;
         let idle = idle.context("before the attacks")?;
 
-        Box::pin(attacker.check_attacks()).await?;
+        attacker_runtime.spawn(attacker.clone().check_attacks()).await??;
         let mut attacks = JoinSet::new();
         for attack in Attack::ALL {
             for worker in 0..attack.workers() {
-                attacks.spawn(attacker.clone().repeat(attack, worker));
+                attacks.spawn_on(attacker.clone().repeat(attack, worker), attacker_runtime.handle());
             }
         }
         let duration = Duration::from_secs(crate::size(15, 600));

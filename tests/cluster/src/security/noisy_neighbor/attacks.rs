@@ -1,5 +1,6 @@
 //! What the hostile tenant does. Specs are changed after parsing, as a client that calls the API directly can.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -20,6 +21,9 @@ const TENANT: &str = "evil";
 const PAUSE: Duration = Duration::from_millis(50);
 /// How long idle connections and unread watches stay open.
 const HOLD: Duration = Duration::from_secs(5);
+
+/// Parsed once, because that costs the attacker as much as the server.
+static EXPENSIVE_SCHEDULE: LazyLock<JobSpec> = LazyLock::new(expensive_schedule);
 
 /// Something that the tenant does over and over.
 #[derive(Debug, Clone, Copy)]
@@ -88,7 +92,7 @@ impl Attacker {
 
     /// Checks that each attack reaches the part of the server that it aims at. Once they all run at once, they
     /// compete for the tenant's shares.
-    pub(super) async fn check_attacks(&self) -> Result<()> {
+    pub(super) async fn check_attacks(self) -> Result<()> {
         Box::pin(self.check_hostile_tasks()).await?;
         let mut attacks = JoinSet::new();
         for attack in Attack::ALL {
@@ -111,7 +115,7 @@ impl Attacker {
                 }
                 ensure!(started > 0, "no run was started");
             }
-            Attack::ExpensiveSchedule => drop(self.client.validate(&expensive_schedule()).await?),
+            Attack::ExpensiveSchedule => drop(self.client.validate(&EXPENSIVE_SCHEDULE).await?),
             Attack::ResourceNames => {
                 self.client.submit(Submit::spec(resource_names(unique))).await?;
                 self.client.delete_job(TENANT, unique).await?;
