@@ -20,7 +20,7 @@ use crate::id::{
 };
 use crate::job_spec::upload::{Bytes, UploadPart};
 use crate::job_spec::{JobSpec, Values};
-use crate::model::{AuditEvent, JoinTerms, NodeFacts, PoolSpec, Role, TenantScope, UserIds};
+use crate::model::{AuditEvent, JobSource, JoinTerms, NodeFacts, PoolSpec, Role, TenantScope, UserIds};
 use crate::time::business::BusinessCalendar;
 use crate::time::{Millis, Timestamp};
 
@@ -373,6 +373,10 @@ pub struct Submit {
     pub job: String,
     /// The spec to register. `None` keeps the registered one.
     pub spec: Option<Arc<JobSpec>>,
+    /// The file that `spec` came from. `None` keeps the recorded one.
+    pub source: Option<Arc<JobSource>>,
+    /// The note of the new version, if `spec` creates one.
+    pub note: String,
     /// The idempotency key of the run to start, or `None` to only register the job.
     pub start: Option<RequestId>,
     /// Parameter values. Omitted parameters use their defaults.
@@ -397,6 +401,8 @@ canonical!(Submit {
     6: as_of,
     7: no_downstream,
     8: force,
+    20: source,
+    21: note,
     40: facts
 });
 

@@ -17,6 +17,7 @@ mod task;
 mod tenant;
 mod timer;
 pub mod transition;
+mod version;
 mod work;
 
 pub use access::{
@@ -62,6 +63,7 @@ pub use tenant::{
     TenantDay, TenantPolicy, USAGE_RETENTION_DAYS,
 };
 pub use timer::Timer;
+pub use version::{Author, JobSource, JobVersion};
 pub use work::{CancelCause, DownstreamRequest, PostponedWork, WorkItem};
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 pub(super) mod list;
 mod spec_text;
 mod upload;
+mod versions;
 
 use std::sync::{Arc, PoisonError};
 
@@ -18,6 +19,7 @@ use berth_types::job_spec::upload::{Bytes, UploadPart};
 use berth_types::time::Timestamp;
 use tonic::{Request, Response, Status};
 
+use super::authorize::Authorized;
 use super::lineage::facts;
 use super::{
     Api, error_status, failed, find_tenant, invalid, malformed, parse_idempotency_key, render, unexpected,
@@ -38,48 +40,47 @@ pub(super) const NOTE_BYTES_MAX: usize = 1_000;
 impl Jobs for Api {
     async fn submit(&self, request: Request<v1::SubmitRequest>) -> Result<Response<v1::SubmitReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
-        let key = parse_idempotency_key(&request.idempotency_key)?
-            .ok_or_else(|| invalid("idempotency_key", "missing"))?;
-        let spec = request.spec.map(job_spec::from_client).transpose();
-        let spec = spec.map_err(|error| malformed(error.in_field("spec")))?;
-        if spec.is_none() && !request.start {
-            return Err(invalid("start", "must be set if there is no spec"));
-        }
-        if request.force && !request.start {
-            return Err(invalid("force", "requires `start`"));
-        }
-        if request.as_of_ms.is_some_and(|time| Timestamp(time) > Timestamp::LATEST) {
-            return Err(invalid("as_of_ms", "must not be later than the year 9999"));
-        }
-        if let Some(error) = spec.as_ref().and_then(admission::check_schedule) {
-            return Err(failed(&error));
-        }
-        let resolved_data = match spec.as_ref().filter(|spec| spec.data.is_some()) {
-            Some(spec) => {
-                facts::resolve(&admitted.read(false).await?.state, admitted.server.vault.as_deref(), spec)?
-            }
-            None => None,
+        submit(&admitted, request).await
+    }
+
+    async fn rollback(
+        &self,
+        request: Request<v1::RollbackJobRequest>,
+    ) -> Result<Response<v1::SubmitReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let v1::RollbackJobRequest { tenant, job, version, idempotency_key } = request;
+        let spec = {
+            let view = admitted.read(false).await?;
+            let handle = find_job(&view.state, admitted.scope(), &job)?;
+            Some(job_spec::to_proto(&versions::find_spec(&view.state, handle, version)?))
         };
-        let submit = Submit {
-            facts: resolved_data,
-            tenant: request.tenant,
-            job: request.job,
-            spec: spec.map(Arc::new),
-            start: request.start.then_some(key),
-            params: request.params.into_iter().collect(),
-            as_of: request.as_of_ms.map(Timestamp),
-            force: request.force,
-            no_downstream: request.no_downstream,
-        };
-        match admitted.write(Some(key), Command::Submit(submit)).await? {
-            (index, Reply::Submitted { version, changed, run, .. }) => Ok(Response::new(v1::SubmitReply {
-                version,
-                changed,
-                run: run.map(|run| run.to_string()).unwrap_or_default(),
-                index,
-            })),
-            (_, other) => Err(unexpected(&other)),
-        }
+        let note = format!("rollback to version {version}");
+        submit(
+            &admitted,
+            v1::SubmitRequest { tenant, job, spec, idempotency_key, note, ..Default::default() },
+        )
+        .await
+    }
+
+    async fn list_versions(
+        &self,
+        request: Request<v1::ListJobVersionsRequest>,
+    ) -> Result<Response<v1::ListJobVersionsReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let view = admitted.read(request.stale_ok).await?;
+        let versions = versions::list(&view.state, find_job(&view.state, admitted.scope(), &request.job)?);
+        Ok(Response::new(v1::ListJobVersionsReply { versions, as_of_index: view.applied.index }))
+    }
+
+    async fn get_version(
+        &self,
+        request: Request<v1::GetJobVersionRequest>,
+    ) -> Result<Response<v1::GetJobVersionReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let view = admitted.read(request.stale_ok).await?;
+        let handle = find_job(&view.state, admitted.scope(), &request.job)?;
+        let spec = Some(job_spec::to_proto(&versions::find_spec(&view.state, handle, request.version)?));
+        Ok(Response::new(v1::GetJobVersionReply { spec, as_of_index: view.applied.index }))
     }
 
     async fn validate(
@@ -192,6 +193,62 @@ impl Jobs for Api {
         let selector = list::parse_selector(&request.selector)?;
         let (jobs, next_page_token) = list::list(&view.state, admitted.scope(), &request, selector.as_ref());
         Ok(Response::new(v1::ListJobsReply { jobs, next_page_token, as_of_index: view.applied.index }))
+    }
+}
+
+async fn submit(
+    admitted: &Authorized<'_>,
+    request: v1::SubmitRequest,
+) -> Result<Response<v1::SubmitReply>, Status> {
+    let key = parse_idempotency_key(&request.idempotency_key)?
+        .ok_or_else(|| invalid("idempotency_key", "missing"))?;
+    let spec = request.spec.map(job_spec::from_client).transpose();
+    let spec = spec.map_err(|error| malformed(error.in_field("spec")))?;
+    if spec.is_none() && !request.start {
+        return Err(invalid("start", "must be set if there is no spec"));
+    }
+    if spec.is_none() && (request.source.is_some() || !request.note.is_empty()) {
+        return Err(invalid("spec", "must be set with `source` or `note`"));
+    }
+    if request.note.len() > NOTE_BYTES_MAX {
+        return Err(invalid("note", "must be at most 1,000 bytes"));
+    }
+    if request.force && !request.start {
+        return Err(invalid("force", "requires `start`"));
+    }
+    if request.as_of_ms.is_some_and(|time| Timestamp(time) > Timestamp::LATEST) {
+        return Err(invalid("as_of_ms", "must not be later than the year 9999"));
+    }
+    if let Some(error) = spec.as_ref().and_then(admission::check_schedule) {
+        return Err(failed(&error));
+    }
+    let resolved_data = match spec.as_ref().filter(|spec| spec.data.is_some()) {
+        Some(spec) => {
+            facts::resolve(&admitted.read(false).await?.state, admitted.server.vault.as_deref(), spec)?
+        }
+        None => None,
+    };
+    let submit = Submit {
+        facts: resolved_data,
+        tenant: request.tenant,
+        job: request.job,
+        spec: spec.map(Arc::new),
+        source: request.source.map(versions::parse_source).transpose()?,
+        note: request.note,
+        start: request.start.then_some(key),
+        params: request.params.into_iter().collect(),
+        as_of: request.as_of_ms.map(Timestamp),
+        force: request.force,
+        no_downstream: request.no_downstream,
+    };
+    match admitted.write(Some(key), Command::Submit(submit)).await? {
+        (index, Reply::Submitted { version, changed, run, .. }) => Ok(Response::new(v1::SubmitReply {
+            version,
+            changed,
+            run: run.map(|run| run.to_string()).unwrap_or_default(),
+            index,
+        })),
+        (_, other) => Err(unexpected(&other)),
     }
 }
 

@@ -253,6 +253,7 @@ async fn viewer_cannot_change_work_or_enter_tasks() {
         "Jobs/Submit",
         "Jobs/Stop",
         "Jobs/Delete",
+        "Jobs/Rollback",
         "Runs/Cancel",
         "Runs/Retry",
         "Calendars/Set",

@@ -5,13 +5,15 @@ pub(crate) mod batch;
 pub(crate) mod lineage;
 pub(crate) mod spec;
 pub(crate) mod upload;
+mod versions;
 
 use berth_proto::convert;
 use berth_proto::v1::events_client::EventsClient;
 use berth_proto::v1::jobs_client::JobsClient;
 use berth_proto::v1::{
-    DeleteJobRequest, EmitReply, EmitRequest, EmitSignedRequest, GetJobRequest, JobView, ListEventsReply,
-    ListEventsRequest, ListJobsRequest, Pause, PauseJobRequest, StopJobRequest, SubmitRequest,
+    DeleteJobRequest, EmitReply, EmitRequest, EmitSignedRequest, GetJobRequest, JobSource, JobView,
+    ListEventsReply, ListEventsRequest, ListJobsRequest, Pause, PauseJobRequest, StopJobRequest,
+    SubmitRequest,
 };
 use berth_types::job_spec::JobSpec;
 
@@ -43,6 +45,8 @@ pub struct Submit {
     tenant: String,
     job: String,
     spec: Option<Box<JobSpec>>,
+    source: Option<JobSource>,
+    note: String,
     start: bool,
     key: Option<IdempotencyKey>,
     params: Vec<(String, String)>,
@@ -79,6 +83,20 @@ impl Submit {
     /// Returns the job's name as `TENANT/NAME`.
     pub fn name(&self) -> String {
         format!("{}/{}", self.tenant, self.job)
+    }
+
+    /// Records the file that the spec came from, for [`Client::jobs_from`].
+    #[must_use]
+    pub fn source(mut self, source: JobSource) -> Submit {
+        self.source = Some(source);
+        self
+    }
+
+    /// Sets the note that [`Client::job_versions`] returns for the new version, such as a commit ID.
+    #[must_use]
+    pub fn note(mut self, note: impl Into<String>) -> Submit {
+        self.note = note.into();
+        self
     }
 
     /// Also starts a run. It waits while the job is at its limit of concurrent runs.
@@ -140,6 +158,8 @@ impl Client {
             tenant: submit.tenant,
             job: submit.job,
             spec: submit.spec.as_deref().map(convert::job_spec::to_proto),
+            source: submit.source,
+            note: submit.note,
             start: submit.start,
             idempotency_key: key.wire(),
             params: submit.params.into_iter().collect(),
@@ -250,15 +270,18 @@ impl Client {
 
     /// Like [`Client::jobs`], for the jobs whose labels match a selector such as `team=data,tier in (1,2)`.
     pub fn jobs_matching(&self, tenant: Option<&str>, selector: Option<&str>) -> Pages<JobView> {
-        let filter = [tenant, selector].map(|text| text.unwrap_or_default().to_owned());
-        Pages::new(self, filter, |client, [tenant, selector], page_token| async move {
-            let request = ListJobsRequest {
-                tenant,
-                selector,
-                page_token,
-                stale_ok: client.stale_ok(),
-                ..Default::default()
-            };
+        let [tenant, selector] = [tenant, selector].map(|text| text.unwrap_or_default().to_owned());
+        self.list_jobs(ListJobsRequest { tenant, selector, ..Default::default() })
+    }
+
+    /// Lists all visible jobs whose [`Submit::source`] is in this repository.
+    pub fn jobs_from(&self, repository: &str) -> Pages<JobView> {
+        self.list_jobs(ListJobsRequest { repository: repository.to_owned(), ..Default::default() })
+    }
+
+    fn list_jobs(&self, filter: ListJobsRequest) -> Pages<JobView> {
+        Pages::new(self, filter, |client, filter, page_token| async move {
+            let request = ListJobsRequest { page_token, stale_ok: client.stale_ok(), ..filter };
             let reply = client.read(call!(JobsClient::list, request)).await?;
             Ok((reply.jobs, reply.next_page_token))
         })

@@ -84,6 +84,8 @@ pub use tasks::{AttemptRef, Exec, FileItem, FileOptions, Files, Process, Process
 pub use berth_proto::bearer::KnownEpoch;
 /// The protobuf messages of the API.
 pub use berth_proto::v1 as api;
+/// The differences between two specs.
+pub use berth_spec::{Change as SpecChange, changes as spec_changes};
 /// TLS credentials for agents and servers.
 pub use berth_tls::{Credentials, HostKey, Identity};
 /// A job spec, for [`Submit::spec`].

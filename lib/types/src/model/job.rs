@@ -11,7 +11,7 @@ use crate::id::{ClassHandle, JobHandle, RunHandle, RunId, SpecHandle, TenantHand
 use crate::job_spec::rules::TaskSet;
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{Count, JobSpec, Predicate, Recurrence, TaskSpec};
-use crate::model::FailureStreak;
+use crate::model::{Author, FailureStreak, JobSource};
 use crate::reason::SkipReason;
 use crate::time::Timestamp;
 
@@ -32,6 +32,9 @@ pub struct Job {
     pub cursor: Option<Cursor>,
     /// When this version was applied.
     pub updated: Timestamp,
+    /// Who submitted this version. `None` if the servers generated it.
+    pub author: Option<Arc<Author>>,
+    pub source: Option<Arc<JobSource>>,
     /// Set while the runs of a stopped job are being cancelled.
     pub stopping: Option<Arc<Stopping>>,
     /// Previous schedules, oldest first, that still have due times that were neither run nor skipped.
@@ -75,6 +78,8 @@ canonical!(Job {
     16: evicted_until,
     30: failing,
     31: health_date,
+    40: source,
+    41: author,
 });
 
 impl Job {

@@ -29,6 +29,8 @@ pub(in crate::api) fn list(
     let jobs = jobs.filter(|handle| {
         let job = state.job(*handle);
         job.name.contains(&request.name_contains)
+            && (request.repository.is_empty()
+                || job.source.as_ref().is_some_and(|source| source.repository == request.repository))
             && (!request.failing_only || job.failing.is_some())
             && is_selected(state, selector, *handle)
     });

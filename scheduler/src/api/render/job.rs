@@ -35,6 +35,11 @@ pub(in crate::api) fn job(state: &State, handle: JobHandle, runs: usize, with_sp
         schedule_text: describe_triggers(state, handle),
         next_fire_ms: job.next_fire().map(|next| next.0),
         updated_ms: job.updated.0,
+        source: job.source.as_ref().map(|source| v1::JobSource {
+            repository: source.repository.clone(),
+            path: source.path.clone(),
+            sets_tenant: source.sets_tenant,
+        }),
         tasks: u32::try_from(spec.tasks.len()).unwrap_or(u32::MAX),
         active_runs: state.index().active_runs_of(handle).count() as u64,
         runs: latest_runs(state, handle, runs),

@@ -4,6 +4,7 @@
 pub mod after;
 mod control;
 mod upload;
+mod versions;
 
 use std::sync::Arc;
 
@@ -85,11 +86,7 @@ impl Change<'_> {
             let message = "replaced schedules that still have pending runs".into();
             return Err(Rejection::Full { what: message, limit: SUPERSEDED_MAX as u64 });
         }
-        if let Some(job) = existing.filter(|_| self.state.is_frozen()) {
-            let (version, spec) =
-                (self.state.job(job).version, Arc::clone(self.state.spec(self.state.job(job).spec)));
-            self.state.tables.previous_specs.insert((job, version), spec);
-        }
+        let before = existing.map(|job| self.state.current_version(job));
         let pinned = submit.spec.is_some();
         let (job, changed) = match (existing, submit.spec.take()) {
             (None, Some(spec)) => (self.add_job(tenant, &spec), true),
@@ -97,6 +94,10 @@ impl Change<'_> {
             (Some(job), None) => (job, false),
             (None, None) => unreachable!("rejected above"),
         };
+        self.record_version(job, before, std::mem::take(&mut submit.note));
+        if let Some(source) = submit.source.take() {
+            self.record_source(job, source);
+        }
         crash_if_poison(&submit.job);
         if changed || submit.facts.is_some() {
             self.declare_data(job, submit.facts.take().unwrap_or_default())?;
@@ -184,6 +185,8 @@ impl Change<'_> {
             generation: 0,
             cursor: None,
             updated: self.now,
+            author: None,
+            source: None,
             stopping: None,
             superseded: Vec::new(),
             pause: None,

@@ -84,7 +84,6 @@ impl Change<'_> {
             self.emit(StateEvent::NodeHealthChanged(node));
         }
         self.state.tables.latest_recovered = Tables::new().latest_recovered;
-        self.state.tables.previous_specs = Tables::new().previous_specs;
         self.enter_phase(RestorePhase::Resumed);
         Reply::Done
     }

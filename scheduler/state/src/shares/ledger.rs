@@ -6,7 +6,7 @@ use berth_types::id::{
     ClassHandle, DatasetHandle, JobHandle, NotificationHandle, RequestId, RunHandle, RunId, SpecHandle,
     TenantHandle,
 };
-use berth_types::model::{AuditEventKind, Job, NotificationState, Run, Volume};
+use berth_types::model::{AuditEventKind, Job, JobVersion, NotificationState, Run, Volume};
 use berth_types::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
 
@@ -123,6 +123,16 @@ impl Index {
         self.count_spec(tables, job.tenant, job.spec, |users| users.active -= 1);
     }
 
+    /// Charges an earlier version of a job.
+    pub(crate) fn charge_version(&mut self, tenant: TenantHandle, version: &JobVersion) {
+        self.charge(tenant, version.memory());
+    }
+
+    /// Reverses [`Index::charge_version`].
+    pub(crate) fn refund_version(&mut self, tenant: TenantHandle, version: &JobVersion) {
+        self.refund(tenant, version.memory());
+    }
+
     /// Charges a run and its spec, to the tenant's memory or, if the run has finished, to its finished runs.
     pub(crate) fn charge_run(&mut self, tables: &Tables, handle: RunHandle) {
         let run = run(tables, handle);
@@ -204,6 +214,9 @@ impl Index {
             tables.tenants.iter().map(|(handle, tenant)| (tenant.name.clone(), *handle)).collect();
         for (handle, _) in tables.jobs.iter().filter(|(_, job)| !job.deleted) {
             self.charge_job(tables, handle);
+        }
+        for ((handle, _), version) in tables.job_versions.iter() {
+            self.charge_version(job(tables, *handle).tenant, version);
         }
         for (handle, _) in tables.runs.iter().filter(|(_, run)| !run.compacting) {
             self.charge_run(tables, handle);

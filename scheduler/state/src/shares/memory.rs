@@ -5,8 +5,8 @@
 use berth_types::command::RecoveredAttempt;
 use berth_types::encoding::stored::footprint;
 use berth_types::model::{
-    AuditRecord, ControlAttempt, ControlSubject, Dataset, DatasetRevision, Interval, Job, Materialization,
-    NodeFacts, Outcome, Secret, Semaphore, TriggerEvent, Upload,
+    AuditRecord, ControlAttempt, ControlSubject, Dataset, DatasetRevision, Interval, Job, JobVersion,
+    Materialization, NodeFacts, Outcome, Secret, Semaphore, SpecRecord, TriggerEvent, Upload,
 };
 use berth_types::time::business::BusinessCalendar;
 
@@ -19,7 +19,13 @@ pub(crate) trait Memory {
 /// Excludes the job's spec, which is charged once for all jobs and runs of a tenant that have it.
 impl Memory for Job {
     fn memory(&self) -> u64 {
-        1024 + footprint(&self.past_schedules)
+        1024 + footprint(&self.past_schedules) + footprint(&self.author) + footprint(&self.source)
+    }
+}
+
+impl Memory for JobVersion {
+    fn memory(&self) -> u64 {
+        SpecRecord::memory_of(&self.spec) + footprint(&self.author)
     }
 }
 

@@ -8,14 +8,13 @@ use berth_types::id::{
     AttemptHandle, ClassHandle, DatasetHandle, JobHandle, JournalId, NodeHandle, NotificationHandle,
     RequestId, ResourceHandle, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle, TenantHandle, TokenHash,
 };
-use berth_types::job_spec::JobSpec;
 use berth_types::job_spec::upload::Bytes;
 use berth_types::model::{
     Attempt, AuditRecord, Batch, ControlAttempt, Dataset, DatasetRevision, DoneTask, EventQueue, Header,
-    Instance, Job, LatestJoin, Materialization, Node, NodeIdentity, Notification, Outcome, Outputs, Pool,
-    Preemption, Progress, PublishedPort, Rebuild, RemovedNode, RequestClass, RequestRecord, Reservation, Run,
-    RunSummary, STOP_AFTER_S, Secret, Semaphore, SkippedEntry, SpecRecord, Stale, Step, Task, Tenant,
-    TenantDay, Timer, Token, TriggerEvent, Upload, Usage, Volume, Window, WorkItem,
+    Instance, Job, JobVersion, LatestJoin, Materialization, Node, NodeIdentity, Notification, Outcome,
+    Outputs, Pool, Preemption, Progress, PublishedPort, Rebuild, RemovedNode, RequestClass, RequestRecord,
+    Reservation, Run, RunSummary, STOP_AFTER_S, Secret, Semaphore, SkippedEntry, SpecRecord, Stale, Step,
+    Task, Tenant, TenantDay, Timer, Token, TriggerEvent, Upload, Usage, Volume, Window, WorkItem,
 };
 use berth_types::time::Timestamp;
 use berth_types::time::business::BusinessCalendar;
@@ -184,9 +183,8 @@ tables! {
     81: latest_recovered: ColdTable<u128, AttemptHandle>,
     /// Volume directories that exist on a node but not in the backup. The node leaves them in place.
     82: unknown_volumes: ColdTable<NodeHandle, Arc<Vec<String>>>,
-    /// Job versions that were replaced after a restore, before the cluster was resumed. They are kept because
-    /// the attempts that nodes report may still refer to them.
-    83: previous_specs: ColdTable<(JobHandle, u64), Arc<JobSpec>>,
+    /// The versions that each job had before its current one, by number.
+    83: job_versions: ColdTable<(JobHandle, u64), JobVersion>,
     /// Log entries that an operator had the members skip, by index.
     89: skipped_entries: ColdTable<u64, SkippedEntry>,
     110: pools: ColdTable<String, Pool>,

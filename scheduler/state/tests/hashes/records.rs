@@ -260,6 +260,8 @@ pub(crate) fn a_job() -> Job {
         generation: 4,
         cursor: Some(a_cursor()),
         updated: Timestamp(5),
+        author: None,
+        source: None,
         stopping: Some(Arc::new(Stopping { by: "ann".into(), from: RunHandle(6), until: RunHandle(7) })),
         superseded: Vec::new(),
         pause: Some(Arc::new(Pause {

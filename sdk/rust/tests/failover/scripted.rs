@@ -170,6 +170,24 @@ impl Jobs for Script {
         unimplemented!()
     }
 
+    async fn list_versions(
+        &self,
+        _: Request<ListJobVersionsRequest>,
+    ) -> Result<Response<ListJobVersionsReply>, Status> {
+        unimplemented!()
+    }
+
+    async fn get_version(
+        &self,
+        _: Request<GetJobVersionRequest>,
+    ) -> Result<Response<GetJobVersionReply>, Status> {
+        unimplemented!()
+    }
+
+    async fn rollback(&self, _: Request<RollbackJobRequest>) -> Result<Response<SubmitReply>, Status> {
+        unimplemented!()
+    }
+
     async fn get(&self, _: Request<GetJobRequest>) -> Result<Response<GetJobReply>, Status> {
         unimplemented!()
     }

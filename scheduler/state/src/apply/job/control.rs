@@ -135,6 +135,7 @@ impl Change<'_> {
 
     /// Frees what a deleted job no longer needs. Its record can stay for months, and counts toward no share.
     fn shrink_deleted_job(&mut self, handle: JobHandle) {
+        self.delete_versions(handle);
         self.delete_outcomes(handle);
         // Only a poller is deleted while it has runs, and its spec is small.
         if self.state.index.active_runs_of(handle).next().is_some() {

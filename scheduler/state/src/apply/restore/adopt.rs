@@ -177,9 +177,9 @@ impl Change<'_> {
             timezone: Timezone::Inherited(timezone),
             ..RunRequest::new(cause, logical_date)
         };
-        let run = match self.state.tables.previous_specs.get(&(job, version)).cloned() {
+        let run = match self.state.tables.job_versions.get(&(job, version)).cloned() {
             Some(earlier) => {
-                let spec = self.state.intern_spec(&earlier);
+                let spec = self.state.intern_spec(&earlier.spec);
                 let run = self.create_run(id, job, spec, version, request);
                 self.state.release_spec(spec);
                 run?

@@ -1,0 +1,162 @@
+//! Retains the versions that a job had before its current one (ADR 114).
+
+use std::sync::Arc;
+
+use berth_types::id::JobHandle;
+use berth_types::job_spec::JobSpec;
+use berth_types::model::{Author, Job, JobSource, JobVersion};
+
+use crate::State;
+use crate::apply::Change;
+use crate::shares::{Memory, SharedResource};
+
+/// Maximum number of earlier versions retained per job.
+const EARLIER_VERSIONS_MAX: usize = 10;
+
+impl State {
+    /// Returns a job's retained versions with their numbers, oldest first. The last is the current one.
+    pub fn versions_of(&self, job: JobHandle) -> impl Iterator<Item = (u64, JobVersion)> {
+        let earlier = self.earlier_versions(job).map(|(number, version)| (number, version.clone()));
+        earlier.chain([self.current_version(job)])
+    }
+
+    /// Returns the spec of a retained version, including the tenant and job name.
+    pub fn spec_of_version(&self, handle: JobHandle, number: u64) -> Option<JobSpec> {
+        let (_, version) = self.versions_of(handle).find(|(retained, _)| *retained == number)?;
+        let job = self.job(handle);
+        let (tenant, name) = (self.tenant(job.tenant).name.clone(), job.name.clone());
+        Some(JobSpec { tenant, name, ..JobSpec::clone(&version.spec) })
+    }
+
+    pub(super) fn current_version(&self, job: JobHandle) -> (u64, JobVersion) {
+        let job = self.job(job);
+        let spec = Arc::clone(self.spec(job.spec));
+        (job.version, JobVersion { spec, applied: job.updated, author: job.author.clone() })
+    }
+
+    fn earlier_versions(&self, job: JobHandle) -> impl Iterator<Item = (u64, &JobVersion)> {
+        let versions = self.tables.job_versions.range((job, 0)..=(job, u64::MAX));
+        versions.map(|((_, number), version)| (*number, version))
+    }
+}
+
+impl Change<'_> {
+    /// If a submission created a version, records its author and retains `before`, the version that it replaced.
+    pub(super) fn record_version(&mut self, job: JobHandle, before: Option<(u64, JobVersion)>, note: String) {
+        if before.as_ref().is_some_and(|(number, _)| *number == self.state.job(job).version) {
+            return;
+        }
+        let author = Arc::new(Author { user: self.actor.clone(), note });
+        self.resize_job(job, |job| job.author = Some(author));
+        if let Some((number, version)) = before {
+            let tenant = self.state.job(job).tenant;
+            self.state.index.charge_version(tenant, &version);
+            self.state.tables.job_versions.insert((job, number), version);
+            self.trim_versions(job);
+        }
+    }
+
+    pub(super) fn record_source(&mut self, job: JobHandle, source: Arc<JobSource>) {
+        if self.state.job(job).source.as_ref() != Some(&source) {
+            self.resize_job(job, |job| job.source = Some(source));
+        }
+    }
+
+    /// Deletes the history of a job that has been refunded.
+    pub(super) fn delete_versions(&mut self, job: JobHandle) {
+        let numbers: Vec<u64> = self.state.earlier_versions(job).map(|(number, _)| number).collect();
+        numbers.into_iter().for_each(|number| self.delete_version(job, number));
+        self.state.tables.jobs.update(job, |job| (job.source, job.author) = (None, None));
+    }
+
+    /// Deletes a job's oldest versions while it has too many, or while less than a quarter of its tenant's share
+    /// is free.
+    fn trim_versions(&mut self, job: JobHandle) {
+        // Until a restored cluster resumes, nodes may report attempts of any version.
+        if self.state.is_frozen() {
+            return;
+        }
+        let Job { tenant, spec, .. } = *self.state.job(job);
+        let mut count = self.state.earlier_versions(job).count();
+        // A rollback does not evict its target, which a retry of the request has to find.
+        let evictable =
+            self.state.earlier_versions(job).filter(|(_, old)| old.spec != *self.state.spec(spec));
+        let evictable: Vec<u64> = evictable.map(|(number, _)| number).collect();
+        for number in evictable {
+            let share = self.state.share(tenant, SharedResource::Memory);
+            if count <= EARLIER_VERSIONS_MAX && share.room >= share.limit() / 4 {
+                break;
+            }
+            self.delete_version(job, number);
+            count -= 1;
+        }
+    }
+
+    fn delete_version(&mut self, job: JobHandle, number: u64) {
+        if let Some(version) = self.state.tables.job_versions.remove(&(job, number)) {
+            let tenant = self.state.job(job).tenant;
+            self.state.index.refund_version(tenant, &version);
+            self.spend_saturating(1);
+        }
+    }
+
+    /// Makes a change that affects the size of a job's record, but not its spec.
+    fn resize_job(&mut self, job: JobHandle, change: impl FnOnce(&mut Job)) {
+        let (tenant, before) = (self.state.job(job).tenant, self.state.job(job).memory());
+        self.state.tables.jobs.update(job, change);
+        let after = self.state.job(job).memory();
+        self.state.index.refund(tenant, before);
+        self.state.index.charge(tenant, after);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_types::command::Command;
+    use berth_types::command::reply::Reply;
+    use berth_types::fixtures::{test_job, test_task};
+
+    use super::*;
+    use crate::testing::{Cluster, submit};
+
+    /// Registers one variant of a job whose spec has `tasks` tasks. Returns the retained version numbers.
+    fn register(cluster: &mut Cluster, variant: u8, tasks: usize) -> Vec<u64> {
+        let tasks = (0..tasks).map(|index| test_task(&format!("t{index}"), &[])).collect();
+        let spec = JobSpec { priority: variant, ..test_job("j", tasks) };
+        match cluster.execute(submit(spec.clone(), None)) {
+            Reply::Submitted { job, version, .. } => {
+                assert_eq!(cluster.state.spec_of_version(job, version), Some(spec));
+                cluster.state.versions_of(job).map(|(number, _)| number).collect()
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn history_is_bounded_and_refunded() {
+        let mut cluster = Cluster::new();
+        let unused = cluster.state.state_memory_used();
+        assert_eq!(register(&mut cluster, 1, 1), [1]);
+        assert_eq!(register(&mut cluster, 1, 1), [1]);
+        let one_version = cluster.state.state_memory_used();
+        for variant in 2..15 {
+            register(&mut cluster, variant, 1);
+        }
+        assert_eq!(register(&mut cluster, 15, 1), Vec::from_iter(5..=15));
+        assert!(cluster.state.state_memory_used() > one_version);
+        // A rollback to the oldest version evicts the second oldest.
+        assert_eq!(register(&mut cluster, 5, 1)[..2], [5, 7]);
+
+        cluster.execute(Command::DeleteJob { tenant: "default".into(), job: "j".into() });
+        assert_eq!(cluster.state.state_memory_used(), unused);
+        assert_eq!(register(&mut cluster, 1, 1), [1]);
+    }
+
+    #[test]
+    fn history_leaves_room_for_the_next_version() {
+        let mut cluster = Cluster::new();
+        cluster.execute(Command::SetStateMemory { bytes: 1 << 20 });
+        let retained: Vec<usize> = (1..30).map(|variant| register(&mut cluster, variant, 50).len()).collect();
+        assert!(retained[1..].iter().all(|count| (2..=EARLIER_VERSIONS_MAX).contains(count)), "{retained:?}");
+    }
+}
