@@ -241,6 +241,9 @@ fn program(fields: &TaskFields) -> Option<ProgramSpec> {
         let image = exec.image.value().map(|name| name.0.clone());
         return Some(ProgramSpec::Exec { command: command(exec.command.value()?), image });
     }
+    if let Some(python) = fields.python.value() {
+        return Some(python.build());
+    }
     if let Some(docker) = fields.docker.value() {
         let image = docker.image.value()?.0.clone();
         return Some(ProgramSpec::Docker {

@@ -16,18 +16,21 @@ use crate::shape::Shape;
 use crate::syntax::tree::{Entry, Node, Value};
 
 /// The maps whose keys a task inherits one by one.
-const MERGED: [&str; 4] = ["env", "resources", "docker", "files"];
+const MERGED: [&str; 5] = ["env", "resources", "python", "docker", "files"];
 
 /// Returns the executors whose tasks inherit a field.
 fn executors(field: &str) -> &'static [&'static str] {
     match field {
         "docker" => &["docker"],
-        "files" | "security" | "stop_signal" | "stop_scope" => &["exec", "docker"],
+        "python" => &["python"],
+        "files" | "security" | "stop_signal" | "stop_scope" => &["exec", "python", "docker"],
         // The other executors only poll, and request very little.
-        "resources" | "connections" => &["exec", "docker", "transfer", "fake"],
+        "resources" | "connections" => &["exec", "python", "docker", "transfer", "fake"],
         // A wait has a timeout of its own, is retried for as long as that lasts, and must not block other tasks.
-        "retry" | "timeout" | "semaphores" => &["exec", "docker", "transfer", "remote", "sql", "fake"],
-        _ => &["exec", "docker", "transfer", "remote", "sql", "wait", "fake"],
+        "retry" | "timeout" | "semaphores" => {
+            &["exec", "python", "docker", "transfer", "remote", "sql", "fake"]
+        }
+        _ => &["exec", "python", "docker", "transfer", "remote", "sql", "wait", "fake"],
     }
 }
 

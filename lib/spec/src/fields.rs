@@ -6,6 +6,7 @@ mod control;
 mod data;
 mod defaults;
 mod program;
+mod python;
 mod task;
 
 use crate::reader::Spanned;
@@ -29,6 +30,7 @@ pub(crate) use control::{ApprovalFields, ChildJobFields};
 pub(crate) use data::{EventsFields, InputFields, OutputFields, WindowFields};
 pub(crate) use defaults::DefaultsFields;
 pub(crate) use program::{DockerFields, ExecFields, FakeFields, FileFields, RightsFields, VolumeFields};
+pub(crate) use python::{IndexFields, PythonFields};
 pub(crate) use task::{
     BackoffFields, ResourceFields, RetryFields, SecretFields, SpreadFields, StopAfterFields, TaskFields,
 };

@@ -106,7 +106,11 @@ fn scripts(task: &TaskSpec) -> Vec<Script<'_>> {
                 add(&condition.subject, Language::Shell, "wait");
             }
         }
-        ProgramSpec::Remote(_) | ProgramSpec::Sql(_) | ProgramSpec::Fake(_) | ProgramSpec::Control(_) => {}
+        ProgramSpec::Python { .. }
+        | ProgramSpec::Remote(_)
+        | ProgramSpec::Sql(_)
+        | ProgramSpec::Fake(_)
+        | ProgramSpec::Control(_) => {}
     }
     for file in &task.files {
         if let FileContent::Text(text) = &file.content

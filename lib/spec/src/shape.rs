@@ -11,6 +11,7 @@ pub(crate) mod flow;
 pub(crate) mod job;
 pub(crate) mod number;
 pub(crate) mod program;
+pub(crate) mod python;
 pub(crate) mod schedule;
 pub(crate) mod secret;
 pub(crate) mod standalone;

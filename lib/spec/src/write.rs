@@ -11,8 +11,8 @@ use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     Approval, CatchUp, ChildJob, Container, Control, ControlFlow, Count, Deadline, Events, FailureKind,
     FakeProgram, FileContent, JobKind, JobSpec, Metadata, Notify, OnDisconnect, Param, Permits, Port,
-    Predicate, ProgramSpec, Retry, SecurityOptions, StopScope, StopSignal, TaskFile, TaskRole, TaskSpec,
-    Trigger, UpstreamJobs, UpstreamResult, VolumeMount,
+    Predicate, ProgramSpec, Python, Retry, SecurityOptions, StopScope, StopSignal, TaskFile, TaskRole,
+    TaskSpec, Trigger, UpstreamJobs, UpstreamResult, VolumeMount,
 };
 use berth_types::resources::{CPU, MEMORY};
 use berth_types::time::Millis;
@@ -299,6 +299,26 @@ fn container(container: &Container) -> Vec<String> {
     .collect()
 }
 
+fn python_program(python: &Python, args: &[Template]) -> String {
+    let Python { entry, requirements, dependencies, index } = python;
+    let field = |name: &str, value: &str| format!("{name}: {}", double_quote(value));
+    let index = index.as_ref().map(|index| {
+        let username = index.username.as_ref().map(|name| field("username", name));
+        let password =
+            index.password_secret.as_ref().map(|name| format!("password: {{ {} }}", field("secret", name)));
+        map([field("url", &index.url)].into_iter().chain(username).chain(password))
+    });
+    let (name, value) = entry.field();
+    let fields = [
+        Some(field(name, value)),
+        (!args.is_empty()).then(|| format!("args: {}", list(args.iter().map(template)))),
+        string_list("requirements", requirements),
+        dependencies.as_ref().map(|path| field("dependencies", path)),
+        index.map(|index| format!("index: {index}")),
+    ];
+    map(fields.into_iter().flatten())
+}
+
 fn program(task: &TaskSpec) -> (&'static str, String) {
     match &task.program {
         ProgramSpec::Exec { command, image } => {
@@ -319,6 +339,7 @@ fn program(task: &TaskSpec) -> (&'static str, String) {
             let fields = format!("runs_for: {runs_for}, fail_first: {fail_first}, exit_code: {exit_code}");
             ("fake", format!("{{ {fields}, output: {output} }}"))
         }
+        ProgramSpec::Python { python, args } => ("python", python_program(python, args)),
         ProgramSpec::Transfer(transfer) => ("transfer", transfer::transfer(transfer)),
         ProgramSpec::Remote(remote) => ("remote", transfer::remote(remote)),
         ProgramSpec::Sql(sql) => ("sql", transfer::sql(sql)),

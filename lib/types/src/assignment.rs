@@ -5,7 +5,7 @@
 
 use crate::encoding::canonical::canonical;
 use crate::id::AttemptHandle;
-use crate::job_spec::{Container, ExecutorKind, RuntimeOptions, SecurityOptions};
+use crate::job_spec::{Container, ExecutorKind, Python, RuntimeOptions, SecurityOptions};
 use crate::model::{RunOrigin, Writes};
 use crate::reason::EndReason;
 use crate::time::Millis;
@@ -92,7 +92,9 @@ impl Launch {
     pub fn disconnect_grace(&self) -> Millis {
         match self.program {
             Program::Transfer => Millis(0),
-            Program::Exec { .. } | Program::Docker { .. } | Program::Fake { .. } => self.runtime.stop_grace,
+            Program::Exec { .. } | Program::Docker { .. } | Program::Python { .. } | Program::Fake { .. } => {
+                self.runtime.stop_grace
+            }
         }
     }
 }
@@ -180,6 +182,8 @@ pub enum Program {
     Fake { runs_for: Millis, exit_code: i32, output: String },
     /// A transfer between stores, described by the files in [`TRANSFER_DIR`].
     Transfer,
+    /// A Python program. The node chooses the interpreter and provides the dependencies.
+    Python { python: Python, args: Vec<String> },
 }
 
 canonical!(enum Program {
@@ -187,6 +191,7 @@ canonical!(enum Program {
     2: Docker { 1: image, 2: command },
     3: Fake { 1: runs_for, 2: exit_code, 3: output },
     4: Transfer,
+    190: Python { 1: python, 2: args },
 });
 
 /// Resource limits enforced on an attempt.
@@ -211,7 +216,7 @@ impl Program {
     /// Returns the executor that runs this program.
     pub fn kind(&self) -> ExecutorKind {
         match self {
-            Program::Exec { .. } | Program::Transfer => ExecutorKind::Exec,
+            Program::Exec { .. } | Program::Python { .. } | Program::Transfer => ExecutorKind::Exec,
             Program::Docker { .. } => ExecutorKind::Docker,
             Program::Fake { .. } => ExecutorKind::Fake,
         }

@@ -12,6 +12,7 @@ mod metadata;
 mod notify;
 mod params;
 mod placement;
+mod python;
 mod remote;
 mod retry;
 pub mod rules;
@@ -44,6 +45,7 @@ pub use placement::{
     CONSTRAINT_BYTES_MAX, CONSTRAINTS_MAX, Constraint, ConstraintOp, GANG_MAX, GANG_TIMEOUT, Permits,
     PlacementOptions, SEMAPHORES_MAX, SHARES_MAX, Spread,
 };
+pub use python::{PackageIndex, Python, PythonEntry};
 pub use remote::Remote;
 pub use retry::{CAUSES_MAX, FailureKind, Retry};
 pub use runtime::{
@@ -288,6 +290,8 @@ pub enum ProgramSpec {
     Sql(Sql),
     /// An approval or a child job.
     Control(Control),
+    /// A Python program, run like an `exec` command.
+    Python { python: Python, args: Vec<Template> },
 }
 
 canonical!(enum ProgramSpec {
@@ -299,6 +303,7 @@ canonical!(enum ProgramSpec {
     6: Remote(remote),
     7: Sql(sql),
     140: Control(control),
+    190: Python { 1: python, 2: args },
 });
 
 /// Simulated work: attempts 1 to `fail_first` exit with 1, later ones with `exit_code`.
@@ -357,6 +362,11 @@ impl JobSpec {
         self.semaphores.iter().chain(self.tasks.iter().flat_map(|task| &task.placement.semaphores))
     }
 
+    /// Returns true if a `python` task refers to files next to the spec.
+    pub fn needs_upload(&self) -> bool {
+        self.tasks.iter().filter_map(TaskSpec::python).any(Python::needs_upload)
+    }
+
     /// Returns the task with this name, and its position in [`JobSpec::tasks`].
     pub fn task(&self, name: &str) -> Option<(u16, &TaskSpec)> {
         (0u16..).zip(&self.tasks).find(|(_, task)| task.name == name)
@@ -374,6 +384,7 @@ impl ProgramSpec {
             ProgramSpec::Exec { .. }
             | ProgramSpec::Docker { .. }
             | ProgramSpec::Fake(_)
+            | ProgramSpec::Python { .. }
             | ProgramSpec::Control(_) => Retry::default(),
         }
     }
@@ -383,6 +394,11 @@ impl TaskSpec {
     /// Returns the task's workload if it is a control task.
     pub fn control(&self) -> Option<&Control> {
         if let ProgramSpec::Control(control) = &self.program { Some(control) } else { None }
+    }
+
+    /// Returns the task's workload if it is a Python program.
+    pub fn python(&self) -> Option<&Python> {
+        if let ProgramSpec::Python { python, .. } = &self.program { Some(python) } else { None }
     }
 
     /// Returns the task's workload if it is an approval.
@@ -399,7 +415,7 @@ impl TaskSpec {
     pub fn executor(&self) -> Option<ExecutorKind> {
         Some(match &self.program {
             ProgramSpec::Control(_) => return None,
-            ProgramSpec::Exec { .. } => ExecutorKind::Exec,
+            ProgramSpec::Exec { .. } | ProgramSpec::Python { .. } => ExecutorKind::Exec,
             ProgramSpec::Docker { .. } => ExecutorKind::Docker,
             ProgramSpec::Fake(_) => ExecutorKind::Fake,
             ProgramSpec::Transfer(_)
@@ -413,6 +429,7 @@ impl TaskSpec {
     pub fn templates(&self) -> impl Iterator<Item = &Template> {
         let in_program: Vec<&Template> = match &self.program {
             ProgramSpec::Exec { command, .. } => command.iter().collect(),
+            ProgramSpec::Python { args, .. } => args.iter().collect(),
             ProgramSpec::Docker { image, command } => std::iter::once(image).chain(command).collect(),
             ProgramSpec::Fake(_) => Vec::new(),
             ProgramSpec::Transfer(Transfer { from, to, options }) => {
@@ -440,6 +457,7 @@ impl TaskSpec {
             | ProgramSpec::Docker { .. }
             | ProgramSpec::Fake(_)
             | ProgramSpec::Control(_)
+            | ProgramSpec::Python { .. }
             | ProgramSpec::Remote(_) => Vec::new(),
         };
         let mask_key = match &self.program {
@@ -447,7 +465,8 @@ impl TaskSpec {
             _ => None,
         };
         let connections = connections.into_iter().map(|name| format!("{CONNECTION_PREFIX}{name}"));
-        named.chain(connections).chain(mask_key).chain(self.container.pull_secret.clone())
+        let index_secret = self.python().and_then(Python::index_secret).cloned();
+        named.chain(connections).chain(mask_key).chain(index_secret).chain(self.container.pull_secret.clone())
     }
 
     /// Returns an error message if the task uses a secret where it could leak.
@@ -455,6 +474,7 @@ impl TaskSpec {
         let has_secret = Template::has_secret;
         let program = match &self.program {
             ProgramSpec::Exec { command, .. } => command.iter().any(has_secret),
+            ProgramSpec::Python { args, .. } => args.iter().any(has_secret),
             ProgramSpec::Docker { image, command } => has_secret(image) || command.iter().any(has_secret),
             // Secrets are safe in the requests of a remote job, because those are stored in files that only
             // `berth-transfer` reads.

@@ -10,9 +10,9 @@ use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     AllowFailure, CatchUp, Condition, ConditionKind, Constraint, Container, ControlFlow, Count, Deadline,
     Dst, ExecutorKind, FailureKind, FakeProgram, FileContent, JobKind, JobSpec, Metadata, Missed, Network,
-    NotificationTrigger, Notify, OnDisconnect, Overlap, Param, ParamKind, Pattern, Port, Predicate,
-    ProgramSpec, Recurrence, Remote, Retry, RuntimeOptions, Schedule, SecurityOptions, Sql, TaskFile,
-    TaskSpec, Transfer, Trigger, VolumeMount, Wait,
+    NotificationTrigger, Notify, OnDisconnect, Overlap, PackageIndex, Param, ParamKind, Pattern, Port,
+    Predicate, ProgramSpec, Python, PythonEntry, Recurrence, Remote, Retry, RuntimeOptions, Schedule,
+    SecurityOptions, Sql, TaskFile, TaskSpec, Transfer, Trigger, VolumeMount, Wait,
 };
 use berth_types::model::{ExecutorStatus, Isolation, NodeFacts, Progress, PublishedPort};
 use berth_types::reason::{EndReason, FailureSource, SkipReason};
@@ -57,6 +57,20 @@ fn program() -> impl Strategy<Value = ProgramSpec> {
         vec(template(), 1..4).prop_map(|command| ProgramSpec::Exec {
             image: (command.len() == 2).then(|| "python".into()),
             command
+        }),
+        ("[a-z]{1,9}", vec(template(), 0..3), any::<bool>()).prop_map(|(name, args, is_set)| {
+            let entry =
+                [PythonEntry::Script, PythonEntry::Module, PythonEntry::Code][args.len()](name.clone());
+            let index = is_set.then(|| PackageIndex {
+                url: "https://example.com".to_owned(),
+                username: Some(name.clone()),
+                password_secret: Some("token".to_owned()),
+            });
+            let dependencies = is_set.then(|| "pyproject.toml".to_owned());
+            ProgramSpec::Python {
+                python: Python { entry, requirements: vec![name], dependencies, index },
+                args,
+            }
         }),
         ("[a-z]{1,9}", vec(template(), 0..4)).prop_map(|(image, command)| ProgramSpec::Docker {
             image: Template::parse(&image).expect("no variables"),

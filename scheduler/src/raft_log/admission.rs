@@ -75,7 +75,7 @@ fn missing_secret(state: &State, owner: &str, spec: &JobSpec) -> Option<FieldVio
     let (kind, name, field) = match name.strip_prefix(CONNECTION_PREFIX) {
         Some(connection) => match spec.tasks.get(index).map(|task| &task.program) {
             Some(ProgramSpec::Sql(_)) => ("connection", connection, "sql"),
-            Some(ProgramSpec::Exec { .. } | ProgramSpec::Docker { .. }) => {
+            Some(ProgramSpec::Exec { .. } | ProgramSpec::Python { .. } | ProgramSpec::Docker { .. }) => {
                 ("connection", connection, "connections")
             }
             _ => ("connection", connection, "transfer"),

@@ -101,6 +101,11 @@ impl TaskFields {
         for argument in exec.into_iter().chain(in_docker).flat_map(|Command(arguments)| arguments) {
             found.push((&argument.value.0, argument.span, argument.path.as_str()));
         }
+        for argument in
+            self.python.value().and_then(|python| python.fields.args.value()).into_iter().flatten()
+        {
+            found.push((&argument.value.0, argument.span, argument.path.as_str()));
+        }
         if let Some(image) = docker.and_then(|docker| docker.image.valid()) {
             found.push((&image.value.0, image.span, image.path.as_str()));
         }

@@ -169,6 +169,7 @@ fn check_executor(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
     let fields = &task.value;
     let mut given: Vec<_> = [
         present(&fields.exec, "exec"),
+        present(&fields.python, "python"),
         present(&fields.docker, "docker"),
         present(&fields.transfer, "transfer"),
         present(&fields.wait, "wait"),
@@ -181,7 +182,8 @@ fn check_executor(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
     .into_iter()
     .flatten()
     .collect();
-    let names = list(["exec", "docker", "transfer", "wait", "remote", "sql", "approval", "job", "fake"]);
+    let names =
+        list(["exec", "python", "docker", "transfer", "wait", "remote", "sql", "approval", "job", "fake"]);
     if given.is_empty() && !fields.incomplete {
         let span = fields.name.valid().map_or(task.span, |name| name.span);
         let message = format!("{} has no executor", describe_task(fields));
@@ -207,7 +209,7 @@ fn check_executor(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
 
 /// Returns the task's executor kind, if it has one.
 fn kind(task: &TaskFields) -> Option<ExecutorKind> {
-    let exec = task.exec.value().map(|_| ExecutorKind::Exec);
+    let exec = (task.exec.value().is_some() || task.python.value().is_some()).then_some(ExecutorKind::Exec);
     let docker = || task.docker.value().map(|_| ExecutorKind::Docker);
     let transfer = || {
         let is_any = task.transfer.value().is_some()

@@ -1,7 +1,7 @@
 //! Field definitions for a job's `defaults`. `crate::defaults` copies them into the tasks.
 
 use super::task::Grace;
-use super::{DockerFields, ResourceFields, RetryFields, RightsFields, Timeout};
+use super::{DockerFields, PythonFields, ResourceFields, RetryFields, RightsFields, Timeout};
 use crate::reader::object::object;
 use crate::shape::OnDisconnectShape;
 use crate::shape::collection::OneOrMore;
@@ -29,6 +29,9 @@ object! {
         optional semaphores: Semaphores, aka "pool";
         /// Container settings, such as `image`, for `docker` tasks. Merged.
         optional docker: DockerFields, aka "image", aka "container";
+        /// Settings such as `requirements` and `index`, for `python` tasks. Merged. These tasks also inherit the
+        /// defaults for `exec` tasks.
+        optional python: PythonFields;
         /// Files to create, for `exec` and `docker` tasks. Merged.
         optional files: FileMap;
         /// Additional privileges, for `exec` and `docker` tasks.

@@ -15,6 +15,7 @@ use crate::shape::duration::DisconnectTimeout;
 use crate::shape::flow::{AllowFailureShape, Members, PredicateText};
 use crate::shape::number::Factor;
 use crate::shape::program::{Env, FileMap, VolumeList};
+use crate::shape::python::PythonShape;
 use crate::shape::task::{Attribute, Causes, ConstraintText, CountShape, Shares};
 use crate::shape::text::{
     DistinctWord, Flag, FreeText, Name, NetworkWord, StopScopeWord, StopSignalWord, TriggerWord,
@@ -70,6 +71,8 @@ object! {
         optional semaphores: Semaphores, aka "pool", aka "pool_slots", aka "synchronization", aka "mutex", aka "lock";
         /// Runs a command on the node, in a sandbox.
         executor exec: ExecFields, aka "command", aka "cmd", aka "run", aka "script", aka "shell", aka "process";
+        /// Runs a Python program with its dependencies, in a sandbox. It supports every setting of an `exec` task.
+        executor python: PythonShape, aka "py", aka "python_callable";
         /// Runs a Docker container.
         executor docker: DockerFields, aka "container", aka "image", aka "podman";
         /// Copies files between stores and nodes. An interrupted transfer resumes where it stopped.

@@ -2,8 +2,8 @@
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    Approval, ApprovalTimeout, ChildJob, Condition, ConditionKind, Container, Control, FakeProgram, Port,
-    ProgramSpec, Remote, Sql, TaskSpec, Transfer, Wait,
+    Approval, ApprovalTimeout, ChildJob, Condition, ConditionKind, Container, Control, FakeProgram,
+    PackageIndex, Port, ProgramSpec, Python, PythonEntry, Remote, Sql, TaskSpec, Transfer, Wait,
 };
 use berth_types::model::Role;
 use berth_types::time::Millis;
@@ -12,6 +12,7 @@ use super::parse_template;
 use crate::convert::field::{convert_each, narrow, parse_keyword};
 use crate::convert::{Error, ErrorKind};
 use crate::v1;
+use crate::v1::python_program::Entry;
 
 pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec, Error> {
     let templates = |texts: Vec<String>, field| convert_each(texts, field, |text| parse_template(&text, ""));
@@ -22,6 +23,24 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
         v1::task_spec::Program::Docker(docker) => ProgramSpec::Docker {
             image: parse_template(&docker.image, "docker.image")?,
             command: templates(docker.command, "docker.command")?,
+        },
+        v1::task_spec::Program::Python(python) => ProgramSpec::Python {
+            python: Python {
+                entry: match python.entry {
+                    Some(Entry::Script(path)) => PythonEntry::Script(path),
+                    Some(Entry::Module(name)) => PythonEntry::Module(name),
+                    Some(Entry::Code(text)) => PythonEntry::Code(text),
+                    None => return Err(Error::at("python.entry", ErrorKind::Missing)),
+                },
+                requirements: python.requirements,
+                dependencies: python.dependencies,
+                index: python.index.map(|index| PackageIndex {
+                    url: index.url,
+                    username: index.username,
+                    password_secret: index.password_secret,
+                }),
+            },
+            args: templates(python.args, "python.args")?,
         },
         v1::task_spec::Program::Fake(fake) => ProgramSpec::Fake(FakeProgram {
             runs_for: Millis(fake.runs_for_ms),
@@ -136,6 +155,21 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
             writable: *writable,
             ports: ports.iter().map(port_to_proto).collect(),
             pull_secret: pull_secret.clone(),
+        }),
+        ProgramSpec::Python { python, args } => v1::task_spec::Program::Python(v1::PythonProgram {
+            entry: Some(match python.entry.clone() {
+                PythonEntry::Script(path) => Entry::Script(path),
+                PythonEntry::Module(name) => Entry::Module(name),
+                PythonEntry::Code(text) => Entry::Code(text),
+            }),
+            args: to_strings(args),
+            requirements: python.requirements.clone(),
+            dependencies: python.dependencies.clone(),
+            index: python.index.clone().map(|index| v1::PackageIndex {
+                url: index.url,
+                username: index.username,
+                password_secret: index.password_secret,
+            }),
         }),
         ProgramSpec::Fake(fake) => v1::task_spec::Program::Fake(v1::FakeProgram {
             runs_for_ms: fake.runs_for.0,

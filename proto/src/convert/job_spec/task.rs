@@ -25,6 +25,7 @@ pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
         | v1::task_spec::Program::Transfer(_)
         | v1::task_spec::Program::Wait(_)
         | v1::task_spec::Program::Sql(_)
+        | v1::task_spec::Program::Python(_)
         | v1::task_spec::Program::Approval(_)
         | v1::task_spec::Program::Job(_)
         | v1::task_spec::Program::Remote(_) => Container::default(),

@@ -236,6 +236,7 @@ impl<'a> LaunchContext<'a> {
             ProgramSpec::Sql(sql) => files.extend(self.sql_files(sql)?),
             ProgramSpec::Exec { .. }
             | ProgramSpec::Docker { .. }
+            | ProgramSpec::Python { .. }
             | ProgramSpec::Fake(_)
             | ProgramSpec::Control(_) => {}
         }
@@ -268,6 +269,11 @@ impl<'a> LaunchContext<'a> {
             }
             ProgramSpec::Docker { image, command } => {
                 Ok(Program::Docker { image: self.render(image)?, command: self.render_all(command)? })
+            }
+            ProgramSpec::Python { python, args } => {
+                let requirements: usize = python.requirements.iter().map(String::len).sum();
+                self.budget.add_bytes(python.entry.field().1.len() + requirements)?;
+                Ok(Program::Python { python: python.clone(), args: self.render_all(args)? })
             }
             ProgramSpec::Fake(fake) => Ok(Program::Fake {
                 runs_for: fake.runs_for,

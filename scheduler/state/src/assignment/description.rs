@@ -2,8 +2,8 @@
 
 use berth_types::assignment::Program;
 use berth_types::id::{AttemptHandle, ClassHandle, StepHandle};
-use berth_types::job_spec::ProgramSpec;
 use berth_types::job_spec::template::{Piece, Template};
+use berth_types::job_spec::{ProgramSpec, PythonEntry};
 use berth_types::model::{Attempt, AttemptState, Task, TaskState};
 use berth_types::reason::EndReason;
 
@@ -65,6 +65,14 @@ impl LaunchContext<'_> {
         let (command, image) = match self.program()? {
             Program::Exec { command, image } => (command, image),
             Program::Docker { command, image } => (command, Some(image)),
+            Program::Python { python, args } => {
+                let entry = match python.entry {
+                    PythonEntry::Script(path) => vec![path],
+                    PythonEntry::Module(name) => vec!["-m".to_owned(), name],
+                    PythonEntry::Code(text) => vec!["-c".to_owned(), text],
+                };
+                ([vec!["python3".to_owned()], entry, args].concat(), None)
+            }
             Program::Fake { .. } | Program::Transfer => (Vec::new(), None),
         };
         let mut settings = self.builtin_settings()?;
@@ -109,6 +117,13 @@ impl LaunchContext<'_> {
                 std::iter::once(Ok(("connection".to_owned(), sql.connection.clone())))
                     .chain(statements)
                     .collect()
+            }
+            ProgramSpec::Python { python, .. } => {
+                let file = python.dependencies.iter().map(|path| ("dependencies", path));
+                let requirements = python.requirements.iter().map(|text| ("requirement", text));
+                let index = python.index.iter().map(|index| ("index", &index.url));
+                let settings = file.chain(requirements).chain(index);
+                Ok(settings.map(|(name, value)| (name.to_owned(), value.clone())).collect())
             }
             ProgramSpec::Exec { .. }
             | ProgramSpec::Docker { .. }

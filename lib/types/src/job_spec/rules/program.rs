@@ -53,6 +53,7 @@ pub(super) fn check(program: &ProgramSpec, container: &Container) -> Checked {
         ProgramSpec::Wait(wait) => check_wait(wait),
         ProgramSpec::Remote(remote) => check_remote(remote),
         ProgramSpec::Sql(sql) => no_error("sql", sql.validation_error()),
+        ProgramSpec::Python { python, args: _ } => no_error("python", python.validation_error()),
         // See `control`.
         ProgramSpec::Control(_) => Ok(()),
     }

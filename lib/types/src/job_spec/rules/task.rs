@@ -80,6 +80,7 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     }
     check_volumes(volumes)?;
     check_files(files)?;
+    no_error("files", task.python().and_then(|python| python.files_error(files)))?;
     no_error("files", task.executor().and_then(|kind| TaskFile::list_error(files, kind)))?;
     in_range("security.user", security.user, limits::USER)?;
     no_error("security", task.executor().and_then(|kind| security.validation_error_for(kind)))?;
@@ -126,6 +127,7 @@ fn check_splats(task: &TaskSpec) -> Checked {
     let arguments = match &task.program {
         ProgramSpec::Exec { command, .. } => command.get(1..).unwrap_or_default(),
         ProgramSpec::Docker { command, .. } => command,
+        ProgramSpec::Python { args, .. } => args,
         _ => &[],
     };
     ensure(

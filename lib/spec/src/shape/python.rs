@@ -1,0 +1,75 @@
+//! The value of a `python` task.
+
+use berth_types::job_spec::{PackageIndex, ProgramSpec, Python, PythonEntry};
+use serde_json::Value;
+
+use crate::fields::{IndexFields, PythonFields};
+use crate::reader::{Reader, Slot};
+use crate::shape::Shape;
+use crate::shape::text::FreeText;
+use crate::syntax::tree::Node;
+
+/// A validated Python program.
+#[derive(Debug)]
+pub(crate) struct PythonShape {
+    python: Python,
+    pub(crate) fields: PythonFields,
+}
+
+impl PythonShape {
+    pub(crate) fn build(&self) -> ProgramSpec {
+        let args = self.fields.args.value().into_iter().flatten();
+        ProgramSpec::Python {
+            python: self.python.clone(),
+            args: args.map(|arg| arg.value.0.clone()).collect(),
+        }
+    }
+}
+
+impl Shape for PythonShape {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let fields = PythonFields::read(node, reader)?;
+        let entries = [&fields.script, &fields.module, &fields.code];
+        if fields.incomplete || entries.iter().any(|slot| matches!(slot, Slot::Invalid)) {
+            return None;
+        }
+        let entry = match entries.map(text) {
+            [Some(path), None, None] => PythonEntry::Script(path),
+            [None, Some(name), None] => PythonEntry::Module(name),
+            [None, None, Some(code)] => PythonEntry::Code(code),
+            _ => {
+                let message = "`python` must have exactly one of `script`, `module` and `code`";
+                return reader.reject(reader.invalid_value(node.span, message));
+            }
+        };
+        let requirements = fields.requirements.value().into_iter().flatten();
+        let python = Python {
+            entry,
+            requirements: requirements.map(|requirement| requirement.value.0.clone()).collect(),
+            dependencies: text(&fields.dependencies),
+            index: fields.index.value().and_then(IndexFields::build),
+        };
+        match python.validation_error() {
+            Some(error) => reader.reject(reader.invalid_value(node.span, error)),
+            None => Some(PythonShape { python, fields }),
+        }
+    }
+
+    fn schema() -> Value {
+        PythonFields::schema()
+    }
+}
+
+impl IndexFields {
+    pub(crate) fn build(&self) -> Option<PackageIndex> {
+        Some(PackageIndex {
+            url: text(&self.url)?,
+            username: text(&self.username),
+            password_secret: self.password.value().and_then(|password| text(&password.secret)),
+        })
+    }
+}
+
+fn text(slot: &Slot<FreeText>) -> Option<String> {
+    slot.value().map(|text| text.0.clone())
+}
