@@ -1,8 +1,11 @@
 //! Type checking. Unchecked CEL treats values of different types as unequal, so that `rows == 0` would be silently
 //! false for the string `"0"`.
 
+use std::ops::RangeInclusive;
+
 use cel::IdedExpr;
 use cel::common::ast::{CallExpr, Expr, LiteralValue, operators};
+use jiff::civil::Date;
 
 use crate::{Error, Expression, entry_for, string_literal};
 
@@ -14,6 +17,10 @@ pub enum Type {
     String,
     /// A string with one of these values.
     Choice(Vec<String>),
+    /// A string such as `2026-01-31`.
+    Date,
+    /// An int in this range.
+    Range(RangeInclusive<i64>),
     List(Box<Type>),
 }
 
@@ -21,10 +28,36 @@ impl Type {
     fn name(&self) -> String {
         match self {
             Type::Bool => "bool".to_owned(),
-            Type::Int => "int".to_owned(),
+            Type::Int | Type::Range(_) => "int".to_owned(),
             Type::Double => "double".to_owned(),
-            Type::String | Type::Choice(_) => "string".to_owned(),
+            Type::String | Type::Choice(_) | Type::Date => "string".to_owned(),
             Type::List(item) => format!("list({})", item.name()),
+        }
+    }
+
+    /// Returns an error message if `node` is a literal that no value of this type equals.
+    fn literal_error(&self, node: &IdedExpr) -> Option<String> {
+        match (self, &node.expr) {
+            (Type::Choice(choices), _) => string_literal(node)
+                .filter(|text| choices.iter().all(|choice| choice != text))
+                .map(|text| format!("`{text}` is not one of {}", choices.join(", "))),
+            (Type::Date, _) => string_literal(node)
+                .filter(|text| !text.parse::<Date>().is_ok_and(|date| date.to_string() == *text))
+                .map(|text| format!("`{text}` is not a date such as `2026-01-31`")),
+            (Type::Range(range), Expr::Literal(LiteralValue::Int(number))) => {
+                let number: i64 = *number.inner();
+                (!range.contains(&number))
+                    .then(|| format!("{number} is not between {} and {}", range.start(), range.end()))
+            }
+            _ => None,
+        }
+    }
+
+    fn converts_to(&self, target: &Type) -> bool {
+        match (self, target) {
+            (Type::List(_), _) => false,
+            (Type::String, _) | (_, Type::String) => true,
+            _ => self.is_comparable_to(target),
         }
     }
 
@@ -44,6 +77,7 @@ pub(crate) enum Function {
     Order,
     Add,
     Arithmetic,
+    Remainder,
     Conditional,
     In,
     Index,
@@ -60,7 +94,8 @@ impl Function {
             op::EQUALS | op::NOT_EQUALS => Function::Equality,
             op::LESS | op::LESS_EQUALS | op::GREATER | op::GREATER_EQUALS => Function::Order,
             op::ADD => Function::Add,
-            op::SUBSTRACT | op::MULTIPLY | op::DIVIDE | op::MODULO | op::NEGATE => Function::Arithmetic,
+            op::SUBSTRACT | op::MULTIPLY | op::DIVIDE | op::NEGATE => Function::Arithmetic,
+            op::MODULO => Function::Remainder,
             op::CONDITIONAL => Function::Conditional,
             op::IN => Function::In,
             op::INDEX => Function::Index,
@@ -70,7 +105,7 @@ impl Function {
             "int" => Function::Convert(Type::Int),
             "double" => Function::Convert(Type::Double),
             "string" => Function::Convert(Type::String),
-            _ => return Err(Error::Unsupported(format!("the function `{name}`"))),
+            _ => return Err(Error::UnknownFunction { name: name.to_owned(), remedy: alternative_to(name) }),
         })
     }
 
@@ -78,7 +113,7 @@ impl Function {
     fn result(&self, operands: &[Type], is_method: bool) -> Option<Type> {
         Some(match (self, operands) {
             (Function::Logic, [Type::Bool] | [Type::Bool, Type::Bool]) => Type::Bool,
-            (Function::Order | Function::Convert(_), [Type::List(_), ..]) => return None,
+            (Function::Order, [Type::List(_), ..]) => return None,
             (Function::Equality | Function::Order, [a, b]) if a.is_comparable_to(b) => Type::Bool,
             (Function::Add, [a, b]) if a == b && *a != Type::Bool => a.clone(),
             (Function::Arithmetic, [a, rest @ ..]) if a.is_number() && rest.iter().all(|b| a == b) => {
@@ -87,11 +122,26 @@ impl Function {
             (Function::Conditional, [Type::Bool, a, b]) if a == b => a.clone(),
             (Function::In, [a, Type::List(item)]) if a.is_comparable_to(item) => Type::Bool,
             (Function::Index, [Type::List(item), Type::Int]) => (**item).clone(),
-            (Function::Size, [Type::String | Type::List(_)]) => Type::Int,
+            (Function::Size, [Type::String | Type::List(_)])
+            | (Function::Remainder, [Type::Int, Type::Int]) => Type::Int,
             (Function::Search, [Type::String, Type::String]) if is_method => Type::Bool,
-            (Function::Convert(to), [_]) if !is_method => to.clone(),
+            (Function::Convert(to), [from]) if !is_method && from.converts_to(to) => to.clone(),
             _ => return None,
         })
+    }
+}
+
+/// Suggests what to use instead of a function of full CEL or of GitHub Actions.
+fn alternative_to(function: &str) -> &'static str {
+    match function {
+        "failure" => "use `tasks.NAME.failed` or `when: one_failed`, or list the task in `on_failure`",
+        "success" => {
+            "use `tasks.NAME.succeeded`; by default, a task runs only if all of its `after` succeeded"
+        }
+        "always" | "cancelled" => "use `when: all_done`, or list the task in `finally`",
+        "matches" => "use `contains`, `startsWith`, `endsWith` or `in [...]`, or match the pattern in a task",
+        "not" => "use `!`",
+        _ => "use `has`, `size`, `contains`, `startsWith`, `endsWith`, `int`, `double`, `bool` or `string`",
     }
 }
 
@@ -127,7 +177,8 @@ impl Scope<'_> {
             Expr::Ident(name) => {
                 let local = self.locals.iter().find(|(local, _)| local == name).map(|(_, known)| known);
                 match local.or_else(|| entry_for(name, self.types)) {
-                    Some(Type::Choice(_)) => Type::String,
+                    Some(Type::Choice(_) | Type::Date) => Type::String,
+                    Some(Type::Range(_)) => Type::Int,
                     Some(known) => known.clone(),
                     // The variable stands for `has(...)`.
                     None => Type::Bool,
@@ -157,36 +208,66 @@ impl Scope<'_> {
 
     fn type_of_call(&self, call: &CallExpr) -> Result<Type, Error> {
         let function = Function::named(&call.func_name)?;
-        if let (Function::Equality | Function::In, [left, right]) = (&function, &call.args[..]) {
-            self.check_choice(left, right)?;
-            self.check_choice(right, left)?;
-        }
         let operands = call.target.as_deref().into_iter().chain(&call.args);
         let types = operands.map(|operand| self.type_of(operand)).collect::<Result<Vec<_>, _>>()?;
+        if let (Function::Equality | Function::Order | Function::In, [left, right]) =
+            (&function, &call.args[..])
+        {
+            self.check_literals(left, right)?;
+            self.check_literals(right, left)?;
+            if let (Function::Order, [Type::String, Type::String]) = (&function, &types[..]) {
+                self.check_string_order([left, right])?;
+            }
+        }
         function.result(&types, call.target.is_some()).ok_or_else(|| {
+            let remedy = match function {
+                Function::Convert(_) => "use a comparison such as `x != 0`, or `x ? 1 : 0`",
+                Function::Remainder => "convert both values with `int`",
+                Function::Search => "call it on a string, as in `x.contains('a')`; for a list, use `in`",
+                _ => "convert a value with `int`, `double`, `bool` or `string`",
+            };
             Error::Type(format!(
-                "cannot apply `{}` to ({}); convert a value with `int`, `double`, `bool` or `string`",
+                "cannot apply `{}` to ({}); {remedy}",
                 call.func_name.replace(['_', '@'], ""),
                 types.iter().map(Type::name).collect::<Vec<_>>().join(", ")
             ))
         })
     }
 
-    /// Rejects the comparison of a variable with a string that it can never equal.
-    fn check_choice(&self, variable: &IdedExpr, other: &IdedExpr) -> Result<(), Error> {
-        let Expr::Ident(name) = &variable.expr else { return Ok(()) };
-        let Some(Type::Choice(choices)) = entry_for(name, self.types) else { return Ok(()) };
+    /// Returns the declared type of a node that is a path.
+    fn declared_type(&self, node: &IdedExpr) -> Option<&Type> {
+        let Expr::Ident(name) = &node.expr else { return None };
+        entry_for(name, self.types)
+    }
+
+    /// Rejects the comparison of a variable with a literal that it can never equal.
+    fn check_literals(&self, variable: &IdedExpr, other: &IdedExpr) -> Result<(), Error> {
+        let Some(declared) = self.declared_type(variable) else { return Ok(()) };
         let compared = match &other.expr {
             Expr::List(list) => &list.elements[..],
             _ => std::slice::from_ref(other),
         };
-        match compared
+        compared
             .iter()
-            .filter_map(string_literal)
-            .find(|text| choices.iter().all(|choice| choice != text))
-        {
-            Some(text) => Err(Error::Type(format!("`{text}` is not one of {}", choices.join(", ")))),
-            None => Ok(()),
+            .find_map(|node| declared.literal_error(node))
+            .map_or(Ok(()), |error| Err(Error::Type(error)))
+    }
+
+    /// Rejects the ordering of strings that may both be numbers, unless each is wrapped in `string(...)`.
+    fn check_string_order(&self, operands: [&IdedExpr; 2]) -> Result<(), Error> {
+        let is_text = |node: &IdedExpr| {
+            self.declared_type(node) == Some(&Type::Date)
+                || string_literal(node).is_some_and(|text| text.trim().parse::<f64>().is_err())
+        };
+        let is_explicit =
+            |node: &IdedExpr| matches!(&node.expr, Expr::Call(call) if call.func_name == "string");
+        if operands.into_iter().any(is_text) || operands.into_iter().all(is_explicit) {
+            return Ok(());
         }
+        Err(Error::Type(
+            "strings are ordered alphabetically, so '9' > '10'; compare numbers as in `int(x) > 10`, or text as in \
+             `string(x) > string(y)`"
+                .to_owned(),
+        ))
     }
 }

@@ -37,6 +37,8 @@ pub enum Error {
     Syntax(String),
     #[error("{0} is not supported")]
     Unsupported(String),
+    #[error("the function `{name}` is not supported; {remedy}")]
+    UnknownFunction { name: String, remedy: &'static str },
     #[error("{0}")]
     Type(String),
     #[error("its values are too large; compute the decision in a task and test that task's output")]
@@ -109,7 +111,9 @@ impl Expression {
         }
         let parser = PrattParser::new().max_recursion_depth(DEPTH_MAX).enable_ident_escape_syntax(true);
         let mut root = parser.parse(text).map_err(|errors| {
-            Error::Syntax(errors.errors.into_iter().next().map(|error| error.msg).unwrap_or_default())
+            let message =
+                foreign_operator(text).or_else(|| errors.errors.into_iter().next().map(|error| error.msg));
+            Error::Syntax(message.unwrap_or_default())
         })?;
         let mut paths = Vec::new();
         extract_paths(&mut root, &[], 0, &mut paths)?;
@@ -152,6 +156,23 @@ impl Expression {
             }
         }
     }
+}
+
+/// Returns an error message if the text has an operator of Python or SQL outside quotes.
+fn foreign_operator(text: &str) -> Option<String> {
+    let unquoted = text.split(['\'', '"']).step_by(2);
+    unquoted.flat_map(|code| code.split([' ', '\n', '(', ')'])).find_map(|word| {
+        let operator = match word {
+            "and" | "AND" => "&&",
+            "or" | "OR" => "||",
+            "not" | "NOT" => "!(...)",
+            "=" => "==",
+            "<>" => "!=",
+            "matches" | "=~" => "x.contains(...)",
+            _ => return None,
+        };
+        Some(format!("`{word}` is not an operator; use `{operator}`"))
+    })
 }
 
 /// Returns entry N for the variable `#N`.

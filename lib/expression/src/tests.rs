@@ -11,6 +11,8 @@ fn variable(path: &Path) -> (Type, Option<Value>) {
         "x" => (Type::Double, Some(Value::Double(0.5))),
         "s" | "a.b-c" => (Type::String, Some(Value::String("12".into()))),
         "side" => (Type::Choice(vec!["heads".into(), "tails".into()]), Some(Value::String("heads".into()))),
+        "date" => (Type::Date, Some(Value::String("2026-12-29".into()))),
+        "weekday" => (Type::Range(1..=7), Some(Value::Int(2))),
         "few" => list(3),
         "many" => list(5_000),
         _ => (Type::String, None),
@@ -30,9 +32,10 @@ fn evaluates_the_subset() {
         "int(s) % 5 == 2 && double(s) > 11 && x < 1 && 1.0 == 1 && 1.0 in [1] && bool('true')",
         "a['b-c'] == s && has(a.`b-c`) && !has(a.gone)",
         "has(a.gone) ? a.gone == 'é' : side in ['heads']",
-        "few.exists(s, s == '2') && few.all(v, v != s) && few.exists_one(v, v < '1')",
+        "few.exists(s, s == '2') && few.all(v, v != s) && few.exists_one(v, int(v) < 1)",
         "size(few) == 3 && few[1] + string(2) == s && s.startsWith('1') && few != []",
         "((s.contains('2')) && (s.endsWith('2'))) || false",
+        "date >= '2026-01-31' && date > s && s < 'a' && string(s) < string('9') && weekday + 6 == 8",
         "many.exists(v, v == '4999')",
     ] {
         assert_eq!((run(text), run(&format!("!({text})"))), (Ok(true), Ok(false)), "{text}");
@@ -46,7 +49,19 @@ fn reports_errors() {
         ("s == 12", "cannot apply `==` to (string, int)"),
         ("s", "not bool"),
         ("side != 'head'", "`head` is not one of heads, tails"),
-        ("s.matches('1')", "the function `matches` is not supported"),
+        ("s.matches('1')", "the function `matches` is not supported; use `contains`"),
+        ("failure()", "use `tasks.NAME.failed`"),
+        ("n > 0 and x > 0", "`and` is not an operator; use `&&`"),
+        ("'a and b' ==", "Syntax error"),
+        ("s > '1000'", "ordered alphabetically"),
+        ("s <= few[0]", "ordered alphabetically"),
+        ("weekday == 0", "0 is not between 1 and 7"),
+        ("weekday in [6, -1]", "-1 is not between 1 and 7"),
+        ("date == '20261229'", "not a date"),
+        ("'2026-02-30' < date", "not a date"),
+        ("bool(1)", "cannot apply `bool` to (int)"),
+        ("int(true) == 1", "cannot apply `int` to (bool)"),
+        ("1.0 % 2.0 == 1.0", "cannot apply `%` to (double, double)"),
         ("few.map(v, v + v) == few", "not supported"),
         ("few.all(v, few.all(w, v == w))", "not supported"),
         ("many.all(v, v in many)", "too large"),
@@ -61,6 +76,19 @@ fn reports_errors() {
     ] {
         let error = run(text).unwrap_err().to_string();
         assert!(error.contains(expected), "{text}: {error}");
+    }
+}
+
+#[test]
+fn every_accepted_signature_is_implemented() {
+    let forms = "A+B A-B A*B A/B A%B -(A) !A A&&B A<B A==B A[B] int(A) double(A) bool(A) string(A) size(A) A.contains(B)";
+    let values = ["true", "1", "1.0", "string(1)", "[1, 1]"];
+    for form in forms.split(' ').chain(["A in B"]) {
+        for (a, b) in values.iter().flat_map(|a| values.map(|b| (a, b))) {
+            let text = form.replace('A', a).replace('B', b);
+            let result = run(&format!("({text}) == ({text})"));
+            assert!(!matches!(result, Err(Error::Evaluation(_))), "{text}: {result:?}");
+        }
     }
 }
 

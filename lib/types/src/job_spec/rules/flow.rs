@@ -50,7 +50,8 @@ fn type_of(operand: Operand<'_>, task: &TaskSpec, params: &[Param]) -> Result<Ty
             let param = params.iter().find(|param| param.name == name);
             let param = param.ok_or_else(|| format!("the job has no parameter `{name}`"))?;
             match param.kind {
-                ParamKind::Text | ParamKind::Date | ParamKind::Timestamp => Type::String,
+                ParamKind::Text | ParamKind::Timestamp => Type::String,
+                ParamKind::Date => Type::Date,
                 ParamKind::Choice => Type::Choice(param.options.clone()),
                 ParamKind::List => Type::List(Box::new(Type::String)),
                 ParamKind::Float => Type::Double,
@@ -66,10 +67,12 @@ fn type_of(operand: Operand<'_>, task: &TaskSpec, params: &[Param]) -> Result<Ty
         }
         Operand::Task(_, TaskField::Is(_)) => Type::Bool,
         Operand::Task(_, TaskField::Values(_)) => Type::List(Box::new(Type::String)),
-        Operand::Task(_, TaskField::Output(_)) | Operand::ItemValue(_) | Operand::Date(DateField::Whole) => {
-            Type::String
-        }
-        Operand::ItemIndex | Operand::Date(_) => Type::Int,
+        Operand::Task(_, TaskField::Output(_)) | Operand::ItemValue(_) => Type::String,
+        Operand::ItemIndex => Type::Int,
+        Operand::Date(DateField::Whole) => Type::Date,
+        Operand::Date(DateField::Month) => Type::Range(1..=12),
+        Operand::Date(DateField::Day) => Type::Range(1..=31),
+        Operand::Date(DateField::Weekday) => Type::Range(1..=7),
         Operand::Cause => Type::Choice(RootCause::ALL.map(|cause| cause.as_str().to_owned()).into()),
     })
 }
