@@ -79,7 +79,7 @@ pub fn to_yaml(job: &JobSpec) -> String {
     for (field, text) in data_fields(job) {
         text.into_iter().for_each(|text| line(0, &format!("{field}: {text}")));
     }
-    let params = || job.params.iter().filter(|param| **param != Events::param());
+    let params = || job.params.iter().filter(|param| job.events.is_none() || **param != Events::param());
     if params().next().is_some() {
         line(0, "params:");
     }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::diagnostic::wording::quote;
 use crate::reader::{Reader, Spanned};
 use crate::shape::collection::OneOrMore;
-use crate::shape::template::ValueText;
+use crate::shape::template::ParamText;
 use crate::shape::text::{Name, check_key};
 use crate::shape::{Shape, integer};
 use crate::syntax::tree::{self, Node};
@@ -44,18 +44,18 @@ impl Shape for Semaphores {
 
 /// Parameter values by name.
 #[derive(Debug)]
-pub(crate) struct ChildParams(pub(crate) Vec<(String, Spanned<ValueText>)>);
+pub(crate) struct ChildParams(pub(crate) Vec<(String, Spanned<ParamText>)>);
 
 impl Shape for ChildParams {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let entries = reader.entries(node, "a map", "use { NAME: VALUE }", |entry, reader| {
             check_key(entry, reader);
-            ValueText::read(&entry.value, reader)
+            ParamText::read(&entry.value, reader)
         });
         entries.map(ChildParams)
     }
 
     fn schema() -> Value {
-        json!({ "type": "object", "additionalProperties": ValueText::schema() })
+        json!({ "type": "object", "additionalProperties": ParamText::schema() })
     }
 }

@@ -51,6 +51,23 @@ impl Shape for ValueText {
     }
 }
 
+/// The value of a parameter: a [`ValueText`] or `""`.
+#[derive(Debug)]
+pub(crate) struct ParamText(pub(crate) Template);
+
+impl Shape for ParamText {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        if node.scalar().is_some_and(|scalar| scalar.text.is_empty()) {
+            return AnyText::read(node, reader).map(|text| ParamText(text.0));
+        }
+        ValueText::read(node, reader).map(|text| ParamText(text.0))
+    }
+
+    fn schema() -> Value {
+        json!({ "type": ["string", "number", "boolean"] })
+    }
+}
+
 /// A template that may be empty.
 #[derive(Debug)]
 pub(crate) struct AnyText(pub(crate) Template);

@@ -237,9 +237,7 @@ fn check_params(params: &[Param], starts_automatically: bool) -> Checked {
             ensure(field, !starts_automatically, "is required because the job starts automatically")?;
             continue;
         };
-        let text = default.to_string();
-        ensure(&field, !text.is_empty() || *param == Events::param(), "must not be empty")?;
-        at_most(&field, text.len(), PARAM_BYTES_MAX)?;
+        at_most(&field, default.to_string().len(), PARAM_BYTES_MAX)?;
         no_nul(&field, default)?;
         let is_unavailable =
             |used: &&Variable| used.param().is_some() || matches!(used, Variable::Output { .. });

@@ -47,7 +47,6 @@ pub(super) fn check(task: &TaskSpec, control: &Control, size: Option<u64>) -> Ch
                 .try_for_each(|task| valid_name("job.outputs_from", task, NameKind::Object))?;
             at_most("job.params", params.len(), PARAMS_MAX)?;
             params.iter().try_for_each(|(name, _)| valid_name("job.params", name, NameKind::Object))?;
-            ensure("job.params", params.iter().all(|(_, value)| !value.is_empty()), "a value is empty")?;
             distinct("job.params", params.iter().map(|(name, _)| name))?;
             let can_occur = |kind: &FailureKind| {
                 matches!(
