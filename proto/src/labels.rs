@@ -39,6 +39,7 @@ pub fn wait_kind(wait: &WaitReason) -> &'static str {
         Kind::Semaphore => "semaphore",
         Kind::Approval => "approval",
         Kind::ChildRun => "child_run",
+        Kind::Delay => "delay",
         Kind::Placement => "placement",
         Kind::Retry => "retry",
         Kind::Scheduled => "scheduled",

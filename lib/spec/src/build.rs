@@ -255,7 +255,7 @@ fn program(fields: &TaskFields) -> Option<ProgramSpec> {
         return Some(ProgramSpec::Transfer(transfer.0.clone()));
     }
     if let Some(wait) = fields.wait.value() {
-        return Some(ProgramSpec::Wait(wait.0.clone()));
+        return Some(wait.0.clone());
     }
     if let Some(remote) = fields.remote.value() {
         return Some(ProgramSpec::Remote(remote.0.clone()));

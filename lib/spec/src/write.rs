@@ -353,12 +353,14 @@ fn program(task: &TaskSpec) -> (&'static str, String) {
                     .chain([format!("role: {role}, on_timeout: {}", on_timeout.as_str())])),
             )
         }
-        ProgramSpec::Control(Control::Job(ChildJob { name, params, outputs_from })) => {
+        ProgramSpec::Control(Control::Delay(delay)) => ("wait", delay.to_string()),
+        ProgramSpec::Control(Control::Job(ChildJob { name, params, outputs_from, detached })) => {
             let values =
                 params.iter().map(|(name, value)| format!("{}: {}", double_quote(name), template(value)));
             let mut fields = vec![format!("name: {}", double_quote(name))];
             fields.extend((!params.is_empty()).then(|| format!("params: {}", map(values))));
             fields.extend(outputs_from.as_ref().map(|task| format!("outputs_from: {}", double_quote(task))));
+            fields.extend(detached.then(|| "wait: false".to_owned()));
             ("job", map(fields))
         }
     }

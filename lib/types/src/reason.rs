@@ -258,6 +258,8 @@ pub enum WaitReason {
     Approval { what: String },
     /// The run that the task started must finish.
     ChildRun { what: String },
+    /// The task is a delay that ends at this time.
+    Delay { until: Timestamp },
     /// No node can run the task now. The text groups the nodes by the reason why they cannot.
     Placement { what: String },
     /// The task failed with the end reason `after` and will be retried at `at`. `message` is the last status
@@ -283,6 +285,7 @@ impl WaitReason {
             WaitReason::Semaphore { .. } => "semaphore",
             WaitReason::Approval { .. } => "approval",
             WaitReason::ChildRun { .. } => "child_run",
+            WaitReason::Delay { .. } => "delay",
             WaitReason::Placement { .. } => "placement",
             WaitReason::Retry { .. } => "retry",
             WaitReason::Fire { .. } => "scheduled",
@@ -317,6 +320,7 @@ impl fmt::Display for WaitReason {
             WaitReason::Retry { at, after, message } => {
                 write!(f, "{after}: {message}, retrying at {}", at.rfc3339())
             }
+            WaitReason::Delay { until } => write!(f, "ends at {}", until.rfc3339()),
             WaitReason::Fire { at } => write!(f, "fires at {}", at.rfc3339()),
         }
     }

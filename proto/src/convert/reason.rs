@@ -113,6 +113,9 @@ pub fn wait_to_proto(wait: &WaitReason) -> v1::WaitReason {
             let note = if note.is_empty() { String::new() } else { format!(": {note}") };
             v1::WaitReason { at_ms: Some(at.0), ..message(Kind::Retry, format!("{after}{note}, retrying")) }
         }
+        WaitReason::Delay { until } => {
+            v1::WaitReason { at_ms: Some(until.0), ..message(Kind::Delay, "ends".to_owned()) }
+        }
         WaitReason::Fire { at } => {
             v1::WaitReason { at_ms: Some(at.0), ..message(Kind::Scheduled, "scheduled".to_owned()) }
         }

@@ -78,8 +78,9 @@ impl State {
 
     /// Explains what a live control task waits for. Returns `None` for any other task.
     pub fn control_wait_reason(&self, handle: TaskHandle) -> Option<WaitReason> {
-        match &self.live_control_attempt(handle)?.subject {
-            ControlSubject::None => None,
+        let attempt = self.live_control_attempt(handle)?;
+        match &attempt.subject {
+            ControlSubject::None => attempt.expires.map(|until| WaitReason::Delay { until }),
             ControlSubject::Approval { .. } => {
                 let task = self.task(handle);
                 let step = self.step(task.step);

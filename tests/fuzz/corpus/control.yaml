@@ -17,3 +17,7 @@ tasks:
     retry: { max_attempts: 2, on: [failed] }
   - name: confirm
     approval: {}
+  - name: pause
+    wait: 20s
+  - name: trigger
+    job: { name: graph, wait: false }

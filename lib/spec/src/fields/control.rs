@@ -5,7 +5,7 @@ use berth_types::job_spec::{Approval, ChildJob};
 use crate::reader::object::object;
 use crate::shape::control::ChildParams;
 use crate::shape::template::TemplateText;
-use crate::shape::text::{ApprovalTimeoutWord, ApproverWord, Name};
+use crate::shape::text::{ApprovalTimeoutWord, ApproverWord, Flag, Name};
 
 object! {
     /// Waits until a user runs `berth run approve` or `berth run reject`. Its outputs are `approver` and `comment`.
@@ -30,7 +30,7 @@ impl ApprovalFields {
 }
 
 object! {
-    /// Runs another job of the tenant for the same logical date, and waits for its result.
+    /// Runs another job of the tenant for the same logical date.
     ChildJobFields, "child job" {
         /// Name of the job.
         required name: Name, aka "job", aka "trigger_dag_id", aka "template";
@@ -38,6 +38,8 @@ object! {
         optional params: ChildParams, aka "parameters", aka "arguments", aka "conf", aka "with";
         /// Task of that job whose outputs become the outputs of this task.
         optional outputs_from: Name, aka "outputs", aka "output", aka "result";
+        /// Whether to wait for the run's result. If false, the task succeeds as soon as the run is created.
+        optional wait: Flag = "true", aka "wait_for_completion", aka "detach", aka "async";
     }
 }
 
@@ -48,6 +50,68 @@ impl ChildJobFields {
             name: self.name.value()?.0.clone(),
             params: params.map(|(name, value)| (name.clone(), value.value.0.clone())).collect(),
             outputs_from: self.outputs_from.value().map(|task| task.0.clone()),
+            detached: !self.wait.value()?.0,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_types::job_spec::{Control, JobSpec};
+    use berth_types::time::Millis;
+
+    fn parse(task: &str) -> Result<JobSpec, String> {
+        let head = "apiVersion: berth/v1\nkind: Job\nname: j\nparams: { p: { default: '' } }";
+        let text = format!("{head}\ndefaults: {{ env: {{ A: b }} }}\ntasks: [{{ name: t, {task} }}]");
+        let job = crate::parse(text.as_bytes(), "j").map_err(|report| report.render(false))?.job;
+        assert_eq!(crate::parse(crate::to_yaml(&job).as_bytes(), "j").unwrap().job, job);
+        Ok(job)
+    }
+
+    #[test]
+    fn wait_is_a_delay_only_if_it_is_a_duration() {
+        assert_eq!(parse("wait: 1m30s").unwrap().tasks[0].control(), Some(&Control::Delay(Millis(90_000))));
+        for file in ["./20s", "2026.done", "{ exists: 20s }", "'${params.p}/s'"] {
+            assert_eq!(parse(&format!("wait: {file}")).unwrap().tasks[0].control(), None);
+        }
+    }
+
+    #[test]
+    fn child_can_be_detached_and_parameters_can_be_empty() {
+        let job = parse("job: { name: c, wait: false, params: { q: '' } }").unwrap();
+        let child = job.tasks[0].child_job().unwrap();
+        assert!(child.detached && child.params[0].1.is_empty());
+        assert_eq!(job.params[0].constant_value(None).as_deref(), Some(""));
+    }
+
+    #[test]
+    fn group_does_not_tolerate_a_rejected_approval() {
+        let job = parse(
+            "allow_failure: true, tasks: [{ name: a, approval: {} }, { name: b, after: [a], fake: {} }]",
+        );
+        let tolerated: Vec<_> =
+            job.unwrap().tasks.iter().map(|task| task.flow.allow_failure.is_some()).collect();
+        assert_eq!(tolerated, [false, true]);
+    }
+
+    #[test]
+    fn reports_mistakes() {
+        for (task, expected) in [
+            ("wait: 20", "a duration with a unit"),
+            ("wait: 1.5 hours", "a duration with a unit"),
+            ("wait: '${params.p}s'", "a duration with a unit"),
+            ("wait: { for: 20s }", "a duration is not a condition"),
+            ("fake: {}, preconditions: 20s", "a duration is not a condition"),
+            ("wait: 20s, timeout: 1s", "cannot be used with `wait: DURATION`"),
+            ("wait: 20s, resources: { cpu: 1 }", "runs on no node"),
+            ("wait: 20s, if: run.weekday == 0", "not between 1 and 7"),
+            ("wait: 20s, if: run.date == '20261229'", "not a date"),
+            ("approval: { timeout: 1h }", "`timeout` is a field of the task"),
+            ("job: { name: c, wait: false, outputs_from: x }", "cannot be used with `wait: false`"),
+            ("job: { name: c, wait: false }, timeout: 1h", "cannot be used with `wait: false`"),
+        ] {
+            let error = parse(task).unwrap_err();
+            assert!(error.contains(expected), "{task}: {error}");
+        }
     }
 }

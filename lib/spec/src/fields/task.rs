@@ -6,7 +6,7 @@ use super::{ApprovalFields, ChildJobFields, DockerFields, ExecFields, FakeFields
 use crate::reader::Spanned;
 use crate::reader::object::object;
 use crate::shape::amount::{Amount, Cpu, Memory};
-use crate::shape::builtin::{RemoteShape, SqlShape, TransferShape, WaitShape};
+use crate::shape::builtin::{RemoteShape, SqlShape, TransferShape, WaitProgram, WaitShape};
 use crate::shape::collection::OneOrMore;
 use crate::shape::connections::Connections;
 use crate::shape::control::Semaphores;
@@ -79,7 +79,8 @@ object! {
         executor transfer: TransferShape, aka "copy", aka "cp", aka "sync";
         /// Waits for conditions (a sensor), using minimal resources. Accepts a location that must exist, such
         /// as `az://lake/in/_SUCCESS`, a list of conditions, or a map with `for` and `timeout`.
-        executor wait: WaitShape, aka "sensor", aka "wait_for", aka "until";
+        /// A duration such as `20s` is a delay, which runs on no node.
+        executor wait: WaitProgram, aka "sleep", aka "delay", aka "sensor", aka "wait_for", aka "until";
         /// Runs a job on an external system over HTTP. Berth submits it once, reports its progress and
         /// cancels it if the task is stopped.
         executor remote: RemoteShape, aka "http_job", aka "submit", aka "external";

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::{did_you_mean, list, nearest, quote};
-use crate::fields::{EventsFields, JobFields, ScheduleFields};
+use crate::fields::{ApprovalFields, ChildJobFields, EventsFields, JobFields, ScheduleFields, TaskFields};
 use crate::reader::object::{Field, Layout, Object, Presence};
 use crate::reader::{Reader, Slot, Spanned};
 use crate::shape::Shape;
@@ -173,6 +173,8 @@ impl Reader<'_> {
                  value with `*name`"
                     .to_owned(),
             )
+        } else if is_task_field_in_control(&entry.key, layout) {
+            Some(format!("{} is a field of the task; move it up one level", quote(&entry.key)))
         } else if is_run_limit_in_trigger(&entry.key, layout) {
             Some("to limit concurrent runs, set `max_active_runs` at the top level of the job".to_owned())
         } else {
@@ -201,6 +203,13 @@ impl Reader<'_> {
 fn is_run_limit_in_trigger(key: &str, layout: &Layout) -> bool {
     [ScheduleFields::LAYOUT.title, EventsFields::LAYOUT.title].contains(&layout.title)
         && (key == "max_active_runs" || JobFields::LAYOUT.suggest(key) == Some("max_active_runs"))
+}
+
+/// Returns true if `key` is a field of a task, such as `timeout`, set inside its `approval` or `job`.
+fn is_task_field_in_control(key: &str, layout: &Layout) -> bool {
+    [ApprovalFields::LAYOUT.title, ChildJobFields::LAYOUT.title].contains(&layout.title)
+        && TaskFields::LAYOUT.field(key).is_some()
+        && layout.fields.iter().all(|field| !field.aka.contains(&key))
 }
 
 /// Returns a hint if `key` is a valid field of a different map.

@@ -2,19 +2,21 @@
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    CONDITIONS_MAX, Condition, ConditionKind, OPTIONS_MAX, Remote, Sql, Transfer, Wait,
+    CONDITIONS_MAX, Condition, ConditionKind, Control, OPTIONS_MAX, ProgramSpec, Remote, Sql, Transfer, Wait,
 };
 use berth_types::time::Millis;
 use serde_json::{Value, json};
 
 use crate::diagnostic::wording::quote;
-use crate::fields::{ConditionFields, CsvFields, RemoteFields, SqlFields, TransferFields, WaitFields};
+use crate::fields::{
+    ConditionFields, CsvFields, RemoteFields, SqlFields, Timeout, TransferFields, WaitFields,
+};
 use crate::reader::object::Object;
 use crate::reader::{Reader, Slot};
 use crate::shape::Shape;
 use crate::shape::collection::OneOrMore;
 use crate::shape::data::read_windowed_template;
-use crate::shape::duration::DurationIn;
+use crate::shape::duration::{DurationIn, resembles_duration};
 use crate::shape::template::TemplateText;
 use crate::shape::text::FreeText;
 use crate::syntax::tree::{self, Node};
@@ -180,6 +182,12 @@ pub(crate) struct ConditionShape(pub(crate) Condition);
 
 impl Shape for ConditionShape {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        if resembles_duration(node) {
+            let error = reader.invalid_value(node.span, "a duration is not a condition");
+            return reader.reject(
+                error.help("for a delay, add a task with `wait: 20s`; for a file, use `{ exists: PATH }`"),
+            );
+        }
         if !matches!(node.value, tree::Value::Map(_)) {
             let subject = read_windowed_template(node, reader)?;
             return validate_condition(node, reader, ConditionKind::Exists, subject, Vec::new());
@@ -270,6 +278,24 @@ impl Shape for WaitShape {
     fn schema() -> Value {
         let list = json!({ "type": "array", "items": ConditionShape::schema(), "maxItems": CONDITIONS_MAX });
         json!({ "oneOf": [TemplateText::schema(), ConditionFields::schema(), WaitFields::schema(), list] })
+    }
+}
+
+/// The `wait` field: a delay, or conditions.
+#[derive(Debug, Clone)]
+pub(crate) struct WaitProgram(pub(crate) ProgramSpec);
+
+impl Shape for WaitProgram {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        Some(WaitProgram(if resembles_duration(node) {
+            ProgramSpec::Control(Control::Delay(Timeout::read(node, reader)?.0))
+        } else {
+            ProgramSpec::Wait(WaitShape::read(node, reader)?.0)
+        }))
+    }
+
+    fn schema() -> Value {
+        WaitShape::schema()
     }
 }
 

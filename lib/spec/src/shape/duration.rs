@@ -92,6 +92,19 @@ pub(crate) fn parse(text: &str) -> Option<Millis> {
     (!text.is_empty()).then_some(Millis(total))
 }
 
+/// Returns true if a value that could also be a path is meant as a duration, even if it is misspelled, as in `20`,
+/// `1.5h`, `5 minutes` or `${params.pause}s`.
+pub(crate) fn resembles_duration(node: &Node) -> bool {
+    let Some(scalar) = node.scalar() else { return false };
+    if let Some((_, unit)) = scalar.text.strip_prefix("${").and_then(|rest| rest.split_once('}')) {
+        return UNITS.iter().any(|(name, _)| *name == unit);
+    }
+    scalar.text.split(['.', ':']).all(|part| {
+        part.starts_with(|c: char| c.is_ascii_digit())
+            && part.chars().all(|c| c.is_ascii_alphanumeric() || c == ' ')
+    })
+}
+
 /// Suggests the correct syntax for an invalid duration.
 fn suggestion(text: &str, kind: ScalarKind) -> String {
     if let Some((first, second)) = text.split_once(':')

@@ -23,11 +23,13 @@ pub enum ControlInput {
     Message(String),
     /// The parameters of a child run.
     Params(Values),
+    /// A delay has no templates.
+    Delay,
     /// The templates could not be rendered.
     Failed(EndReason),
 }
 
-canonical!(enum ControlInput { 1: Message(message), 2: Params(params), 3: Failed(reason) });
+canonical!(enum ControlInput { 1: Message(message), 2: Params(params), 3: Failed(reason), 165: Delay });
 
 /// A user's decision on a task that is waiting for approval.
 #[derive(Debug, Clone, PartialEq, Eq)]

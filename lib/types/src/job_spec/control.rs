@@ -1,9 +1,10 @@
-//! Control tasks: approvals and child jobs. The servers carry them out, so they need no node (`docs/adr/0102`).
+//! Control tasks: approvals, child jobs and delays. The servers carry them out, so they need no node (`docs/adr/0102`).
 
 use crate::encoding::canonical::canonical;
 use crate::job_spec::JobSpec;
 use crate::job_spec::template::Template;
 use crate::model::Role;
+use crate::time::Millis;
 
 /// The maximum size of an array of control tasks.
 pub const CONTROL_ARRAY_MAX: u32 = 10_000;
@@ -13,9 +14,11 @@ pub const CONTROL_ARRAY_MAX: u32 = 10_000;
 pub enum Control {
     Approval(Approval),
     Job(ChildJob),
+    /// Succeeds after this time.
+    Delay(Millis),
 }
 
-canonical!(enum Control { 1: Approval(approval), 2: Job(job) });
+canonical!(enum Control { 1: Approval(approval), 2: Job(job), 165: Delay(duration) });
 
 impl Control {
     /// Returns the name of the field in a spec.
@@ -23,6 +26,7 @@ impl Control {
         match self {
             Control::Approval(_) => "approval",
             Control::Job(_) => "job",
+            Control::Delay(_) => "wait",
         }
     }
 
@@ -30,6 +34,7 @@ impl Control {
         match self {
             Control::Approval(approval) => vec![&approval.message],
             Control::Job(job) => job.params.iter().map(|(_, value)| value).collect(),
+            Control::Delay(_) => Vec::new(),
         }
     }
 }
@@ -77,7 +82,7 @@ impl ApprovalTimeout {
     }
 }
 
-/// Runs another job of the same tenant, and waits for its result.
+/// Runs another job of the same tenant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChildJob {
     pub name: String,
@@ -85,9 +90,11 @@ pub struct ChildJob {
     pub params: Vec<(String, Template)>,
     /// The task of the child run whose outputs become this task's outputs.
     pub outputs_from: Option<String>,
+    /// If true, the task succeeds as soon as the run is created, instead of waiting for its result.
+    pub detached: bool,
 }
 
-canonical!(ChildJob { 1: name, 2: params, 3: outputs_from });
+canonical!(ChildJob { 1: name, 2: params, 3: outputs_from, 4: detached });
 
 impl ChildJob {
     /// Returns an error message if the names of the parameters or `outputs_from` do not fit the job's spec.

@@ -1,4 +1,4 @@
-//! Records of control tasks: approvals and child jobs.
+//! Records of control tasks: approvals, child jobs and delays.
 
 use crate::encoding::canonical::canonical;
 use crate::id::RunId;
@@ -9,7 +9,7 @@ use crate::time::Timestamp;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ControlAttempt {
     pub started: Timestamp,
-    /// When the task's `timeout` expires.
+    /// When the task's `timeout` or delay expires.
     pub expires: Option<Timestamp>,
     /// The result and its time, once the attempt has finished.
     pub ended: Option<(EndReason, Timestamp)>,
@@ -21,7 +21,7 @@ canonical!(ControlAttempt { 1: started, 2: expires, 3: ended, 4: subject });
 /// The thing that a control task waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ControlSubject {
-    /// The attempt failed to start.
+    /// The task is a delay, or the attempt failed to start.
     None,
     Approval {
         message: String,

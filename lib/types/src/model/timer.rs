@@ -41,7 +41,7 @@ pub enum Timer {
     Timeout(RunHandle),
     /// A run has reached its `queue_timeout`.
     QueueTimeout(RunHandle),
-    /// A control task has reached its `timeout`.
+    /// A control task has reached its `timeout`, or the end of its delay.
     ControlTimeout(TaskHandle),
     /// Fails a gang-scheduled step that is still waiting for capacity. Does nothing if the step's attempt
     /// count or its run's retry count has changed since the timer was set.

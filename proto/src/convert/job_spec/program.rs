@@ -81,7 +81,9 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
             name: job.name,
             params: settings_from_proto(job.params, "job.params")?,
             outputs_from: job.outputs_from,
+            detached: job.detached,
         })),
+        v1::task_spec::Program::DelayMs(delay) => ProgramSpec::Control(Control::Delay(Millis(delay))),
         v1::task_spec::Program::Remote(remote) => {
             ProgramSpec::Remote(Remote { settings: settings_from_proto(remote.settings, "remote.settings")? })
         }
@@ -203,7 +205,9 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
             name: job.name.clone(),
             params: settings_to_proto(&job.params),
             outputs_from: job.outputs_from.clone(),
+            detached: job.detached,
         }),
+        ProgramSpec::Control(Control::Delay(delay)) => v1::task_spec::Program::DelayMs(delay.0),
         ProgramSpec::Wait(wait) => {
             let setting =
                 |(name, value): &(String, String)| v1::Setting { name: name.clone(), value: value.clone() };

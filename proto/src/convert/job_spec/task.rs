@@ -28,6 +28,7 @@ pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
         | v1::task_spec::Program::Python(_)
         | v1::task_spec::Program::Approval(_)
         | v1::task_spec::Program::Job(_)
+        | v1::task_spec::Program::DelayMs(_)
         | v1::task_spec::Program::Remote(_) => Container::default(),
     };
     Ok(TaskSpec {

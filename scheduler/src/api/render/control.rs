@@ -58,6 +58,7 @@ pub(super) fn approval(state: &State, task: TaskHandle) -> Option<v1::ApprovalVi
     Some(v1::ApprovalView {
         task: spec.name.clone(),
         index,
+        value: item_value(state, task),
         message: message.clone(),
         role: spec.approval()?.role.to_string(),
         status: status.to_owned(),
@@ -80,12 +81,18 @@ pub(super) fn child_run(state: &State, task: TaskHandle) -> Option<v1::ChildRunV
     Some(v1::ChildRunView {
         task: spec.name.clone(),
         index,
+        value: item_value(state, task),
         job,
         run: id.to_string(),
         status,
         started_ms: attempt.started.0,
         ended_ms: attempt.ended.as_ref().map(|(_, at)| at.0),
     })
+}
+
+fn item_value(state: &State, task: TaskHandle) -> String {
+    let task = state.task(task);
+    state.task_value(state.step(task.step), task.index).unwrap_or_default()
 }
 
 fn spec_and_index(state: &State, task: TaskHandle) -> (&TaskSpec, Option<u32>) {

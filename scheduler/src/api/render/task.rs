@@ -35,7 +35,7 @@ pub(in crate::api) fn task(
             (v1::TaskState::Waiting, None)
         }
         Some(TaskState::Live) if spec.approval().is_some() => (v1::TaskState::Waiting, None),
-        Some(TaskState::Live) if spec.child_job().is_some() => (v1::TaskState::Running, None),
+        Some(TaskState::Live) if spec.control().is_some() => (v1::TaskState::Running, None),
         Some(TaskState::Live) => (live_state(state, record.map(|task| task.latest)), None),
         Some(TaskState::Ended(end)) => (v1::TaskState::Ended, Some(end)),
     };

@@ -112,6 +112,7 @@ impl<'a> LaunchContext<'a> {
                 within("message", message.len(), Approval::MESSAGE_BYTES_MAX)?;
                 Ok(ControlInput::Message(message))
             }
+            Control::Delay(_) => Ok(ControlInput::Delay),
             Control::Job(job) => {
                 let params = job.params.iter().map(|(name, value)| Ok((name.clone(), self.render(value)?)));
                 let params: Values = params.collect::<Result<_, Error>>()?;

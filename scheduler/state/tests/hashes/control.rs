@@ -30,11 +30,13 @@ pub(crate) fn add(hashes: &mut Hashes) {
     let params = vec![("p".into(), Template::literal("v"))];
     hashes.add(
         "child-job",
-        &Control::Job(ChildJob { name: "j".into(), params, outputs_from: Some("t".into()) }),
+        &Control::Job(ChildJob { name: "j".into(), params, outputs_from: Some("t".into()), detached: true }),
     );
+    hashes.add("delay", &Control::Delay(berth_types::time::Millis(1)));
     let inputs = [
         ControlInput::Message("ok?".into()),
         ControlInput::Params([("p".into(), "v".into())].into()),
+        ControlInput::Delay,
         ControlInput::Failed(EndReason::TimedOut),
     ];
     hashes.add(

@@ -1,10 +1,10 @@
 //! Rules for control tasks.
 
-use super::{Checked, at_most, distinct, ensure, no_error, valid_name};
+use super::{Checked, at_most, distinct, duration, ensure, no_error, valid_name};
 use crate::job_spec::template::Variable;
 use crate::job_spec::{
     Approval, ApprovalTimeout, CONTROL_ARRAY_MAX, ChildJob, Control, FailureKind, PARAMS_MAX, Retry,
-    RuntimeOptions, StopOptions, TaskSpec,
+    RuntimeOptions, StopOptions, TaskSpec, limits,
 };
 use crate::name::NameKind;
 use crate::time::Millis;
@@ -13,6 +13,7 @@ use crate::time::Millis;
 pub(super) fn check(task: &TaskSpec, control: &Control, size: Option<u64>) -> Checked {
     let kind = control.as_str();
     if let Some(field) = node_field(task) {
+        let kind = if matches!(control, Control::Delay(_)) { "wait: DURATION" } else { kind };
         return ensure(field, false, format_args!("cannot be used with `{kind}`, which runs on no node"));
     }
     let fits = size.is_none_or(|size| size <= CONTROL_ARRAY_MAX.into());
@@ -40,7 +41,20 @@ pub(super) fn check(task: &TaskSpec, control: &Control, size: Option<u64>) -> Ch
                 "cannot be used with `approval`; `berth run retry` asks again",
             )
         }
-        Control::Job(ChildJob { name, params, outputs_from }) => {
+        Control::Delay(delay) => {
+            duration("wait", *delay, limits::TIMEOUT)?;
+            ensure("timeout", task.runtime.timeout.is_none(), "cannot be used with `wait: DURATION`")?;
+            ensure("retry", task.retry == Retry::default(), "cannot be used with `wait: DURATION`")
+        }
+        Control::Job(ChildJob { name, params, outputs_from, detached }) => {
+            if *detached {
+                ensure("job.outputs_from", outputs_from.is_none(), "cannot be used with `wait: false`")?;
+                ensure(
+                    "timeout",
+                    task.runtime.timeout.is_none(),
+                    "cannot be used with `wait: false`; set it on the child's job",
+                )?;
+            }
             valid_name("job.name", name, NameKind::Object)?;
             outputs_from
                 .iter()

@@ -1,4 +1,4 @@
-//! The lifecycle of control tasks, which wait for a user or for another run instead of a process (`docs/adr/0102`).
+//! The lifecycle of control tasks, which wait for a user, a run or a timer instead of a process (`docs/adr/0102`).
 //!
 //! A control task goes through the same states as any other task, so steps, arrays and retries do not tell them apart.
 //! `StartControlTasks` takes the place of `Place`, and a [`ControlAttempt`] that of an attempt.
@@ -67,17 +67,21 @@ impl Change<'_> {
                     EndReason::StartFailed(format!("cannot run job `{}`: {cause}", job.name).into())
                 })
             }
+            (Control::Delay(_), ControlInput::Delay) => Ok(ControlSubject::None),
             (_, ControlInput::Failed(reason)) => Err(reason),
-            (_, ControlInput::Message(_) | ControlInput::Params(_)) => {
+            (_, ControlInput::Message(_) | ControlInput::Params(_) | ControlInput::Delay) => {
                 Err(EndReason::StartFailed("the input is for another kind of task".into()))
             }
         };
-        let expires = spec.runtime.timeout.map(|timeout| self.now + timeout);
+        let duration = if let Control::Delay(delay) = control { Some(*delay) } else { spec.runtime.timeout };
+        let expires = duration.map(|duration| self.now + duration);
         let subject = started.clone().unwrap_or(ControlSubject::None);
         self.store_control_attempt(task, ControlAttempt { started: self.now, expires, ended: None, subject });
         expires.into_iter().for_each(|at| self.arm(at, Timer::ControlTimeout(task)));
         if let Err(reason) = started {
             self.end_control_task(task, reason);
+        } else if spec.child_job().is_some_and(|job| job.detached) {
+            self.end_control_task(task, EndReason::Succeeded);
         }
     }
 
@@ -154,7 +158,11 @@ impl Change<'_> {
 
     pub(in crate::apply) fn time_out_control_task(&mut self, task: TaskHandle) {
         let Some(step) = self.state.step_of(task).map(|step| self.state.step(step)) else { return };
-        match self.state.task_spec(step).approval().map(|approval| approval.on_timeout) {
+        let spec = self.state.task_spec(step);
+        if let Some(Control::Delay(_)) = spec.control() {
+            return self.end_control_task(task, EndReason::Succeeded);
+        }
+        match spec.approval().map(|approval| approval.on_timeout) {
             Some(ApprovalTimeout::Approve) => self.complete_control_task(task, Ok(approval::outputs("", ""))),
             Some(ApprovalTimeout::Skip) => {
                 self.end_control_task(task, EndReason::Skipped(SkipReason::Timeout))

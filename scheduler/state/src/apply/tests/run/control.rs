@@ -41,7 +41,10 @@ pub(in crate::apply::tests) fn approval(name: &str, on_timeout: ApprovalTimeout)
 }
 
 pub(in crate::apply::tests) fn call(name: &str, job: &str) -> TaskSpec {
-    control_task(name, Control::Job(ChildJob { name: job.into(), params: Vec::new(), outputs_from: None }))
+    control_task(
+        name,
+        Control::Job(ChildJob { name: job.into(), params: Vec::new(), outputs_from: None, detached: false }),
+    )
 }
 
 fn child() -> JobSpec {
@@ -216,7 +219,12 @@ fn mapped_children_get_parameters_pass_admission_and_return_outputs() {
     let params = vec![("shop".to_owned(), Template::parse("shop-${task.value}").unwrap())];
     let mut task = control_task(
         "a",
-        Control::Job(ChildJob { name: "child".into(), params, outputs_from: Some("work".into()) }),
+        Control::Job(ChildJob {
+            name: "child".into(),
+            params,
+            outputs_from: Some("work".into()),
+            detached: false,
+        }),
     );
     task.count = Count::Each(["de", "fr", "it"].map(str::to_owned).into());
     task.placement.max_parallel = Some(2);
