@@ -199,7 +199,7 @@ impl State {
 
     /// Returns true if a job's result for a logical date is available to the jobs that run after it. For a job
     /// that declares data, this is the same test that `inputs` applies.
-    fn provides(&self, job: JobHandle, date: Timestamp, after: &UpstreamJobs) -> bool {
+    pub(crate) fn provides(&self, job: JobHandle, date: Timestamp, after: &UpstreamJobs) -> bool {
         let tasks = after.tasks_of(&self.job(job).name);
         if !tasks.is_empty() {
             return self.are_tasks_done(job, date, tasks);

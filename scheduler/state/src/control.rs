@@ -1,13 +1,16 @@
 //! Queries over control tasks: which ones the leader should start, and what the live ones wait for.
 
+use std::ops::Bound::{Excluded, Unbounded};
+
 use berth_types::command::{ControlInput, ControlStart};
 use berth_types::encoding::stored::footprint;
 use berth_types::id::{StepHandle, TaskHandle, TenantHandle};
 use berth_types::job_spec::Count;
-use berth_types::model::{ControlAttempt, ControlSubject, RunState, Step};
+use berth_types::model::{ControlAttempt, ControlSubject, Run, RunState, Step};
 use berth_types::reason::WaitReason;
 
 use crate::assignment::{self, DateFormatter};
+use crate::shares::SharedResource;
 use crate::{QueueKey, State};
 
 /// The cost after which a command takes no more tasks, in bytes. It keeps the command within one log entry.
@@ -17,15 +20,15 @@ const TASK_COST: u64 = 1 << 10;
 /// This much rendering work costs as much as one byte.
 const WORK_PER_BYTE: u64 = 32;
 
-/// Renders the ready control tasks, as many as fit in one command and with an equal share for each tenant. The tasks
-/// of a tenant that has no room for more runs wait.
+/// Renders the ready control tasks, as many as fit in one command and with an equal share for each tenant.
 pub fn starts(state: &State, format_date: DateFormatter) -> Vec<ControlStart> {
-    let queue_from =
-        |tenant| state.index.control_queue.range(QueueKey { tenant, rank: 0, step: StepHandle(0) }..);
-    let first_from = |tenant| queue_from(TenantHandle(tenant)).next().map(|key| key.tenant);
+    let first_from = |tenant: TenantHandle| {
+        let first = (tenant, String::new(), QueueKey { tenant, rank: 0, step: StepHandle(0) });
+        state.index.control_queue.range(first..).next().map(|(tenant, ..)| *tenant)
+    };
     let mut tenants: Vec<TenantHandle> =
-        std::iter::successors(first_from(0), |tenant| first_from(tenant.0 + 1))
-            .filter(|tenant| state.check_room_for_run(*tenant).is_ok())
+        std::iter::successors(first_from(TenantHandle(0)), |tenant| first_from(TenantHandle(tenant.0 + 1)))
+            .filter(|tenant| state.check_overdraft(*tenant).is_ok())
             .collect();
     let Some(share) = COMMAND_COST_MAX.checked_div(tenants.len() as u64) else { return Vec::new() };
     // One task can exceed a share, so no tenant may always go first.
@@ -35,7 +38,7 @@ pub fn starts(state: &State, format_date: DateFormatter) -> Vec<ControlStart> {
     let (mut starts, mut cost) = (Vec::new(), 0);
     for tenant in tenants {
         let limit = COMMAND_COST_MAX.min(cost + share);
-        let steps = queue_from(tenant).take_while(|key| key.tenant == tenant).map(|key| state.step(key.step));
+        let steps = startable_steps(state, tenant);
         for (step, index) in steps.flat_map(|step| ready_indexes(state, step).map(move |index| (step, index)))
         {
             if cost >= limit {
@@ -52,6 +55,25 @@ pub fn starts(state: &State, format_date: DateFormatter) -> Vec<ControlStart> {
         }
     }
     starts
+}
+
+/// Returns a tenant's queued steps that need not wait for memory. The steps that run the same job wait behind each
+/// other, so the cost does not depend on how many are waiting.
+fn startable_steps(state: &State, tenant: TenantHandle) -> impl Iterator<Item = &Step> {
+    let queue = &state.index.control_queue;
+    let first = QueueKey { tenant, rank: 0, step: StepHandle(0) };
+    let last = QueueKey { tenant, rank: u8::MAX, step: StepHandle(u64::MAX) };
+    let heads = std::iter::successors(queue.range((tenant, String::new(), first)..).next(), |(_, job, _)| {
+        queue.range((Excluded((tenant, job.clone(), last)), Unbounded)).next()
+    });
+    let mut heads: Vec<_> = heads.take_while(|(owner, ..)| *owner == tenant).collect();
+    heads.sort_by_key(|(.., key)| *key);
+    heads.into_iter().flat_map(move |(_, job, head)| {
+        queue
+            .range((tenant, job.clone(), *head)..=(tenant, job.clone(), last))
+            .map(|(.., key)| state.step(key.step))
+            .take_while(|step| state.control_start_wait_reason(step).is_none())
+    })
 }
 
 /// Returns the indexes of the tasks that may start now. Requeued tasks come first.
@@ -72,8 +94,42 @@ impl State {
 
     /// Explains why a control task that is ready has not started. Returns `None` if it is about to.
     pub fn control_start_wait_reason(&self, step: &Step) -> Option<WaitReason> {
-        let rejection = self.check_room_for_run(self.tenant_of_step(step)).err()?;
-        Some(WaitReason::Quota { what: rejection.to_string() })
+        let tenant = self.tenant_of_step(step);
+        let what = match self.check_overdraft(tenant) {
+            Ok(()) => self.child_hold(tenant, step)?,
+            Err(rejection) => rejection.to_string(),
+        };
+        Some(WaitReason::Quota { what })
+    }
+
+    /// Explains why a step cannot start another child run yet (`docs/adr/0109`).
+    fn child_hold(&self, tenant: TenantHandle, step: &Step) -> Option<String> {
+        let name = &self.task_spec(step).child_job()?.name;
+        let job = self.job_named(tenant, name)?;
+        if let Err(rejection) = self.check_finished_runs(tenant) {
+            return Some(rejection.to_string());
+        }
+        // Waiting is safe only for a run that can finish without this task.
+        self.index.active_runs_of(job).next()?;
+        let chain = || self.with_waiting_ancestors(self.run(step.run));
+        if chain().any(|run| run.job == job) {
+            return None;
+        }
+        // Children leave a quarter of the share for their outputs and descendants, grandchildren an eighth, and so on.
+        let share = self.share(tenant, SharedResource::Memory);
+        let reserve = chain().fold(share.limit() / 2, |reserve, _| reserve / 2);
+        (share.room <= reserve).then(|| {
+            format!("the tenant is low on state memory, so other runs of job `{name}` must finish first")
+        })
+    }
+
+    /// Returns a run, followed by the ancestors that cannot finish before it.
+    pub(crate) fn with_waiting_ancestors<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = &'a Run> {
+        std::iter::successors(Some(run), |run| Some(self.run_of_task(*self.index.parent_tasks.get(&run.id)?)))
+    }
+
+    pub(crate) fn run_of_task(&self, task: TaskHandle) -> &Run {
+        self.run(self.step(self.task(task).step).run)
     }
 
     /// Explains what a live control task waits for. Returns `None` for any other task.

@@ -197,6 +197,21 @@ impl State {
     /// Checks that a tenant may create or retry a run.
     pub(crate) fn check_room_for_run(&self, tenant: TenantHandle) -> Result<(), Rejection> {
         self.check_share(tenant, SharedResource::Memory, 1)?;
+        self.check_finished_runs(tenant)
+    }
+
+    /// Checks that a tenant may add a control task to a run. Only finishing its runs frees memory, so it may exceed its
+    /// share as if the capacity were an eighth larger.
+    pub(crate) fn check_overdraft(&self, tenant: TenantHandle) -> Result<(), Rejection> {
+        let capacity = self.state_memory().saturating_add(self.state_memory() / 8);
+        if self.index.ledger.memory.share(&self.index.quotas, tenant, capacity).room > 0 {
+            return Ok(());
+        }
+        self.check_share(tenant, SharedResource::Memory, 1)
+    }
+
+    /// Checks that a tenant's finished runs leave room for another run.
+    pub(crate) fn check_finished_runs(&self, tenant: TenantHandle) -> Result<(), Rejection> {
         // Finished runs cannot be evicted during their first minute, so a fast tenant could outrun the eviction.
         let top = self.index.quotas.top(tenant);
         let held = self.index.ledger.finished.held(top);

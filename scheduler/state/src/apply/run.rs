@@ -78,10 +78,15 @@ impl RunRequest {
 impl Change<'_> {
     /// Checks that a job may have another run: it is below its limit of waiting runs, and its tenant within its share.
     pub(super) fn check_run_capacity(&self, job: JobHandle) -> Result<(), Rejection> {
+        self.check_waiting_runs(job)?;
+        self.state.check_room_for_run(self.state.job(job).tenant)
+    }
+
+    pub(super) fn check_waiting_runs(&self, job: JobHandle) -> Result<(), Rejection> {
         if self.state.has_too_many_waiting(job) {
             return Err(Rejection::Full { what: "waiting runs per job".into(), limit: WAITING_MAX as u64 });
         }
-        self.state.check_room_for_run(self.state.job(job).tenant)
+        Ok(())
     }
 
     /// Returns a request for `logical_date`, or an ad hoc request for the present if that is `None`.

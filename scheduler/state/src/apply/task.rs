@@ -403,7 +403,12 @@ impl Change<'_> {
             return Err(format!("the run's outputs exceed {RUN_OUTPUT_BYTES_MAX} bytes in total"));
         }
         let (tenant, memory) = (tenant_of(&self.state.tables, handle), outputs.memory());
-        self.state.check_share(tenant, SharedResource::Memory, memory).map_err(|error| error.to_string())?;
+        // The outputs of an approval are small, and a full share must not undo the decision.
+        if self.state.task_spec(self.state.step(step)).approval().is_none() {
+            self.state
+                .check_share(tenant, SharedResource::Memory, memory)
+                .map_err(|error| error.to_string())?;
+        }
         self.state.index.charge(tenant, memory);
         self.state.tables.runs.update(run, |run| {
             run.output_bytes = total;

@@ -80,8 +80,9 @@ pub struct Index {
     pub summaries_of_job: OrdSet<(JobHandle, Timestamp, RunId)>,
     /// Steps with tasks awaiting placement, in each tenant's priority order.
     pub queue: OrdSet<QueueKey>,
-    /// Like `queue`, for the steps whose control tasks the leader has yet to start.
-    pub(crate) control_queue: OrdSet<QueueKey>,
+    /// Like `queue`, for the steps whose control tasks the leader has yet to start. They are grouped by
+    /// the name of the job that they run, which is empty for approvals and delays.
+    pub(crate) control_queue: OrdSet<(TenantHandle, String, QueueKey)>,
     /// The live `job` task that waits for each child run.
     pub(crate) parent_tasks: OrdMap<RunId, TaskHandle>,
     pub(crate) semaphores: SemaphoreIndex,
@@ -184,7 +185,7 @@ impl Index {
                 index.conditions.insert(Pending::new(tables, handle, None));
             }
             if index.needs_placement(tables, step) {
-                index.queue_for(tables, step).insert(queue_key(tables, handle, step));
+                index.requeue(tables, handle);
             }
         }
         for (handle, task) in tables.tasks.iter() {
@@ -364,25 +365,14 @@ impl Index {
         let step = tables.steps.get(handle).expect("a step that is requeued exists");
         let key = queue_key(tables, handle, step);
         let is_ready = self.needs_placement(tables, step);
-        let queue = self.queue_for(tables, step);
-        if is_ready {
-            // The step is usually queued already, and reinserting it would needlessly copy nodes of the
-            // copy-on-write tree.
-            if !queue.contains(&key) {
-                queue.insert(key);
-            }
-        } else {
-            queue.remove(&key);
-        }
-    }
-
-    fn queue_for(&mut self, tables: &Tables, step: &Step) -> &mut OrdSet<QueueKey> {
         let run = tables.runs.get(step.run).expect("a step's run exists");
         let spec = &tables.specs.get(run.spec).expect("a run's spec exists").spec;
-        if spec.tasks[usize::from(step.position)].control().is_some() {
-            &mut self.control_queue
+        let task = &spec.tasks[usize::from(step.position)];
+        if task.control().is_some() {
+            let job = task.child_job().map(|job| job.name.clone()).unwrap_or_default();
+            set_membership(&mut self.control_queue, (key.tenant, job, key), is_ready);
         } else {
-            &mut self.queue
+            set_membership(&mut self.queue, key, is_ready);
         }
     }
 
@@ -601,4 +591,13 @@ pub(crate) fn tenant_of(tables: &Tables, task: TaskHandle) -> TenantHandle {
     let run = tables.steps.get(step).expect("a task's step exists").run;
     let job = tables.runs.get(run).expect("a step's run exists").job;
     tables.jobs.get(job).expect("a run's job exists").tenant
+}
+
+fn set_membership<K: Ord + Clone>(set: &mut OrdSet<K>, key: K, is_member: bool) {
+    if !is_member {
+        set.remove(&key);
+    } else if !set.contains(&key) {
+        // Reinserting a key would needlessly copy nodes of the copy-on-write tree.
+        set.insert(key);
+    }
 }

@@ -53,7 +53,7 @@ impl Change<'_> {
         let Some(control) = spec.control() else { return };
         if run.times_retried() != start.retried
             || self.check_ready(task, step).is_err()
-            || self.state.check_room_for_run(self.state.tenant_of_step(step)).is_err()
+            || self.state.control_start_wait_reason(step).is_some()
         {
             return;
         }

@@ -1,7 +1,9 @@
 //! Child runs. Results travel up and cancellations travel down through [`WorkItem::SyncChild`], so neither recurses.
 
+use std::collections::BTreeSet;
+
 use berth_types::id::{JobHandle, RunId, TaskHandle};
-use berth_types::job_spec::{self, ChildJob, Values};
+use berth_types::job_spec::{self, ChildJob, JoinPolicy, UpstreamResult, Values};
 use berth_types::model::{ChildStop, ControlSubject, OUTPUT_BYTES_MAX, Outputs, Run, RunCause, WorkItem};
 use berth_types::reason::EndReason;
 
@@ -12,6 +14,8 @@ use crate::outcomes::Timezone;
 
 /// The maximum number of ancestors of a run.
 const DEPTH_MAX: usize = 8;
+/// The maximum number of job dependencies that are followed in search of a deadlock.
+const DEPENDENCIES_SEARCHED_MAX: usize = 10_000;
 
 impl Change<'_> {
     /// Requests the child run for a new attempt of a task, unless that run already exists.
@@ -32,7 +36,13 @@ impl Change<'_> {
         if !self.state.has_run(run) {
             self.spend_on_reads(self.state.spec(self.state.job(job).spec).tasks.len());
             self.state.check_child(&parent, job, spec, &params)?;
-            self.check_run_capacity(job).map_err(|rejection| rejection.to_string())?;
+            if !spec.detached {
+                let mut reads = 0;
+                let checked = self.state.check_no_deadlock(&parent, job, &mut reads);
+                self.spend_on_reads(reads);
+                checked?;
+            }
+            self.check_waiting_runs(job).map_err(|rejection| rejection.to_string())?;
             let request = RunRequest {
                 params,
                 ad_hoc: parent.ad_hoc,
@@ -43,7 +53,7 @@ impl Change<'_> {
             };
             self.request_run_with_id(run, job, request);
         }
-        if self.state.run_result(run).is_some() {
+        if !spec.detached && self.state.run_result(run).is_some() {
             self.enqueue_work(WorkItem::SyncChild(task));
         }
         Ok(ControlSubject::Child { run, stop: None })
@@ -110,10 +120,6 @@ impl Change<'_> {
 }
 
 impl State {
-    fn run_of_task(&self, task: TaskHandle) -> &Run {
-        self.run(self.step(self.task(task).step).run)
-    }
-
     /// Derives a child run's ID from names and numbers that survive a restore, so that a restored parent finds the
     /// child runs that were recovered from the nodes.
     fn child_id(&self, handle: TaskHandle, job: JobHandle, cause: RunCause) -> RunId {
@@ -135,7 +141,7 @@ impl State {
             .then_some(child.id)
     }
 
-    /// Checks that a new run of `job` is valid, and would not have to wait for its own ancestors.
+    /// Checks that a new run of `job` is valid and not recursive.
     fn check_child(
         &self,
         parent: &Run,
@@ -150,26 +156,72 @@ impl State {
         if let Some(error) = request.mismatch(spec).or_else(|| job_spec::params_error(&spec.params, params)) {
             return Err(error);
         }
-        let ancestors =
-            std::iter::successors(Some(parent), |run| Some(self.run(self.run_with_id(run.cause.parent()?)?)));
-        for (depth, ancestor) in ancestors.enumerate() {
-            let (id, held) = (ancestor.id, &self.spec(ancestor.spec).semaphores);
-            if ancestor.job == job {
+        // An ancestor that does not wait for its child may have been compacted.
+        let find = |id: RunId| match self.run_with_id(id).map(|run| self.run(run)) {
+            Some(run) => Some((id, run.job, run.cause)),
+            None => self.tables.summaries.get(&id).map(|summary| (id, summary.job, summary.cause)),
+        };
+        let ancestors = std::iter::successors(find(parent.id), |(.., cause)| find(cause.parent()?));
+        for (depth, (id, ancestor, _)) in ancestors.enumerate() {
+            if ancestor == job {
                 return Err(format!("its run {id} is an ancestor of this one, and jobs cannot be recursive"));
             }
             if depth >= DEPTH_MAX {
                 return Err(format!("child runs can be nested at most {DEPTH_MAX} levels deep"));
             }
-            if let Some((name, _)) = spec.all_semaphores().find(|(name, _)| held.contains_key(*name)) {
+        }
+        Ok(())
+    }
+
+    /// Checks that neither a new run of `child`, nor an upstream run that it needs, would wait for a run that waits for
+    /// it. Adds the cost to `reads`.
+    fn check_no_deadlock(&self, parent: &Run, child: JobHandle, reads: &mut usize) -> Result<(), String> {
+        let waiting: Vec<&Run> = self.with_waiting_ancestors(parent).collect();
+        let (mut pending, mut seen, mut followed) = (vec![child], BTreeSet::new(), 0);
+        while let Some(job) = pending.pop() {
+            let record = self.job(job);
+            let spec = self.spec(record.spec);
+            let subject =
+                if job == child { "it".to_owned() } else { format!("its upstream job `{}`", record.name) };
+            for run in &waiting {
+                let (id, held) = (run.id, &self.spec(run.spec).semaphores);
+                if held.is_empty() {
+                    continue;
+                }
+                *reads += spec.tasks.len();
+                if let Some((name, _)) = spec.all_semaphores().find(|(name, _)| held.contains_key(*name)) {
+                    return Err(format!(
+                        "{subject} needs semaphore `{name}`, which run {id} holds while it waits; remove it from one of the jobs"
+                    ));
+                }
+            }
+            let Some(after) = &spec.after else { continue };
+            let needs_dates =
+                after.join == JoinPolicy::Window || (after.join == JoinPolicy::SameRun && !parent.ad_hoc);
+            if job == child && !(needs_dates && after.on == UpstreamResult::Succeeded) {
+                continue;
+            }
+            followed += after.jobs.len();
+            if followed > DEPENDENCIES_SEARCHED_MAX {
                 return Err(format!(
-                    "it needs semaphore `{name}`, which run {id} holds while it waits; remove it from one of the jobs"
+                    "it has over {DEPENDENCIES_SEARCHED_MAX} unmet dependencies; run its upstream jobs first"
                 ));
             }
-            let upstream = &self.job(ancestor.job).name;
-            if !parent.ad_hoc && spec.after.as_ref().is_some_and(|after| after.jobs.contains(upstream)) {
-                return Err(format!(
-                    "it runs after job `{upstream}`, which would wait for it; remove that from its `after`"
-                ));
+            for name in &after.jobs {
+                *reads += 1 + after.tasks_of(name).len();
+                let upstream = self.job_named(record.tenant, name);
+                let Some(upstream) = upstream.filter(|job| !self.provides(*job, parent.logical_date, after))
+                else {
+                    continue;
+                };
+                if waiting.iter().any(|run| run.job == upstream) {
+                    return Err(format!(
+                        "{subject} runs after job `{name}`, which would wait for it; change `after`, or set `wait: false`"
+                    ));
+                }
+                if seen.insert(upstream) {
+                    pending.push(upstream);
+                }
             }
         }
         Ok(())

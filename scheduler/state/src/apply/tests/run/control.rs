@@ -3,11 +3,11 @@
 use berth_types::command::reply::Reply;
 use berth_types::command::{BackfillRequest, Command, DecideApproval, RetryRun};
 use berth_types::fixtures::{test_job, test_task};
-use berth_types::id::{NodeHandle, RunHandle, TenantHandle};
+use berth_types::id::{NodeHandle, RequestId, RunHandle, TenantHandle};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    Approval, ApprovalTimeout, ChildJob, Control, Count, JobSpec, Notify, Overlap, Param, ParamKind,
-    ProgramSpec, Retry, TaskRole, TaskSpec, Trigger,
+    AllowFailure, Approval, ApprovalTimeout, ChildJob, Control, Count, JobSpec, JoinPolicy, Notify, Overlap,
+    Param, ParamKind, ProgramSpec, Retry, TaskRole, TaskSpec, Trigger, UpstreamJobs, UpstreamResult,
 };
 use berth_types::model::{NotificationEvent, Retention, Role, RootCause, RunCause, StepState};
 use berth_types::reason::EndReason;
@@ -45,6 +45,17 @@ pub(in crate::apply::tests) fn call(name: &str, job: &str) -> TaskSpec {
         name,
         Control::Job(ChildJob { name: job.into(), params: Vec::new(), outputs_from: None, detached: false }),
     )
+}
+
+fn detached(name: &str, job: &str) -> TaskSpec {
+    control_task(
+        name,
+        Control::Job(ChildJob { name: job.into(), params: Vec::new(), outputs_from: None, detached: true }),
+    )
+}
+
+fn delay(name: &str) -> TaskSpec {
+    control_task(name, Control::Delay(MINUTE))
 }
 
 fn child() -> JobSpec {
@@ -107,9 +118,32 @@ impl Fixture {
         .unwrap();
     }
 
+    fn retry_from(&mut self, task: &str) -> Result<(), String> {
+        let (run, from) = (self.cluster.state.run(self.run).id, vec![task.to_owned()]);
+        self.execute(Command::RetryRun(RetryRun {
+            run,
+            from,
+            current: false,
+            downstream: false,
+            repair: None,
+        }))
+    }
+
     fn cancel(&mut self, run: RunHandle) {
         self.execute(Command::CancelRun { run: self.cluster.state.run(run).id, skip_finally: false })
             .unwrap();
+    }
+
+    fn backfill(&mut self, date: Timestamp) {
+        self.execute(Command::Backfill(BackfillRequest {
+            tenant: "default".into(),
+            job: "parent".into(),
+            logical_dates: vec![date],
+            max_parallel: 1,
+            no_downstream: false,
+            rerun: false,
+        }))
+        .unwrap();
     }
 
     fn sleep(&mut self, duration: Millis) {
@@ -265,17 +299,8 @@ fn items_of_a_group_are_approved_and_run_independently() {
 fn child_inherits_the_date_and_root_cause_of_a_backfill() {
     let spec = JobSpec { schedule: every(MINUTE, Overlap::AllowAll), ..parent(call("a", "child")) };
     let mut fixture = Fixture::new(spec, [child()]);
-    let (tenant, job, date) = ("default".into(), "parent".into(), Timestamp(120_000));
-    fixture
-        .execute(Command::Backfill(BackfillRequest {
-            tenant,
-            job,
-            logical_dates: vec![date],
-            max_parallel: 1,
-            no_downstream: false,
-            rerun: false,
-        }))
-        .unwrap();
+    let date = Timestamp(120_000);
+    fixture.backfill(date);
     let child = fixture.cluster.state.run(fixture.children()[1]);
     assert_eq!(child.logical_date, date);
     assert!(matches!(child.cause, RunCause::Parent { root: RootCause::Backfill, .. }));
@@ -361,7 +386,7 @@ fn fan_out_waits_at_the_memory_share_and_does_not_delay_other_tenants() {
     fixture
         .execute(submit(
             JobSpec { tenant: "other".into(), ..parent(approval("a", ApprovalTimeout::Fail)) },
-            Some(berth_types::id::RequestId(0)),
+            Some(RequestId(0)),
         ))
         .unwrap();
     assert_eq!(fixture.requests().len(), 1);
@@ -385,4 +410,154 @@ fn neither_failover_nor_restore_duplicates_a_child() {
     fixture.cluster.start_control_tasks();
     fixture.cluster.end(attempt, OK);
     assert_eq!((fixture.children().len(), fixture.next()), (1, StepState::Open));
+}
+
+#[test]
+fn nested_fan_out_finishes_within_the_memory_share() {
+    let mut wide = TaskSpec { count: Count::Fixed(40), ..call("a", "middle") };
+    let ProgramSpec::Control(Control::Job(job)) = &mut wide.program else { unreachable!() };
+    job.params.push(("ballast".into(), Template::literal("x".repeat(16_000))));
+    // The delay lets `middle` take all the memory that it can get before any of its runs needs a child.
+    let middle = JobSpec {
+        params: vec![Param { name: "ballast".into(), ..Param::default() }],
+        ..test_job("middle", vec![delay("first"), TaskSpec { after: vec![0], ..call("a", "child") }])
+    };
+    let mut fixture = Fixture::new(test_job("child", vec![delay("work")]), [middle]);
+    fixture.execute(Command::SetStateMemory { bytes: 1 << 20 }).unwrap();
+    fixture.run = fixture.cluster.run(parent(wide));
+    fixture.cluster.start_control_tasks();
+    assert!(fixture.cluster.state.index().active_runs.len() < 40);
+    for _ in 0..10 {
+        assert!(fixture.cluster.state.has_memory(TenantHandle(0)));
+        fixture.sleep(MINUTE);
+    }
+    assert_eq!(fixture.next(), StepState::Open);
+}
+
+#[test]
+fn runs_that_fill_the_memory_share_can_finish() {
+    let tasks =
+        vec![approval("a", ApprovalTimeout::Approve), TaskSpec { after: vec![0], ..call("b", "child") }];
+    let params = vec![Param { name: "ballast".into(), ..Param::default() }];
+    let spec = JobSpec { params, ..test_job("parent", tasks) };
+    let mut fixture = Fixture::new(test_job("child", vec![delay("work")]), []);
+    fixture.execute(Command::SetStateMemory { bytes: 1 << 20 }).unwrap();
+    let mut parents = 0;
+    while fixture.cluster.state.has_memory(TenantHandle(0)) {
+        parents += 1;
+        let mut command = submit(spec.clone(), Some(RequestId(1_000 + parents)));
+        let Command::Submit(request) = &mut command else { unreachable!() };
+        request.params.insert("ballast".into(), "x".repeat(16_000));
+        assert!(!matches!(fixture.cluster.execute(command), Reply::Rejected(_)));
+    }
+    (0..parents + 2).for_each(|_| fixture.sleep(MINUTE));
+    assert!(fixture.cluster.state.index().active_runs.is_empty());
+    assert_eq!(fixture.children().len() as u128, 1 + parents);
+}
+
+#[test]
+fn approvals_cannot_fill_the_state() {
+    let mut fixture = Fixture::new(child(), []);
+    fixture.execute(Command::SetStateMemory { bytes: 1 << 20 }).unwrap();
+    let task = TaskSpec { count: Count::Fixed(10_000), ..approval("a", ApprovalTimeout::Fail) };
+    fixture.cluster.run(test_job("parent", vec![task]));
+    fixture.cluster.start_control_tasks();
+    assert!(fixture.cluster.state.state_memory_used() < 600 << 10);
+}
+
+#[test]
+fn child_that_runs_after_its_parent_fails_unless_it_is_detached() {
+    let after = |name: &str, upstream: &str| {
+        let after = UpstreamJobs {
+            jobs: vec![upstream.into()],
+            tasks: [].into(),
+            join: JoinPolicy::SameRun,
+            on: UpstreamResult::Succeeded,
+            allow_gaps: false,
+        };
+        submit(JobSpec { name: name.into(), after: Some(after), ..child() }, None)
+    };
+    for (task, upstream, expected) in [
+        (call("a", "child"), "parent", "it runs after job `parent`"),
+        (call("a", "child"), "second", "its upstream job `first` runs after job `parent`"),
+        (call("a", "middle"), "second", "its upstream job `first` runs after job `parent`"),
+        (detached("a", "child"), "second", "succeeded"),
+    ] {
+        let spec = JobSpec { schedule: every(MINUTE, Overlap::AllowAll), ..test_job("parent", vec![task]) };
+        let mut fixture = Fixture::new(test_job("middle", vec![call("a", "child")]), [spec]);
+        for command in [after("first", "parent"), after("second", "first"), after("child", upstream)] {
+            fixture.execute(command).unwrap();
+        }
+        fixture.run = RunHandle(fixture.run.0 + 1);
+        fixture.backfill(Timestamp(120_000));
+        assert!(fixture.result().contains(expected), "{expected}: {}", fixture.result());
+    }
+}
+
+#[test]
+fn detached_child_outlives_its_parent_and_may_need_its_semaphore() {
+    let locked = |spec| JobSpec { semaphores: [("lock".to_owned(), 1)].into(), ..spec };
+    let mut fixture = Fixture::new(locked(parent(detached("a", "child"))), [locked(child())]);
+    assert_eq!(fixture.next(), StepState::Open);
+    fixture.cancel(fixture.run);
+    fixture.end_child(0, BAD, "");
+    fixture.retry(fixture.run);
+    assert_eq!((fixture.children().len(), fixture.next()), (1, StepState::Open));
+}
+
+#[test]
+fn detached_children_cannot_be_recursive() {
+    let fixture = Fixture::new(
+        test_job("parent", vec![detached("a", "child")]),
+        [test_job("child", vec![detached("a", "parent")])],
+    );
+    let result = fixture.cluster.result_of(fixture.children()[0]).unwrap().to_string();
+    assert!(result.contains("cannot be recursive"), "{result}");
+}
+
+#[test]
+fn child_can_be_a_tolerated_failure_or_a_cleanup_task() {
+    let mut spec = parent(call("a", "child"));
+    spec.tasks[0].flow.allow_failure = Some(AllowFailure::Always);
+    spec.tasks.push(TaskSpec {
+        role: TaskRole::Finally,
+        trigger: Trigger::AllDone,
+        after: vec![0, 1],
+        ..call("clean", "child")
+    });
+    let mut fixture = Fixture::new(spec, [child()]);
+    fixture.end_child(0, BAD, "");
+    assert_eq!(fixture.next(), StepState::Open);
+    fixture.cancel(fixture.run);
+    assert_eq!(fixture.result(), "");
+    fixture.end_child(1, OK, "");
+    assert_eq!(fixture.result(), "cancelled(by ann)");
+}
+
+#[test]
+fn delay_survives_a_restart_and_begins_again_after_a_retry() {
+    let mut fixture = Fixture::new(parent(delay("a")), []);
+    fixture.sleep(Millis::from_secs(40));
+    fixture.cancel(fixture.run);
+    assert_eq!(fixture.result(), "cancelled(by ann)");
+    fixture.retry(fixture.run);
+    fixture.sleep(Millis::from_secs(40));
+    fixture.cluster.restore();
+    let why = fixture.cluster.state.control_wait_reason(fixture.cluster.task(fixture.run, 0, 0));
+    assert_eq!((why.unwrap().as_str(), fixture.next()), ("delay", StepState::Waiting));
+    fixture.sleep(Millis::from_secs(20));
+    assert_eq!(fixture.next(), StepState::Open);
+}
+
+#[test]
+fn retry_cannot_bypass_an_approval_that_expired() {
+    let mut spec = parent(approval("a", ApprovalTimeout::Skip));
+    spec.tasks.push(test_task("last", &[1]));
+    let mut fixture = Fixture::new(spec, []);
+    fixture.sleep(MINUTE);
+    for task in ["next", "last"] {
+        assert!(fixture.retry_from(task).unwrap_err().contains("--from a"));
+    }
+    fixture.retry_from("a").unwrap();
+    assert_eq!((fixture.requests().len(), fixture.next()), (2, StepState::Waiting));
 }
