@@ -2,6 +2,7 @@
 //! invariants of the target type, and `to_proto` is infallible.
 
 pub mod binding;
+pub mod blob;
 mod error;
 pub mod facts;
 mod field;

@@ -1,5 +1,6 @@
 //! Commands: every entry that can be appended to the Raft log.
 
+mod blob;
 mod condition;
 mod control;
 mod data;
@@ -14,16 +15,18 @@ mod scale;
 
 use std::sync::Arc;
 
+use crate::blob::Blob;
+use crate::encoding::Bytes;
 use crate::encoding::canonical::canonical;
 use crate::id::{
     JournalId, NodeEpoch, NodeHandle, NotificationHandle, RequestId, RunId, TaskHandle, TokenHash,
 };
-use crate::job_spec::upload::{Bytes, UploadPart};
 use crate::job_spec::{JobSpec, Values};
 use crate::model::{AuditEvent, JobSource, JoinTerms, NodeFacts, PoolSpec, Role, TenantScope, UserIds};
 use crate::time::business::BusinessCalendar;
 use crate::time::{Millis, Timestamp};
 
+pub use blob::CommitBlobs;
 pub use condition::{ConditionResult, Verdict};
 pub use control::{ControlInput, ControlStart, DecideApproval};
 pub use data::{BatchAction, Emit, RepairRequest, ResolvedData, WindowSelector};
@@ -223,8 +226,18 @@ pub enum Command {
         tenant: String,
         name: String,
     },
-    /// Stores one part of an uploaded directory.
-    Upload(UploadPart),
+    /// Charges new blobs to a tenant's share, and starts or renews their leases.
+    ReserveBlobs {
+        tenant: String,
+        blobs: Vec<Blob>,
+    },
+    CommitBlobs(CommitBlobs),
+    /// Deletes the records of unused blobs whose leases have expired.
+    CollectBlobs,
+    /// Sets the disk space that all tenants' blobs may use on each server.
+    SetBlobSpace {
+        bytes: u64,
+    },
     /// Creates a bearer token.
     CreateToken(TokenSpec),
     /// Revokes a token and its descendants. `tenant` is empty for a cluster-wide token.
@@ -307,7 +320,6 @@ canonical!(enum Command {
     56: SetStateMemory { 1: bytes },
     60: SetUserIds(ids),
     61: DeleteVolume { 1: tenant, 2: volume },
-    62: Upload(part),
     70: CreateToken(spec),
     71: RevokeToken { 1: tenant, 2: name, 3: keep_created },
     72: RequireAuth,
@@ -334,6 +346,10 @@ canonical!(enum Command {
     143: DeleteSemaphore { 1: tenant, 2: name },
     150: SetCalendar { 1: tenant, 2: name, 3: calendar },
     151: DeleteCalendar { 1: tenant, 2: name },
+    170: ReserveBlobs { 1: tenant, 2: blobs },
+    171: CommitBlobs(commit),
+    172: CollectBlobs,
+    173: SetBlobSpace { 1: bytes },
 });
 
 /// A request to create a token. It contains only the hash of the secret.

@@ -121,7 +121,7 @@ pub struct JobSpec {
     pub notify: Option<Vec<Notify>>,
     /// The time by which a run should have succeeded.
     pub deadline: Option<Deadline>,
-    /// The name of the directory that was uploaded with the spec.
+    /// The [name](upload::name) of the directory that was uploaded with the spec.
     pub upload: Option<String>,
     /// The maximum number of runs in progress, whatever started them. `None` means no job-wide limit.
     pub max_active_runs: Option<u32>,

@@ -10,6 +10,7 @@
 
 pub mod encoding;
 
+pub mod blob;
 pub mod code;
 pub mod id;
 pub mod name;

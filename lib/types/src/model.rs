@@ -2,6 +2,7 @@
 
 mod access;
 mod batch;
+mod blob;
 mod cluster;
 mod control;
 mod identity;
@@ -24,6 +25,7 @@ pub use access::{
     AuditEvent, AuditEventKind, AuditRecord, PREVIOUS_VALUES_MAX, ParseRoleError, Role, Secret, Token,
 };
 pub use batch::{Backfill, Batch, BatchState, BatchWork, DateState, Repair};
+pub use blob::{BlobHolder, BlobRecord};
 pub use cluster::{
     ClockHistory, Counters, Header, MaintenanceWindow, RecoveryState, RequestRecord, Restore, RestorePhase,
     Retention, STOP_AFTER_S, SkippedEntry, TimeGap, UserIds,
@@ -34,7 +36,7 @@ pub use identity::{
 };
 pub use job::{
     Cursor, EventQueue, Job, LatestJoin, Outcome, OutcomeKind, PastSchedule, Pause, SpecRecord, Stopping,
-    Superseded, TRIGGER_EVENT_DATA_BYTES_MAX, TRIGGER_EVENT_ID_BYTES_MAX, TriggerEvent, Upload,
+    Superseded, TRIGGER_EVENT_DATA_BYTES_MAX, TRIGGER_EVENT_ID_BYTES_MAX, TriggerEvent,
 };
 pub use lineage::{
     Cost, DataVersion, Dataset, DatasetInput, DatasetOutput, DatasetRevision, Materialization,

@@ -133,6 +133,7 @@ fn codes(error: ErrorCode) -> (Code, Grpc) {
         | ErrorCode::UnknownMember
         | ErrorCode::UnknownNotification
         | ErrorCode::UnknownCalendar
+        | ErrorCode::UnknownBlob
         | ErrorCode::UnknownVolume
         | ErrorCode::UnknownSemaphore
         | ErrorCode::UnknownFile

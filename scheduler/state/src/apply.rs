@@ -9,6 +9,7 @@
 
 mod access;
 mod advance;
+mod blob;
 mod budget;
 mod clock;
 mod data;
@@ -195,7 +196,10 @@ impl Change<'_> {
             Command::SetStateMemory { bytes } => self.set_state_memory(bytes),
             Command::SetUserIds(ids) => self.set_user_ids(ids),
             Command::ResetClock(time) => Ok(self.reset_clock(time)),
-            Command::Upload(part) => self.store_upload_part(part),
+            Command::ReserveBlobs { tenant, blobs } => self.reserve_blobs(&tenant, &blobs),
+            Command::CommitBlobs(commit) => self.commit_blobs(commit),
+            Command::CollectBlobs => Ok(self.collect_blobs()),
+            Command::SetBlobSpace { bytes } => self.set_blob_space(bytes),
             Command::CreateToken(spec) => self.create_token(spec),
             Command::RevokeToken { tenant, name, keep_created: false } => {
                 self.revoke_token_tree(&tenant, &name)

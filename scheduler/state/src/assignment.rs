@@ -51,11 +51,6 @@ pub enum Error {
     NoField { path: String },
     #[error("`{expression}` is outside the years 0 to 9999")]
     DateRange { expression: String },
-    #[error(
-        "the run's uploaded directory has been deleted; start a new run with `berth job run FILE \
-         --upload`"
-    )]
-    NoDir,
     #[error("cannot substitute `{variable}`: its value {problem}")]
     Unsafe { variable: String, problem: &'static str },
     #[error("secret `{name}` can be used only in `env` and in the text of a file")]

@@ -1,6 +1,7 @@
 //! Invariants for every state and every state transition. The property tests and the simulation check them
 //! after each command. Each function is named after its invariant.
 
+mod blobs;
 mod control;
 mod details;
 mod flow;
@@ -50,6 +51,8 @@ pub fn check(state: &State) -> Check {
     node_names_are_unique(state)?;
     usages_belong_to_attempts(state)?;
     compacting_runs_are_unindexed(state)?;
+    blobs::users_match_references(state)?;
+    blobs::holders_exist(state)?;
     outbox_is_bounded(state)?;
     audit_log_is_bounded(state)?;
     hash_matches_records(state)

@@ -22,6 +22,7 @@ pub mod invariants;
 
 pub mod admission;
 pub mod assignment;
+pub mod blobs;
 pub mod conditions;
 pub mod control;
 pub mod due;

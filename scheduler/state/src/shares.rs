@@ -43,8 +43,8 @@ pub enum SharedResource {
     Secrets,
     Tokens,
     Volumes,
-    /// Bytes of uploaded directories.
-    Uploads,
+    /// Bytes of uploads and large outputs on each server's disk.
+    Blobs,
 }
 
 impl SharedResource {
@@ -54,7 +54,7 @@ impl SharedResource {
         SharedResource::Secrets,
         SharedResource::Tokens,
         SharedResource::Volumes,
-        SharedResource::Uploads,
+        SharedResource::Blobs,
     ];
 
     /// Returns the name used in messages and in `berth tenant show`.
@@ -65,13 +65,13 @@ impl SharedResource {
             SharedResource::Secrets => "secrets",
             SharedResource::Tokens => "tokens",
             SharedResource::Volumes => "volumes",
-            SharedResource::Uploads => "upload space",
+            SharedResource::Blobs => "blob space",
         }
     }
 
     /// Returns true if amounts are bytes, and false if they are counts.
     pub fn is_bytes(self) -> bool {
-        matches!(self, SharedResource::Memory | SharedResource::Uploads)
+        matches!(self, SharedResource::Memory | SharedResource::Blobs)
     }
 
     fn display(self, amount: u64) -> String {
@@ -124,7 +124,7 @@ impl State {
             SharedResource::Classes => memory / (16 << 10),
             SharedResource::Secrets | SharedResource::Tokens => memory / (32 << 10),
             SharedResource::Volumes => VOLUMES_MAX,
-            SharedResource::Uploads => memory / 2,
+            SharedResource::Blobs => self.blob_space(),
         }
     }
 
@@ -154,7 +154,7 @@ impl State {
             SharedResource::Memory => &ledger.memory,
             SharedResource::Classes => &ledger.classes,
             SharedResource::Secrets => &ledger.secrets,
-            SharedResource::Uploads => &ledger.uploads,
+            SharedResource::Blobs => &ledger.blobs,
             SharedResource::Tokens => &ledger.tokens,
             SharedResource::Volumes => &ledger.volumes,
         };
@@ -230,7 +230,10 @@ impl State {
     /// Returns the tenant whose shares pay for a command, or `None` if it uses the capacity that is reserved for
     /// operators, nodes and the leader. An operator's command is a tenant's only if it adds work for that tenant.
     pub fn payer(&self, origin: Origin, command: &Command) -> Option<TenantHandle> {
-        let adds_work = matches!(command, Command::Submit(_) | Command::Upload(_) | Command::Emit(_));
+        let adds_work = matches!(
+            command,
+            Command::Submit(_) | Command::ReserveBlobs { .. } | Command::CommitBlobs(_) | Command::Emit(_)
+        );
         match origin {
             Origin::Client => self.tenant_of_command(command),
             Origin::Operator if adds_work => self.tenant_of_command(command),
@@ -241,7 +244,7 @@ impl State {
     fn tenant_of_command(&self, command: &Command) -> Option<TenantHandle> {
         let name = match command {
             Command::Submit(submit) => &submit.tenant,
-            Command::Upload(part) => &part.tenant,
+            Command::CommitBlobs(commit) => &commit.tenant,
             Command::Emit(emit) => &emit.tenant,
             Command::Backfill(backfill) => &backfill.tenant,
             Command::Repair(repair) => &repair.windows.tenant,
@@ -249,6 +252,7 @@ impl State {
             Command::CreateToken(token) => &token.tenant,
             Command::RecordAudit(event) => &event.tenant,
             Command::StopJob { tenant, .. }
+            | Command::ReserveBlobs { tenant, .. }
             | Command::PauseJob { tenant, .. }
             | Command::DeleteJob { tenant, .. }
             | Command::SetCalendar { tenant, .. }

@@ -1,8 +1,8 @@
 //! Changes to node identities, and the re-encryption of secrets.
 
+use crate::encoding::Bytes;
 use crate::encoding::canonical::canonical;
 use crate::id::TokenHash;
-use crate::job_spec::upload::Bytes;
 use crate::model::{NodeBinding, NodeCertificate};
 use crate::time::Timestamp;
 

@@ -16,7 +16,7 @@ use std::fmt::{self, Display};
 use super::limits::{self, Bounds};
 use super::metadata::{LABEL_RULE, is_label};
 use super::template::{Template, Variable};
-use super::upload::is_name_of;
+use super::upload::parse_name;
 use super::{
     AFTER_MAX, CHANNELS_MAX, Data, Events, JobKind, JobSpec, JoinPolicy, Metadata, NotificationTrigger,
     Notify, PARAM_BYTES_MAX, PARAMS_MAX, PATTERN_BYTES_MAX, PATTERNS_MAX, Param, ParamKind, Pattern, Permits,
@@ -106,8 +106,8 @@ impl JobSpec {
         check_permits(semaphores)?;
         duration("cleanup_timeout", *cleanup_timeout, limits::TIMEOUT)?;
         duration("deadline", deadline.map(|deadline| deadline.after), limits::TIMEOUT)?;
-        let is_own_upload = upload.as_ref().is_none_or(|upload| is_name_of(tenant, upload));
-        ensure("upload", is_own_upload, "not a valid upload name for this tenant")?;
+        let is_upload_name = upload.as_deref().is_none_or(|upload| parse_name(upload).is_some());
+        ensure("upload", is_upload_name, "expected a tenant, a dot, and the digest of a manifest")?;
         schedule.iter().try_for_each(check_schedule)?;
         after.iter().try_for_each(check_upstream_jobs)?;
         if *depends_on_past {

@@ -1,29 +1,22 @@
-//! Directories uploaded with a spec, so that its scripts do not have to be installed on every node.
+//! Directories uploaded with a spec, so that its code does not have to be installed on every node.
 //!
-//! The servers store an upload in parts and send it to the nodes that need it. Uploads are content-addressed,
-//! so identical ones are stored once.
+//! Each file is a blob, and so is the [`Manifest`] that lists them. `docs/reference/api.md` specifies its format.
 
 use std::collections::BTreeSet;
 
 use super::TaskFile;
-use crate::encoding::canonical::{Canonical, canonical};
-use crate::encoding::hash;
-use crate::encoding::stored::{self, Reader, Stored, Writer};
+use crate::blob::{BLOB_BYTES_MAX, Blob, Digest};
 
-/// The maximum size of an upload, in bytes.
-pub const UPLOAD_BYTES_MAX: usize = 16 << 20;
-/// The maximum size of one part, in bytes.
-pub const PART_BYTES_MAX: usize = 512 << 10;
-/// The maximum number of parts per upload.
-pub const PARTS_MAX: u32 = 33;
+/// The maximum total size of an upload's files, in bytes.
+pub const UPLOAD_BYTES_MAX: u64 = BLOB_BYTES_MAX;
+/// The maximum size of an encoded manifest, in bytes.
+pub const MANIFEST_BYTES_MAX: u64 = 4 << 20;
 /// The maximum number of files and directories in an upload. Each takes an inode and a block on the nodes.
 pub const ENTRIES_MAX: usize = 10_000;
 /// The mount point of the upload inside tasks.
 pub const UPLOAD_DIR: &str = "/berth/files";
 
-/// A byte string that is encoded and hashed as a unit.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Bytes(pub Vec<u8>);
+const HEADER: &str = "berth upload 1\n";
 
 /// A file in an upload.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,60 +24,90 @@ pub struct UploadedFile {
     /// The file's path relative to the upload's root, with `/` as the separator.
     pub path: String,
     pub executable: bool,
-    pub content: Bytes,
+    pub content: Blob,
 }
 
-canonical!(UploadedFile { 1: path, 2: executable, 3: content });
-
-/// One part of an upload, as sent by a client.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct UploadPart {
-    pub tenant: String,
-    /// The content-addressed name of the upload, as returned by [`name`].
-    pub name: String,
-    /// The total number of parts.
-    pub parts: u32,
-    /// The zero-based index of this part. Parts must arrive in order.
-    pub part: u32,
-    pub bytes: Bytes,
-}
-
-canonical!(UploadPart { 1: tenant, 2: name, 3: parts, 4: part, 5: bytes });
-
-/// Encodes the files of an upload.
-pub fn pack(files: &Vec<UploadedFile>) -> Vec<u8> {
-    stored::write(files, u32::MAX)
+/// The files of an upload. They form a directory tree within the limits, which no path escapes.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Manifest {
+    /// Sorted by path.
+    files: Vec<UploadedFile>,
 }
 
 /// The reason why an upload is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    #[error("it is not a packed directory: {0}")]
-    Encoding(#[from] stored::Error),
+    #[error("its manifest is malformed")]
+    Encoding,
     #[error("it has more than {ENTRIES_MAX} files and directories; put them in an archive or an image")]
     TooManyEntries,
+    #[error("it exceeds the limit of {} MiB; its largest file is {largest}", UPLOAD_BYTES_MAX >> 20)]
+    TooLarge { largest: String },
+    #[error("its list of files exceeds {} MiB; use fewer files or shorter paths", MANIFEST_BYTES_MAX >> 20)]
+    ManifestTooLarge,
     #[error("the path {path:?} {problem}")]
     Path { path: String, problem: &'static str },
 }
 
-/// Decodes the output of [`pack`] and applies [`validate`].
-///
-/// # Errors
-/// See [`Error`].
-pub fn unpack(bytes: &[u8]) -> Result<Vec<UploadedFile>, Error> {
-    // Check the count before decoding, because an empty record grows from one byte to fifty.
-    if Reader::new(bytes).number()? > ENTRIES_MAX as u64 {
-        return Err(Error::TooManyEntries);
+impl Manifest {
+    /// Validates a list of files, which may be in any order.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub fn new(mut files: Vec<UploadedFile>) -> Result<Manifest, Error> {
+        check_tree(&files)?;
+        let bytes = files.iter().fold(0u64, |sum, file| sum.saturating_add(file.content.size));
+        if bytes > UPLOAD_BYTES_MAX
+            && let Some(largest) = files.iter().max_by_key(|file| file.content.size)
+        {
+            return Err(Error::TooLarge { largest: largest.path.clone() });
+        }
+        files.sort_by(|one, other| one.path.cmp(&other.path));
+        let manifest = Manifest { files };
+        if manifest.encode().len() as u64 > MANIFEST_BYTES_MAX {
+            return Err(Error::ManifestTooLarge);
+        }
+        Ok(manifest)
     }
-    let files: Vec<UploadedFile> = stored::read(bytes)?;
-    validate(&files).map(|()| files)
+
+    pub fn files(&self) -> &[UploadedFile] {
+        &self.files
+    }
+
+    /// Returns the distinct contents of the files.
+    pub fn blobs(&self) -> BTreeSet<Blob> {
+        self.files.iter().map(|file| file.content).collect()
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let mut text = HEADER.to_owned();
+        for UploadedFile { path, executable, content: Blob { digest, size } } in &self.files {
+            let mode = if *executable { "755" } else { "644" };
+            text += &format!("{digest} {size} {mode} {path}\0");
+        }
+        text.into_bytes()
+    }
+
+    /// Decodes and validates the output of [`Manifest::encode`].
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub fn decode(bytes: &[u8]) -> Result<Manifest, Error> {
+        let records = str::from_utf8(bytes).ok().and_then(|text| text.strip_prefix(HEADER));
+        let records = records.ok_or(Error::Encoding)?.split_terminator('\0');
+        let files: Option<Vec<UploadedFile>> = records.take(ENTRIES_MAX + 1).map(decode_file).collect();
+        Manifest::new(files.ok_or(Error::Encoding)?)
+    }
 }
 
-/// Checks that the files form a directory tree of at most [`ENTRIES_MAX`] entries, which no path escapes.
-///
-/// # Errors
-/// See [`Error`].
-pub fn validate(files: &[UploadedFile]) -> Result<(), Error> {
+fn decode_file(record: &str) -> Option<UploadedFile> {
+    let mut fields = record.splitn(4, ' ');
+    let content = Blob { digest: fields.next()?.parse().ok()?, size: fields.next()?.parse().ok()? };
+    let mode = fields.next().filter(|mode| matches!(*mode, "644" | "755"))?;
+    Some(UploadedFile { path: fields.next()?.to_owned(), executable: mode == "755", content })
+}
+
+fn check_tree(files: &[UploadedFile]) -> Result<(), Error> {
     /// Maximum length of a path in an error message, in bytes.
     const SHOWN_MAX: usize = 200;
     let invalid = |path: &str, problem| Error::Path {
@@ -115,48 +138,16 @@ pub fn validate(files: &[UploadedFile]) -> Result<(), Error> {
     }
 }
 
-/// Returns whether `path` is relative and has no empty, `.` or `..` components.
-pub fn is_normalized(path: &str) -> bool {
-    !path.contains('\0') && path.split('/').all(|part| !matches!(part, "" | "." | ".."))
+/// Returns the name by which a spec refers to an upload. `tenant` owns its blobs.
+pub fn name(tenant: &str, manifest: Digest) -> String {
+    format!("{tenant}.{manifest}")
 }
 
-/// Returns the content-addressed name of an upload. The hash is not cryptographic, but the name includes the
-/// tenant, so a tenant can only cause collisions among its own uploads.
-pub fn name(tenant: &str, packed: &[u8]) -> String {
-    format!("{tenant}.{:032x}", hash::of(&Bytes(packed.to_vec())))
-}
-
-/// Returns whether `name` is a well-formed upload name for `tenant`.
-pub fn is_name_of(tenant: &str, name: &str) -> bool {
-    let hash = name.strip_prefix(tenant).and_then(|rest| rest.strip_prefix('.'));
-    hash.is_some_and(|hash| {
-        hash.len() == 32 && hash.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
-    })
-}
-
-impl Canonical for Bytes {
-    fn digest(&self) -> u128 {
-        crate::encoding::canonical::of_bytes(&self.0)
-    }
-}
-
-impl Stored for Bytes {
-    fn write(&self, to: &mut Writer) {
-        to.number(self.0.len() as u64);
-        to.bytes.extend_from_slice(&self.0);
-    }
-
-    fn read(from: &mut Reader<'_>) -> Result<Self, stored::Error> {
-        let length = from.length()?;
-        Ok(Bytes(from.take(length)?.to_vec()))
-    }
-}
-
-#[cfg(any(test, feature = "fixtures"))]
-impl stored::sampled::Sampled for Bytes {
-    fn sample(from: &mut stored::sampled::Random) -> Self {
-        Bytes(Vec::sample(from))
-    }
+/// Reverses [`name`]. A name that this function accepts is safe to use as a file name.
+pub fn parse_name(name: &str) -> Option<(&str, Digest)> {
+    let (tenant, manifest) = name.rsplit_once('.')?;
+    let is_safe = !tenant.is_empty() && !name.contains('/') && TaskFile::path_error(name).is_none();
+    is_safe.then_some((tenant, manifest.parse().ok()?))
 }
 
 #[cfg(test)]
@@ -164,34 +155,40 @@ mod tests {
     use super::*;
 
     fn file(path: &str) -> UploadedFile {
-        UploadedFile { path: path.to_owned(), executable: true, content: Bytes(vec![0, 200, 7]) }
+        UploadedFile { path: path.to_owned(), executable: true, content: Blob::of(path.as_bytes()) }
+    }
+
+    /// Encodes the files without validating them, and decodes the result.
+    fn received(files: Vec<UploadedFile>) -> Result<Manifest, Error> {
+        Manifest::decode(&Manifest { files }.encode())
     }
 
     #[test]
-    fn upload_round_trips_and_rejects_escaping_paths() {
-        let files = vec![file("a"), file("deep/b.sh")];
-        assert_eq!(unpack(&pack(&files)), Ok(files));
-        for path in ["", "/etc/passwd", "../x", "a/../../x", "a//b", "./a", "a/"] {
-            assert!(unpack(&pack(&vec![file(path)])).is_err(), "{path}");
+    fn manifest_round_trips_and_rejects_escaping_paths() {
+        let files = vec![file("a b\n"), file("deep/b.sh")];
+        assert_eq!(received(files.clone()), Ok(Manifest { files }));
+        for path in ["", "/etc/passwd", "../x", "a/../../x", "a//b", "./a", "a/", "a\0b"] {
+            assert!(received(vec![file(path)]).is_err(), "{path}");
         }
     }
 
     #[test]
-    fn rejects_trees_that_cannot_be_created_or_have_too_many_entries() {
+    fn rejects_trees_that_cannot_be_created_or_exceed_a_limit() {
         for paths in [["a", "a"], ["a/b/c", "a/b"], ["a", &"n".repeat(256)], ["a", &["d"; 600].join("/")]] {
-            assert!(matches!(unpack(&pack(&paths.map(file).into())), Err(Error::Path { .. })), "{paths:?}");
+            assert!(matches!(received(paths.map(file).into()), Err(Error::Path { .. })), "{paths:?}");
         }
         let deep = (0..30).map(|number| file(&format!("{number}/{}", ["d"; 400].join("/"))));
-        assert_eq!(unpack(&pack(&deep.collect())), Err(Error::TooManyEntries));
-        let sixteen_million_records = [0x80, 0x80, 0x80, 0x08];
-        assert_eq!(unpack(&sixteen_million_records), Err(Error::TooManyEntries));
+        assert_eq!(received(deep.collect()), Err(Error::TooManyEntries));
+        let huge = UploadedFile { content: Blob { size: u64::MAX, ..Blob::of(b"") }, ..file("huge") };
+        assert_eq!(received(vec![file("a"), huge]), Err(Error::TooLarge { largest: "huge".into() }));
     }
 
     #[test]
-    fn name_depends_on_tenant_and_content() {
-        let one = name("acme", b"one");
-        assert!(is_name_of("acme", &one) && !is_name_of("other", &one) && !is_name_of("acm", &one));
-        assert_ne!(one, name("acme", b"two"));
-        assert!(!is_name_of("acme", "acme.../../etc") && !is_name_of("acme", "acme."));
+    fn name_has_a_tenant_and_a_digest() {
+        let digest = Digest::of(b"one");
+        assert_eq!(parse_name(&name("acme", digest)), Some(("acme", digest)));
+        for invalid in [name("", digest), name("../etc", digest), "acme.".to_owned()] {
+            assert_eq!(parse_name(&invalid), None);
+        }
     }
 }

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::str::FromStr;
 
+use crate::encoding::Bytes;
 use crate::encoding::canonical::canonical;
 use crate::id::{TenantHandle, TokenHash};
-use crate::job_spec::upload::Bytes;
 use crate::model::JoinTerms;
 use crate::time::Timestamp;
 

@@ -39,6 +39,8 @@ pub struct Header {
     /// The memory in bytes that all tenants' jobs and unfinished runs may use on each server. `None` until an operator
     /// sets it.
     pub state_memory: Option<u64>,
+    /// The disk space in bytes that all tenants' blobs may use on each server. `None` until an operator sets it.
+    pub blob_space: Option<u64>,
 }
 
 canonical!(Header {
@@ -53,6 +55,7 @@ canonical!(Header {
     21: ad_hoc_date,
     40: data_time,
     45: state_memory,
+    46: blob_space,
     50: retention,
     60: user_ids,
     61: auth_required,

@@ -1,4 +1,4 @@
-//! Job records: registered specs, schedule cursors, the outcome of each logical date, event queues and uploaded directories.
+//! Job records: registered specs, schedule cursors, the outcome of each logical date and event queues.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::encoding::canonical::{Digested, canonical, digest};
 use crate::encoding::hash;
 use crate::encoding::stored::{self, Error, Reader, Stored, Writer};
-use crate::id::{ClassHandle, JobHandle, RunHandle, RunId, SpecHandle, TenantHandle};
+use crate::id::{ClassHandle, RunHandle, RunId, SpecHandle, TenantHandle};
 use crate::job_spec::rules::TaskSet;
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{Count, JobSpec, Predicate, Recurrence, TaskSpec};
@@ -442,19 +442,3 @@ pub struct TriggerEvent {
 }
 
 canonical!(TriggerEvent { 1: name, 2: id, 3: data, 4: at, 5: run, 6: received });
-
-/// The metadata of an upload. Its parts are stored in a separate table.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Upload {
-    /// The total number of parts.
-    pub parts: u32,
-    /// The number of parts received so far.
-    pub received: u32,
-    pub bytes: u64,
-    /// When the upload was received or last referenced by a spec.
-    pub used: Timestamp,
-    /// The jobs whose specs have referenced the upload.
-    pub jobs: Vec<JobHandle>,
-}
-
-canonical!(Upload { 1: parts, 2: received, 3: bytes, 4: used, 5: jobs });

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_proto::v1::ErrorCode;
 use berth_state::State;
 use berth_types::command::ResolvedData;
-use berth_types::job_spec::upload::Bytes;
+use berth_types::encoding::Bytes;
 use berth_types::job_spec::{CONNECTION_PREFIX, JobSpec, Uri};
 use tonic::Status;
 

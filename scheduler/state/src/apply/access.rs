@@ -4,10 +4,10 @@ use std::iter;
 
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{ReencryptedValue, TokenSpec};
+use berth_types::encoding::Bytes;
 use berth_types::encoding::hash;
 use berth_types::id::{TenantHandle, TokenHash};
 use berth_types::job_spec::CONNECTION_PREFIX;
-use berth_types::job_spec::upload::Bytes;
 use berth_types::model::{
     AuditEvent, AuditEventKind, AuditRecord, JoinTerms, PREVIOUS_VALUES_MAX, Role, Secret, Token,
 };

@@ -1,9 +1,8 @@
 //! Job definitions. `Submit` and `StopJob` are here; the submodules pause and delete jobs, validate upstream jobs and
-//! store uploads.
+//! retain versions.
 
 pub mod after;
 mod control;
-mod upload;
 mod versions;
 
 use std::sync::Arc;
@@ -52,7 +51,7 @@ impl Change<'_> {
             self.check_fits_limit(tenant, spec)?;
             self.check_room_for_spec(tenant, spec)?;
             self.check_after(tenant, spec)?;
-            self.check_upload(spec)?;
+            self.state.check_upload(tenant, spec)?;
             self.state.check_calendar(tenant, spec)?;
             self.check_volume_limit(tenant, spec)?;
             if (spec.schedule.is_some() || spec.after.is_some())
@@ -63,7 +62,6 @@ impl Change<'_> {
                 )));
             }
         }
-        let upload = submit.spec.as_ref().and_then(|spec| spec.upload.clone());
         let existing = self.state.job_named(tenant, &submit.job);
         if existing.is_none() && submit.spec.is_none() {
             return Err(Rejection::UnknownJob { tenant: submit.tenant, job: submit.job });
@@ -101,9 +99,6 @@ impl Change<'_> {
         crash_if_poison(&submit.job);
         if changed || submit.facts.is_some() {
             self.declare_data(job, submit.facts.take().unwrap_or_default())?;
-        }
-        if let Some(upload) = upload {
-            self.use_upload(&upload, job);
         }
         let run = submit.start.map(|key| {
             let Submit { params, no_downstream, force: forced, .. } = submit;

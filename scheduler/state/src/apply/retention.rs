@@ -7,7 +7,7 @@ use berth_types::command::RetentionUpdate;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{RequestId, RunHandle, RunId, StepHandle, TaskHandle};
-use berth_types::model::{DoneTask, RequestRecord, Retention, RunState, RunSummary, Step, Timer};
+use berth_types::model::{BlobHolder, DoneTask, RequestRecord, Retention, RunState, RunSummary, Step, Timer};
 use berth_types::time::{Millis, Timestamp};
 
 use super::Change;
@@ -108,6 +108,12 @@ impl Change<'_> {
         }
         for step in run.step_handles().collect::<Vec<_>>().into_iter().rev() {
             if !self.remove_step(handle, step) {
+                self.arm(self.now, Timer::CompactRun(handle));
+                return;
+            }
+        }
+        while self.state.release_one_blob(BlobHolder::Run(handle)) {
+            if !self.try_spend() {
                 self.arm(self.now, Timer::CompactRun(handle));
                 return;
             }

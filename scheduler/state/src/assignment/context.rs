@@ -157,7 +157,7 @@ impl<'a> LaunchContext<'a> {
             tenant_user: Some(UserIds::of_tenant(self.state.job(self.run.job).tenant)),
             volumes: self.volumes(),
             container: spec.container.clone(),
-            upload: self.default_if_running(self.upload())?,
+            upload: self.state.spec(self.run.spec).upload.clone(),
             files: self.files()?,
             security: spec.security.clone(),
             resources: self.named_resources(),
@@ -205,12 +205,6 @@ impl<'a> LaunchContext<'a> {
         } else {
             value
         }
-    }
-
-    fn upload(&self) -> Result<Option<String>, Error> {
-        let upload = self.state.spec(self.run.spec).upload.clone();
-        let exists = |name: &String| self.state.tables().uploads.get(name).is_some();
-        if upload.as_ref().is_none_or(exists) { Ok(upload) } else { Err(Error::NoDir) }
     }
 
     fn named_resources(&self) -> Vec<(String, u64)> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use berth_types::blob::BlobKey;
 use berth_types::id::{
     ClassHandle, DatasetHandle, JobHandle, NotificationHandle, RequestId, RunHandle, RunId, SpecHandle,
     TenantHandle,
@@ -20,7 +21,9 @@ pub(crate) struct Ledger {
     pub(super) memory: Tally,
     pub(super) classes: Tally,
     pub(crate) secrets: Tally,
-    pub(crate) uploads: Tally,
+    pub(crate) blobs: Tally,
+    /// The blobs without users, by the start of their lease.
+    pub(crate) unused_blobs: OrdSet<(Timestamp, BlobKey)>,
     /// Excludes cluster-wide tokens.
     pub(crate) tokens: Tally,
     pub(super) volumes: Tally,
@@ -37,7 +40,7 @@ pub(crate) struct Ledger {
     pub(crate) notifications: FairCache<(NotificationState, NotificationHandle)>,
     /// Pages of materialization records, in bytes.
     pub(crate) pages: FairCache<(DatasetHandle, u32)>,
-    /// Every tenant that ever existed, by name. Uploads and notifications can outlive their tenant.
+    /// Every tenant that ever existed, by name. Notifications can outlive their tenant.
     pub(crate) names: OrdMap<String, TenantHandle>,
     /// The jobs whose current spec names each business calendar.
     pub(crate) calendar_users: OrdSet<(TenantHandle, String, JobHandle)>,
@@ -65,10 +68,6 @@ impl Ledger {
         self.names.get(name).copied()
     }
 
-    pub(crate) fn holder_of_upload(&self, name: &str) -> Holder {
-        self.holder(name.rsplit_once('.')?.0)
-    }
-
     pub(crate) fn has_class(&self, tenant: TenantHandle, class: ClassHandle) -> bool {
         self.active_classes.contains_key(&(tenant, class))
     }
@@ -79,7 +78,7 @@ impl Ledger {
             &mut self.memory,
             &mut self.classes,
             &mut self.secrets,
-            &mut self.uploads,
+            &mut self.blobs,
             &mut self.tokens,
             &mut self.volumes,
         ] {
@@ -240,14 +239,12 @@ impl Index {
                     .map(|(key, revision)| (of_dataset(&key.0), revision.memory())),
             );
         records.for_each(|(tenant, bytes)| self.charge(tenant, bytes));
+        self.charge_blobs(tables);
 
         let (ledger, quotas) = (&mut self.ledger, &self.quotas);
         ledger.secrets = Tally::count(quotas, tables.secrets.iter().map(|((tenant, _), _)| *tenant));
         ledger.volumes = Tally::count(quotas, tables.volumes.iter().map(|((tenant, _), _)| *tenant));
         ledger.recovery = RecoveryTally::of(tables);
-        for (name, upload) in tables.uploads.iter() {
-            ledger.uploads.add(quotas, ledger.holder_of_upload(name), upload.memory());
-        }
         for (id, summary) in tables.summaries.iter() {
             ledger.summaries.insert(quotas, Some(of_job(summary.job)), (summary.created, *id), 1);
         }

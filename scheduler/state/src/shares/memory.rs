@@ -6,7 +6,7 @@ use berth_types::command::RecoveredAttempt;
 use berth_types::encoding::stored::footprint;
 use berth_types::model::{
     AuditRecord, ControlAttempt, ControlSubject, Dataset, DatasetRevision, Interval, Job, JobVersion,
-    Materialization, NodeFacts, Outcome, Secret, Semaphore, SpecRecord, TriggerEvent, Upload,
+    Materialization, NodeFacts, Outcome, Secret, Semaphore, SpecRecord, TriggerEvent,
 };
 use berth_types::time::business::BusinessCalendar;
 
@@ -101,13 +101,6 @@ pub(crate) fn store_memory(address: &str) -> u64 {
 /// Returns the size of the record that holds a queue poller's checkpoint.
 pub(crate) fn checkpoint_memory(checkpoint: &str) -> u64 {
     128 + checkpoint.len() as u64
-}
-
-impl Memory for Upload {
-    fn memory(&self) -> u64 {
-        // The overhead is far above the real one, to limit the number of uploads that an eviction has to examine.
-        (16 << 10) + self.bytes
-    }
 }
 
 impl Memory for AuditRecord {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use berth_types::encoding::hash;
 use berth_types::id::{ClassHandle, ResourceHandle, SpecHandle, TenantHandle};
 use berth_types::job_spec::{ExecutorKind, JobSpec, TaskSpec};
-use berth_types::model::{RequestClass, SpecRecord};
+use berth_types::model::{BlobHolder, RequestClass, SpecRecord};
 use berth_types::resources::{NamedResources, Resources};
 
 use crate::{Index, State, Tables, table};
@@ -84,6 +84,8 @@ impl State {
     pub(crate) fn intern_spec(&mut self, spec: &Arc<JobSpec>) -> SpecHandle {
         if let Some(handle) = self.find_spec(hash::of(&**spec), spec) {
             self.retain_spec(handle);
+            // A new tenant with the name of a deleted one has its own copy of the upload.
+            self.hold_upload(BlobHolder::Spec(handle), spec);
             return handle;
         }
         let classes = spec.tasks.iter().map(|task| self.intern_class(task)).collect();
@@ -92,6 +94,7 @@ impl State {
         let record = SpecRecord::new(Arc::clone(spec), 1, classes);
         self.index.specs.insert((record.key, handle));
         self.tables.specs.insert(handle, record);
+        self.hold_upload(BlobHolder::Spec(handle), spec);
         handle
     }
 
@@ -116,6 +119,7 @@ impl State {
         if users == 0 {
             let record = self.tables.specs.remove(handle).expect("the spec was just updated");
             self.index.specs.remove(&(record.key, handle));
+            self.release_blobs(BlobHolder::Spec(handle));
             record.classes.iter().for_each(|class| self.release_class(*class));
         }
     }

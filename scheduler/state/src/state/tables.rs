@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use berth_types::blob::{BlobKey, Digest};
 use berth_types::command::RecoveredAttempt;
 use berth_types::encoding::canonical::Digested;
 use berth_types::encoding::hash;
@@ -8,13 +9,13 @@ use berth_types::id::{
     AttemptHandle, ClassHandle, DatasetHandle, JobHandle, JournalId, NodeHandle, NotificationHandle,
     RequestId, ResourceHandle, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle, TenantHandle, TokenHash,
 };
-use berth_types::job_spec::upload::Bytes;
 use berth_types::model::{
-    Attempt, AuditRecord, Batch, ControlAttempt, Dataset, DatasetRevision, DoneTask, EventQueue, Header,
-    Instance, Job, JobVersion, LatestJoin, Materialization, Node, NodeIdentity, Notification, Outcome,
-    Outputs, Pool, Preemption, Progress, PublishedPort, Rebuild, RemovedNode, RequestClass, RequestRecord,
-    Reservation, Run, RunSummary, STOP_AFTER_S, Secret, Semaphore, SkippedEntry, SpecRecord, Stale, Step,
-    Task, Tenant, TenantDay, Timer, Token, TriggerEvent, Upload, Usage, Volume, Window, WorkItem,
+    Attempt, AuditRecord, Batch, BlobHolder, BlobRecord, ControlAttempt, Dataset, DatasetRevision, DoneTask,
+    EventQueue, Header, Instance, Job, JobVersion, LatestJoin, Materialization, Node, NodeIdentity,
+    Notification, Outcome, Outputs, Pool, Preemption, Progress, PublishedPort, Rebuild, RemovedNode,
+    RequestClass, RequestRecord, Reservation, Run, RunSummary, STOP_AFTER_S, Secret, Semaphore, SkippedEntry,
+    SpecRecord, Stale, Step, Task, Tenant, TenantDay, Timer, Token, TriggerEvent, Usage, Volume, Window,
+    WorkItem,
 };
 use berth_types::time::Timestamp;
 use berth_types::time::business::BusinessCalendar;
@@ -157,9 +158,10 @@ tables! {
     50: done_tasks: HotTable<TaskHandle, DoneTask>,
     /// Persistent tenant directories that outlive runs, by name.
     60: volumes: ColdTable<(TenantHandle, String), Volume>,
-    /// Directories uploaded with specs, by name.
-    62: uploads: ColdTable<String, Upload>,
-    63: upload_parts: ColdTable<(String, u32), Arc<Bytes>>,
+    170: blobs: ColdTable<BlobKey, BlobRecord>,
+    /// The distinct files of each committed manifest, sorted.
+    171: manifests: ColdTable<BlobKey, Arc<Vec<Digest>>>,
+    172: blob_holds: ColdTable<(BlobHolder, BlobKey), ()>,
     /// Node ports that are published for running containers.
     61: published: ColdTable<AttemptHandle, Arc<Vec<PublishedPort>>>,
     /// The stopping attempts that are to be killed without a grace period.

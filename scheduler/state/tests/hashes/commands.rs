@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use berth_types::blob::Blob;
 use berth_types::command::{
     AttemptReport, AttemptUpdate, BackfillRequest, Command, ConditionResult, Delivery, DeliveryResult,
     DrainRequest, Fire, FireDecision, MarkTask, NodeReport, PauseRequest, Placement, Registration,
@@ -108,6 +109,8 @@ pub(crate) fn add(hashes: &mut Hashes) {
         ("record-token-use", Command::RecordTokenUse(vec![TokenHash(1), TokenHash(2)])),
         ("raise-level", Command::RaiseLevel(2)),
         ("reset-clock", Command::ResetClock(Timestamp(7))),
+        ("reserve-blobs", Command::ReserveBlobs { tenant: "t".into(), blobs: vec![Blob::of(b"x")] }),
+        ("set-blob-space", Command::SetBlobSpace { bytes: 1 << 30 }),
         ("set-state-memory", Command::SetStateMemory { bytes: 1 << 30 }),
         ("set-user-ids", Command::SetUserIds(UserIds { first: 70_000, count: 10_000 })),
         ("set-stop-after", Command::SetStopAfter { seconds: 60 }),

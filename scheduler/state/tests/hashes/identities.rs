@@ -2,8 +2,8 @@
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, IdentityChange, NodeJoin, ReencryptedValue};
+use berth_types::encoding::Bytes;
 use berth_types::id::TokenHash;
-use berth_types::job_spec::upload::Bytes;
 use berth_types::model::{
     CertificateClaims, CertificateSerial, JoinTerms, NodeBinding, NodeCertificate, NodeFacts, NodeIdentity,
 };

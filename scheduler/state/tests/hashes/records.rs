@@ -553,5 +553,6 @@ fn a_header() -> Header {
             gap: Some(TimeGap { from: Timestamp(6), to: Timestamp(7) }),
         },
         state_memory: None,
+        blob_space: None,
     }
 }

@@ -284,7 +284,7 @@ fn rewind_retained(tables: &mut Tables, shift: Shift) {
         shift.move_event(&mut summary.ended);
     });
     rewrite(&mut tables.requests, |request| shift.move_event(&mut request.at));
-    rewrite(&mut tables.uploads, |upload| shift.move_event(&mut upload.used));
+    rewrite(&mut tables.blobs, |blob| shift.move_event(&mut blob.leased));
     rewrite(&mut tables.tokens, |token| {
         token.expires = token.expires.map(|due| shift.counted_from(token.created, due));
         shift.move_event(&mut token.created);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use berth_types::id::JobHandle;
 use berth_types::job_spec::JobSpec;
-use berth_types::model::{Author, Job, JobSource, JobVersion};
+use berth_types::model::{Author, BlobHolder, Job, JobSource, JobVersion};
 
 use crate::State;
 use crate::apply::Change;
@@ -51,6 +51,7 @@ impl Change<'_> {
         if let Some((number, version)) = before {
             let tenant = self.state.job(job).tenant;
             self.state.index.charge_version(tenant, &version);
+            self.state.hold_upload(BlobHolder::Version { job, version: number }, &version.spec);
             self.state.tables.job_versions.insert((job, number), version);
             self.trim_versions(job);
         }
@@ -94,6 +95,7 @@ impl Change<'_> {
 
     fn delete_version(&mut self, job: JobHandle, number: u64) {
         if let Some(version) = self.state.tables.job_versions.remove(&(job, number)) {
+            self.state.release_blobs(BlobHolder::Version { job, version: number });
             let tenant = self.state.job(job).tenant;
             self.state.index.refund_version(tenant, &version);
             self.spend_saturating(1);

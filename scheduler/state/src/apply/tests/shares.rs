@@ -1,12 +1,13 @@
 //! Each test fills something that tenants share as tenant `evil`, and checks that tenant `good` is not affected.
 
+use berth_types::blob::Blob;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{
     BackfillRequest, Command, Emit, PauseRequest, RetentionUpdate, TenantInTree, TokenSpec,
 };
+use berth_types::encoding::Bytes;
 use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{RequestId, RunHandle, TokenHash};
-use berth_types::job_spec::upload::{self, Bytes, UploadPart};
 use berth_types::job_spec::{Events, JobSpec, Overlap, TaskSpec};
 use berth_types::model::{AuditEvent, JoinTerms, Retention, Role};
 use berth_types::reason::EndReason;
@@ -28,6 +29,7 @@ fn cluster() -> Cluster {
         tree.map(|(name, parent)| TenantInTree { parent: parent.into(), ..TenantInTree::new(name) });
     assert_eq!(cluster.execute(Command::ApplyTenants { tenants: tenants.into(), force: false }), Reply::Done);
     assert_eq!(cluster.execute(Command::SetStateMemory { bytes: 1 << 20 }), Reply::Done);
+    assert_eq!(cluster.execute(Command::SetBlobSpace { bytes: 1 << 20 }), Reply::Done);
     cluster
 }
 
@@ -71,9 +73,9 @@ fn new_token(tenant: &str, number: u32) -> Command {
     })
 }
 
-fn new_upload(tenant: &str, number: u32) -> Command {
-    let name = upload::name(tenant, &number.to_le_bytes());
-    Command::Upload(UploadPart { tenant: tenant.into(), name, parts: 1, part: 0, bytes: Bytes(vec![0; 100]) })
+fn new_blob(tenant: &str, number: u32) -> Command {
+    let blob = Blob { size: 16 << 10, ..Blob::of(&number.to_le_bytes()) };
+    Command::ReserveBlobs { tenant: tenant.into(), blobs: vec![blob] }
 }
 
 impl Cluster {
@@ -130,7 +132,7 @@ fn tenant_and_its_children_get_half_of_each_resource() {
         (SharedResource::Classes, new_class),
         (SharedResource::Secrets, new_secret),
         (SharedResource::Tokens, new_token),
-        (SharedResource::Uploads, new_upload),
+        (SharedResource::Blobs, new_blob),
     ];
     for (resource, command) in cases {
         let mut cluster = cluster();
