@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use berth_state::State;
 use berth_types::id::NotificationHandle;
+use berth_types::job_spec::CHANNEL_PREFIX;
 use berth_types::model::Notification;
 use berth_types::time::Timestamp;
 
@@ -23,7 +24,6 @@ const PER_TENANT_MAX: usize = 16;
 #[derive(Debug, Default)]
 pub(super) struct InFlight {
     notifications: BTreeMap<NotificationHandle, Arc<Notification>>,
-    by_channel: BTreeMap<String, usize>,
 }
 
 impl InFlight {
@@ -37,7 +37,14 @@ impl InFlight {
             state.tenant_named(&notification.tenant).map(|tenant| state.index().quotas.top(tenant))
         };
         let mut by_tenant = BTreeMap::<_, usize>::new();
+        // A tenant's own channel is unrelated to other channels of that name.
+        let channel = |Notification { tenant, channel: name, .. }: &Notification| {
+            let secret = |owner| state.tables().secrets.get(&(owner, format!("{CHANNEL_PREFIX}{name}")));
+            (state.tenant_named(tenant).filter(|owner| secret(*owner).is_some()), name.clone())
+        };
+        let mut by_channel = BTreeMap::<_, usize>::new();
         for sent in self.notifications.values() {
+            *by_channel.entry(channel(sent)).or_default() += 1;
             *by_tenant.entry(top(sent)).or_default() += 1;
         }
         let mut started = Vec::new();
@@ -47,15 +54,15 @@ impl InFlight {
                 break;
             }
             let Some(notification) = state.tables().notifications.get(&handle) else { continue };
-            let sent = self.by_channel.get(&notification.channel).copied().unwrap_or(0);
+            let of_channel = by_channel.entry(channel(notification)).or_default();
             let is_next = || {
                 Sequence::of(notification).is_none_or(|sequence| (*oldest).get(&sequence) == Some(&handle))
             };
             let of_tenant = by_tenant.entry(top(notification)).or_default();
-            let has_slot = *of_tenant == 0 || (sent < PER_CHANNEL_MAX && *of_tenant < PER_TENANT_MAX);
+            let has_slot = *of_tenant == 0 || (*of_channel < PER_CHANNEL_MAX && *of_tenant < PER_TENANT_MAX);
             if has_slot && !self.notifications.contains_key(&handle) && is_next() {
                 *of_tenant += 1;
-                self.by_channel.insert(notification.channel.clone(), sent + 1);
+                *of_channel += 1;
                 self.notifications.insert(handle, Arc::clone(notification));
                 started.push((handle, Arc::clone(notification)));
             }
@@ -66,11 +73,7 @@ impl InFlight {
     /// Releases a notification's delivery slot. The next state passed to `start_due` must include the
     /// delivery result.
     pub(super) fn finish(&mut self, handle: NotificationHandle) {
-        let Some(notification) = self.notifications.remove(&handle) else { return };
-        match self.by_channel.get_mut(&notification.channel) {
-            Some(sent) if *sent > 1 => *sent -= 1,
-            _ => drop(self.by_channel.remove(&notification.channel)),
-        }
+        self.notifications.remove(&handle);
     }
 }
 
@@ -107,7 +110,7 @@ fn oldest_pending(state: &State) -> BTreeMap<Sequence<'_>, NotificationHandle> {
 mod tests {
     use berth_state::Tables;
     use berth_types::id::TenantHandle;
-    use berth_types::model::{NotificationEvent, NotificationState, Tenant};
+    use berth_types::model::{NotificationEvent, NotificationState, Secret, Tenant};
 
     use super::*;
 
@@ -171,6 +174,26 @@ mod tests {
     fn more_channels_do_not_give_a_tenant_more_slots() {
         let state = outbox(["a", "b", "c", "d"].repeat(100));
         assert_eq!(InFlight::default().start_due(&state, Timestamp(1)).len(), PER_TENANT_MAX);
+    }
+
+    #[test]
+    fn own_channel_does_not_share_slots_with_others_of_its_name() {
+        let mut tables = outbox(std::iter::repeat_n("ops", 100)).tables().clone();
+        tables.tenants.insert(TenantHandle(0), Tenant::new("good".to_owned()));
+        let secret = Secret {
+            ciphertext: Default::default(),
+            version: 1,
+            changed: Timestamp(1),
+            by: String::new(),
+            previous: Vec::new(),
+        };
+        tables.secrets.insert((TenantHandle(0), format!("{CHANNEL_PREFIX}ops")), secret);
+        let own = Arc::new(Notification { tenant: "good".to_owned(), ..test_notification("ops") });
+        for number in 100..200 {
+            tables.notifications.insert(NotificationHandle(number), Arc::clone(&own));
+        }
+        let started = InFlight::default().start_due(&State::from_tables(tables), Timestamp(1));
+        assert_eq!(started.len(), 2 * PER_CHANNEL_MAX);
     }
 
     #[test]
