@@ -44,6 +44,7 @@ pub mod retry;
 
 mod access;
 mod calendars;
+mod history;
 mod jobs;
 mod logs;
 mod nodes;

@@ -79,7 +79,7 @@ impl AttemptRef {
         AttemptRef { run: run.into(), task: task.into(), index: 0, attempt: None }
     }
 
-    fn wire(&self) -> TaskRef {
+    pub(crate) fn wire(&self) -> TaskRef {
         TaskRef {
             run: self.run.run.clone(),
             tenant: self.run.tenant.clone(),

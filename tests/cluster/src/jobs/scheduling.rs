@@ -7,6 +7,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use berth_client::AttemptRef;
+use berth_client::api::UsageHistory;
+use futures_util::TryStreamExt;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
@@ -195,6 +198,25 @@ fn manual_runs_respect_limits_and_count_for_backfills() {
         .await?;
         days.sort();
         ensure!(days == ["2026-02-01", "2026-02-02", "2026-03-01", "2026-03-02", "2026-03-03"], "{days:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn sdk_reads_the_grid_and_usage_history() {
+    with_cluster(1, async |cluster| {
+        add_node(cluster).await?;
+        apply(cluster, "once", "", "true")?;
+        berth(cluster, "job run once --wait", 0, &[])?;
+        let client = cluster.client()?;
+        let grid = client.grid("default", "once").try_next().await?.context("no grid")?;
+        ensure!(grid.tasks == ["t"] && grid.columns[0].states == "s", "{grid:?}");
+        let run = grid.columns[0].run.as_ref().context("no run")?;
+        let cpu =
+            |history: UsageHistory| history.current.and_then(|sample| sample.cpu).context("no CPU sample");
+        ensure!(cpu(client.task_usage_history(&AttemptRef::new(&run.id, "t")).await?)?.requested == 10);
+        ensure!(cpu(client.node_usage_history("a", TIMEOUT).await?)?.limit == Some(2_000));
+        ensure!(cpu(client.tenant_usage_history("default", TIMEOUT).await?)?.requested == 0);
         Ok(())
     });
 }
