@@ -17,7 +17,7 @@ pub(super) fn paragraphs(run: &RunView, now_ms: u64) -> String {
         let mut table = Table::new(["TASK", "CHILD RUN", "JOB", "STATE"]);
         for child in &run.child_runs {
             table.row([
-                task_name(&child.task, child.index),
+                task_name(&child.task, child.index, &child.value),
                 labels::short_id(&child.run).to_owned(),
                 child.job.clone(),
                 child.status.clone(),
@@ -38,11 +38,12 @@ fn approval(view: &ApprovalView, now_ms: u64) -> String {
         (Some(at), _) => format!("{} {}", view.status.replace('_', " "), when(at)),
     };
     let separator = if view.comment.is_empty() { "" } else { ": " };
-    let heading = format!("{}: {status}{separator}{}", task_name(&view.task, view.index), view.comment);
+    let heading =
+        format!("{}: {status}{separator}{}", task_name(&view.task, view.index, &view.value), view.comment);
     let message = view.message.lines().map(|line| format!("  {line}"));
     [heading].into_iter().chain(message).map(|line| escape(&line) + "\n").collect()
 }
 
-pub(crate) fn task_name(task: &str, index: Option<u32>) -> String {
-    index.map_or_else(|| task.to_owned(), |index| format!("{task}[{index}]"))
+pub(crate) fn task_name(task: &str, index: Option<u32>, value: &str) -> String {
+    labels::task(task, index.unwrap_or(0), value, index.is_some())
 }

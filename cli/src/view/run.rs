@@ -8,7 +8,8 @@ use crate::output::{labels, units};
 use crate::view::task::{FailedTask, failure};
 
 pub(crate) fn list(runs: &[RunView], now_ms: u64) -> String {
-    let mut table = Table::new(["RUN", "JOB", "STATE", "TASKS", "CREATED", "TOOK"]).colored(2, color);
+    let mut table =
+        Table::new(["RUN", "JOB", "STATE", "TASKS", "LOGICAL DATE", "CREATED", "TOOK"]).colored(2, color);
     for run in runs {
         table.row([
             labels::short_id(&run.id).to_owned(),
@@ -18,6 +19,7 @@ pub(crate) fn list(runs: &[RunView], now_ms: u64) -> String {
                 0 => format!("{}/{}", run.tasks_succeeded, run.tasks),
                 tolerated => format!("{}/{}, {tolerated} tolerated", run.tasks_succeeded, run.tasks),
             },
+            units::timestamp(run.logical_date_ms),
             units::relative(now_ms, run.created_ms),
             elapsed(run, now_ms),
         ]);

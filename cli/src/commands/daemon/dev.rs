@@ -5,13 +5,14 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use berth_client::api::{NodeState, RunView, TenantSpec};
-use berth_client::{Client, Config, Error, LogQuery, LogStream};
+use berth_client::api::{NodeState, RunView, TaskView, TenantSpec};
+use berth_client::{Client, Config, Error, LogQuery, LogStream, TaskFilter};
 use berth_daemon::tasks::Tasks;
 use berth_daemon::{shutdown, telemetry};
 use berth_executors::policy::{ImageGrant, PortRange};
 use berth_web::{Listener, LoginMethods};
 use clap::Args;
+use futures_util::{StreamExt, TryStreamExt, future};
 
 use crate::commands::daemon::server::SHUTDOWN_TIMEOUT;
 use crate::commands::jobs::job::{JobOrFile, Started, UploadArgs, print_result, start};
@@ -32,8 +33,8 @@ const READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Disconnect timeout for tasks, long enough for them to survive a suspend of the host. This is safe because
 /// there is no other node on which a duplicate attempt could start.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Maximum number of tasks whose output is printed. Only the last step's output is shown.
-const OUTPUTS_MAX: u32 = 10;
+/// Maximum number of tasks whose output is printed. Only one step's output is shown.
+const OUTPUTS_MAX: usize = 10;
 
 #[derive(Debug, Args)]
 pub(crate) struct Dev {
@@ -249,17 +250,33 @@ async fn run_once(session: &Session, client: &Client, file: &str) -> Result<Exit
     }
 }
 
-/// Prints the stdout of the tasks of the last step, which is the result of the job.
+/// Prints the result of the job, which is the stdout of the last step that ran on the node. A step that has only
+/// tolerated failures has no result.
 async fn print_output(session: &Session, client: &Client, run: &RunView) -> Result<(), Failure> {
-    let Some(last) = run.steps.last() else { return Ok(()) };
-    for index in 0..last.size.unwrap_or(0).min(OUTPUTS_MAX) {
-        let query = LogQuery { index, stream: Some(LogStream::Stdout), ..LogQuery::new(&run.id, &last.name) };
-        match Printer::new(session.output, false, &last.name, index).print(client, query).await {
+    let mut tasks: Vec<TaskView> = Vec::new();
+    for step in
+        run.steps.iter().rev().filter(|step| step.succeeded > 0 || (step.failed > 0 && !step.tolerated))
+    {
+        let all =
+            client.tasks(&run.id, TaskFilter { task: Some(step.name.clone()), ..TaskFilter::default() });
+        let ran = all.try_filter(|task| future::ready(!task.attempts.is_empty()));
+        tasks = ran.take(OUTPUTS_MAX + 1).try_collect().await?;
+        if !tasks.is_empty() {
+            break;
+        }
+    }
+    for TaskView { name, index, .. } in tasks.iter().take(OUTPUTS_MAX) {
+        let query =
+            LogQuery { index: *index, stream: Some(LogStream::Stdout), ..LogQuery::new(&run.id, name) };
+        match Printer::new(session.output, false, name, *index).print(client, query).await {
             Err(failure) if !failure.is_silent() => {
-                warn(&format!("cannot read the output of {}: {}", last.name, failure.summary()));
+                warn(&format!("cannot read the output of {name}: {}", failure.summary()));
             }
             printed => printed?,
         }
+    }
+    if tasks.len() > OUTPUTS_MAX {
+        info(&format!("only the output of the first {OUTPUTS_MAX} tasks is shown"));
     }
     session.output.raw(b"\n")
 }

@@ -22,6 +22,7 @@ use crate::failure::exit::Exit;
 use crate::output::labels;
 use crate::output::{info, warn};
 use crate::session::Session;
+use crate::view::control;
 
 /// Maximum number of tasks to print without `--follow`.
 const TASKS_MAX: usize = 100;
@@ -75,11 +76,15 @@ impl Logs {
         (self.task, self.index) =
             task_name::resolve(&client, &run.id, self.task.as_deref(), self.index).await?;
         let step = self.step(&run)?;
+        let is_single = step.is_some_and(|step| !step.array || self.index.is_some());
+        if is_single && let Some(failure) = self.refer_to_child(&run) {
+            return Err(failure);
+        }
         if self.follow {
             return Box::pin(follow::follow(session, &client, &run, &self, step)).await;
         }
         match step {
-            Some(step) if !step.array || self.index.is_some() => {
+            Some(step) if is_single => {
                 let index = self.index.unwrap_or(0);
                 let printer = self.printer(session, &step.name, index);
                 printer.print(&client, self.query(&run.id, &step.name, index, self.attempt)).await?;
@@ -117,6 +122,18 @@ impl Logs {
         }
     }
 
+    /// Returns an error that points to the child run of a selected task, if there is one.
+    fn refer_to_child(&self, run: &RunView) -> Option<Failure> {
+        let child = run.child_runs.iter().find(|child| {
+            self.task.as_ref().is_none_or(|task| *task == child.task)
+                && self.index.is_none_or(|index| index == child.index.unwrap_or(0))
+        })?;
+        let task = control::task_name(&child.task, child.index, &child.value);
+        let message = format!("task `{task}` runs job `{}`, and has no logs of its own", child.job);
+        let help = format!("see the child run: berth logs {}", labels::short_id(&child.run));
+        Some(Failure::new(Exit::NotFound, Code::LogsUnavailable, message).help(help))
+    }
+
     /// Fails if `--index` is out of range for the step.
     fn check_index<'a>(&self, step: &'a StepView) -> Result<Option<&'a StepView>, Failure> {
         match self.index.zip(step.size) {
@@ -145,6 +162,9 @@ impl Logs {
         }
         let ran: Vec<&TaskView> = tasks.iter().filter(|task| !task.attempts.is_empty()).collect();
         if ran.is_empty() {
+            if let Some(failure) = self.refer_to_child(run) {
+                return Err(failure);
+            }
             let message = if is_finished(run) {
                 "none of the run's tasks ran on a node"
             } else {

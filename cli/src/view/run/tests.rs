@@ -160,9 +160,9 @@ fn lists_runs_with_state() {
     finished.reason = exit(1);
     finished.ended_ms = Some(NOW - 1_000);
     insta::assert_snapshot!(list(&[sample_run(), finished], NOW), @r"
-    RUN           JOB             STATE    TASKS  CREATED  TOOK
-    3kd9f2m7q0xw  acme/wordcount  running  4/10   1m ago   1m05s
-    3kd9f2m7q0xw  acme/wordcount  failed   4/10   1m ago   1m04s
+    RUN           JOB             STATE    TASKS  LOGICAL DATE          CREATED  TOOK
+    3kd9f2m7q0xw  acme/wordcount  running  4/10   2026-07-31T12:02:54Z  1m ago   1m05s
+    3kd9f2m7q0xw  acme/wordcount  failed   4/10   2026-07-31T12:02:54Z  1m ago   1m04s
     ");
 }
 

@@ -55,6 +55,18 @@ fn array_tasks_use_warm_sandbox_and_allow_huge_pages() -> Result<()> {
 }
 
 #[test]
+fn run_prints_the_last_output_before_tolerated_failures_and_delays() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let spec = "{ apiVersion: berth/v1, kind: Job, name: a, tasks: [\
+                { name: sum, exec: { command: [expr, '123000', '+', '456'] } }, \
+                { name: lint, after: [sum], allow_failure: true, exec: { command: ['false'] } }, \
+                { name: pause, after: [lint], wait: 1ms }] }";
+    fs::write(dir.path().join("a.yaml"), spec)?;
+    let output = programs::command("berth").args(["dev", "--run"]).arg(dir.path().join("a.yaml")).output()?;
+    check_output(&output, 0, &["123456", "tolerated"])
+}
+
+#[test]
 fn tasks_stop_when_dev_exits_or_is_killed() {
     with_cluster(0, async |cluster| {
         for kill in [true, false] {

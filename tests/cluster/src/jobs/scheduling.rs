@@ -94,9 +94,32 @@ fn release_example_waits_for_approval_child_runs_and_permits() {
             cluster,
             "run show release",
             0,
-            &["sign-off: approved by", "Deploy version 1.4.2?", "deploy[2]"],
+            &["sign-off: approved by", "Deploy version 1.4.2?", "deploy[asia]"],
         )?;
         berth(cluster, "audit", 0, &["approve task"])
+    });
+}
+
+#[test]
+fn control_tasks_are_named_by_value_and_need_no_node() {
+    with_cluster(1, async |cluster| {
+        apply(cluster, "child", "params: { tag: { default: '' } }", "echo tag=$BERTH_PARAM_TAG. >> LOG")?;
+        let spec = "{ apiVersion: berth/v1, kind: Job, name: parent, tasks: [\
+                    { name: ok, count: [fr, de], approval: {} }, \
+                    { name: pause, after: [ok], wait: 100ms }, \
+                    { name: go, after: [pause], job: { name: child, wait: false } }] }";
+        fs::write(cluster.path().join("parent.yaml"), spec)?;
+        berth(cluster, "job run parent.yaml", 0, &[])?;
+        wait_for_reason(cluster, "parent", &["berth run approve"]).await?;
+        berth(cluster, "run approve parent ok[de]", 0, &["ok[de]: approved"])?;
+        berth(cluster, "run show parent", 0, &["ok[fr]: waiting", "ok[de]: approved"])?;
+        berth(cluster, "run approve parent", 0, &["ok[fr]: approved"])?;
+        berth(cluster, "run wait parent", 0, &[])?;
+        for line in ["logs parent", "logs parent --task go", "logs parent --follow"] {
+            berth(cluster, line, 4, &["task `go` runs job `child`", "berth logs "])?;
+        }
+        add_node(cluster).await?;
+        wait_for_log(cluster, "child", &["tag=."]).await
     });
 }
 

@@ -129,6 +129,9 @@ impl<'a> Follower<'a> {
         if any_started || self.failure.is_some() {
             return Ok(());
         }
+        if let Some(failure) = self.logs.refer_to_child(&self.client.run(self.run).await?) {
+            return Err(failure);
+        }
         let cause = self.tasks.values().find_map(|progress| progress.task.reason.as_ref());
         let cause =
             cause.map_or_else(|| "the run has finished".to_owned(), |reason| labels::reason(Some(reason)));

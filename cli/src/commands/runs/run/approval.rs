@@ -6,6 +6,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::RunArg;
+use crate::commands::runs::task_name::resolve;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::output::labels;
@@ -16,7 +17,7 @@ use crate::view::control::task_name;
 pub(crate) struct Decide {
     #[command(flatten)]
     run: RunArg,
-    /// Task name; optional if only one task is waiting for approval
+    /// Task name, such as sign-off or sign-off[eu]; optional if only one task is waiting for approval
     task: Option<String>,
     /// Index of the task, if it is an array
     #[arg(long, value_name = "N", requires = "task")]
@@ -37,9 +38,9 @@ impl Decide {
         approved: bool,
     ) -> Result<Exit, Failure> {
         let run = self.run.find(client).await?;
-        let (task, index) = match self.task {
-            Some(task) => (task, self.index),
-            None => only_pending(&run).map(|approval| (approval.task.clone(), approval.index))?,
+        let (task, index) = match resolve(client, &run.id, self.task.as_deref(), self.index).await? {
+            (Some(task), index) => (task, index),
+            (None, _) => only_pending(&run).map(|approval| (approval.task.clone(), approval.index))?,
         };
         let decision = Decision { task: task.clone(), index, comment: self.comment.unwrap_or_default() };
         let (id, status) = if approved {
@@ -47,7 +48,9 @@ impl Decide {
         } else {
             (client.reject(&run.id, decision, self.key).await?, "rejected")
         };
-        let (name, short) = (task_name(&task, index), labels::short_id(&id));
+        let view = run.approvals.iter().find(|view| view.task == task && view.index == index);
+        let (name, short) =
+            (task_name(&task, index, view.map_or("", |view| &view.value)), labels::short_id(&id));
         session.output.info(&format!("{name}: {status}; to wait for the run: berth run wait {short}"));
         session.output.data(
             || format!("{id}\n"),
@@ -67,10 +70,12 @@ fn only_pending(run: &RunView) -> Result<&ApprovalView, Failure> {
             format!("no task of run {id} is waiting for approval; see `berth run show {id}`"),
         )),
         _ => {
-            let names: Vec<String> =
-                pending.iter().map(|approval| task_name(&approval.task, approval.index)).collect();
+            let names: Vec<String> = pending
+                .iter()
+                .map(|approval| task_name(&approval.task, approval.index, &approval.value))
+                .collect();
             Err(Failure::usage(format!(
-                "several tasks are waiting for approval: {}; name one, with --index for an array",
+                "several tasks are waiting for approval: {}; name one",
                 names.join(", ")
             )))
         }

@@ -5,11 +5,13 @@ import { Action, Field } from "../../components/action.js";
 import { Card, Elapsed, State, Time } from "../../components/basics.js";
 import { JobName, RunId } from "../../components/runs.js";
 import { Table } from "../../components/table.js";
+import { taskName } from "../../format.js";
 import { html } from "../../ui.js";
 
 const BANNERS_MAX = 5;
 
-const nameOf = ({ task, index }) => (index === null ? task : `${task}[${index}]`);
+const nameOf = ({ task, index, value }) => taskName({ name: task, index, value, array: index !== null });
+const keyOf = ({ task, index }) => `${task}[${index}]`;
 const clipped = (text) => html`<span title=${text}>${text || "–"}</span>`;
 
 function Buttons({ run, approval }) {
@@ -28,7 +30,7 @@ function Buttons({ run, approval }) {
 export function PendingApprovals({ run }) {
   const pending = run.approvals.filter(({ status }) => status === "pending");
   return pending.slice(0, BANNERS_MAX).map(
-    (approval) => html`<section key=${nameOf(approval)} class="note wait approval"
+    (approval) => html`<section key=${keyOf(approval)} class="note wait approval"
       aria-label="Approval of ${nameOf(approval)}">
       <div>
         <b>${nameOf(approval)} is waiting for approval</b>
@@ -46,7 +48,7 @@ export function PendingApprovals({ run }) {
 function approvalColumns(run) {
   const result = (approval) =>
     approval.status === "pending"
-      ? html`<${Buttons} key=${nameOf(approval)} run=${run} approval=${approval} />`
+      ? html`<${Buttons} key=${keyOf(approval)} run=${run} approval=${approval} />`
       : html`<${State} of=${approval.status} />`;
   return [
     { name: "Task", cell: nameOf },
