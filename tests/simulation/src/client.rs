@@ -20,7 +20,7 @@ use berth_types::resources::CPU;
 use berth_types::time::Millis;
 
 use crate::agent::AGENTS;
-use crate::client::workload::{CPU_MAX, TENANTS};
+use crate::client::workload::{CPU_MAX, SEMAPHORES, TENANTS};
 use crate::options::Options;
 use crate::runtime::events::Event;
 use crate::runtime::network::Endpoint;
@@ -162,7 +162,9 @@ impl Client {
                     ..Submit::default()
                 })
             }
-            55..=69 => {
+            55..=56 => self.apply_child(tenant),
+            57..=59 => semaphore(tenant, self.random.pick(&SEMAPHORES), self.random.pick(&[1, 2, 4])),
+            60..=69 => {
                 let job = workload::job_name(&mut self.random);
                 let start = Some(RequestId(self.random.next_u128()));
                 Command::Submit(Submit {
@@ -206,6 +208,16 @@ impl Client {
         (command, 0)
     }
 
+    fn apply_child(&mut self, tenant: &str) -> Command {
+        let spec = workload::child(&mut self.random, tenant);
+        Command::Submit(Submit {
+            tenant: tenant.to_owned(),
+            job: spec.name.clone(),
+            spec: Some(spec),
+            ..Submit::default()
+        })
+    }
+
     /// Picks one of the most recent runs, some of which may still be active.
     fn recent_run(&mut self, of: u64) -> RunId {
         let behind = self.random.below(of).min(self.runs.len() as u64 - 1);
@@ -240,6 +252,10 @@ fn limit(tenant: &str, cpu: u64) -> Command {
     Command::ApplyTenant(TenantSpec { name: tenant.to_owned(), weight: 1, limit, notify: Vec::new() })
 }
 
+fn semaphore(tenant: &str, name: &str, permits: u32) -> Command {
+    Command::SetSemaphore { tenant: tenant.to_owned(), name: name.to_owned(), permits, description: None }
+}
+
 /// Returns a command that gives two tenants a guarantee. The third tenant only uses spare capacity.
 fn guarantees() -> Command {
     let tenants = TENANTS[1..].iter().map(|name| {
@@ -252,10 +268,17 @@ fn guarantees() -> Command {
 }
 
 impl Simulation {
-    /// Sends the initial requests, which create the tenants.
+    /// Sends the initial requests, which create the tenants, their semaphores and their child jobs.
     pub(crate) fn start_client(&mut self) {
         for (at, tenant) in (0u64..).zip(&TENANTS[1..]) {
             self.submit_request(limit(tenant, 6_000), 200 * (at + 1));
+        }
+        for tenant in TENANTS {
+            for name in SEMAPHORES {
+                self.submit_request(semaphore(tenant, name, 2), 2_500);
+            }
+            let child = self.client.apply_child(tenant);
+            self.submit_request(child, 3_000);
         }
         let seconds = u32::try_from(self.client.random.between(5, 9)).expect("the value is small");
         self.submit_request(Command::SetStopAfter { seconds }, 100);
@@ -281,6 +304,9 @@ impl Simulation {
     pub(crate) fn finish_client(&mut self) {
         for tenant in TENANTS {
             self.submit_request(limit(tenant, 100_000), 0);
+            for name in SEMAPHORES {
+                self.submit_request(semaphore(tenant, name, 16), 0);
+            }
         }
         for node in 0..AGENTS {
             let node = format!("node-{node}");

@@ -77,6 +77,9 @@ counts! {
     /// Client retries.
     repeated_requests,
     runs,
+    child_runs,
+    /// Attempts that held a permit of a semaphore.
+    permits,
     /// Manually retried runs.
     retried_runs,
     /// Attempts preempted for another tenant.

@@ -197,9 +197,17 @@ impl History {
         match event {
             StateEvent::NodeLost(_) => counts.lost_nodes += 1,
             StateEvent::TaskBackoff { .. } => counts.retries += 1,
-            StateEvent::RunCreated { .. } => counts.runs += 1,
+            StateEvent::RunCreated { run, .. } => {
+                counts.runs += 1;
+                counts.child_runs +=
+                    u64::from(after.tables().runs.get(*run).is_some_and(|run| run.cause.parent().is_some()));
+            }
             StateEvent::FireDecided { .. } => counts.fires += 1,
-            StateEvent::AttemptPlaced { .. } => counts.attempts += 1,
+            StateEvent::AttemptPlaced { attempt, .. } => {
+                counts.attempts += 1;
+                let task = after.task_spec(after.step_of_attempt(*attempt));
+                counts.permits += u64::from(!task.placement.semaphores.is_empty());
+            }
             StateEvent::RunRetried { .. } => counts.retried_runs += 1,
             StateEvent::AttemptStopping { attempt, .. } => {
                 counts.preemptions += u64::from(after.tables().preemptions.get(attempt).is_some())

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use berth_types::fixtures;
 use berth_types::job_spec::{
-    AllowFailure, Count, FakeProgram, JobSpec, Missed, OnDisconnect, Overlap, Pattern, Predicate,
-    ProgramSpec, Recurrence, Retry, RuntimeOptions, STOP_AFTER_MIN, Schedule, TaskSpec, Trigger,
+    AllowFailure, ChildJob, Control, Count, FakeProgram, JobSpec, Missed, OnDisconnect, Overlap, Pattern,
+    Predicate, ProgramSpec, Recurrence, Retry, RuntimeOptions, STOP_AFTER_MIN, Schedule, TaskSpec, Trigger,
 };
 use berth_types::resources::CPU;
 use berth_types::time::Millis;
@@ -17,6 +17,10 @@ pub(crate) const TENANTS: [&str; 3] = ["default", "acme", "umbra"];
 pub(crate) const CPU_MAX: u64 = 2_000;
 /// The name of the first task in every manually started job.
 pub(crate) const FIRST_TASK: &str = "task-0";
+/// Each tenant's semaphore for tasks, and the one for runs.
+pub(crate) const SEMAPHORES: [&str; 2] = ["tasks", "runs"];
+/// The job that other jobs run as a child.
+const CHILD: &str = "child";
 /// Number of manually started jobs per tenant.
 const JOBS: u64 = 12;
 /// Number of scheduled jobs per tenant.
@@ -50,10 +54,45 @@ pub(crate) fn job(random: &mut Random, tenant: &str, name: &str) -> Arc<JobSpec>
     if random.chance(300) {
         add_control_flow(random, &mut tasks);
     }
+    for task in &mut tasks {
+        match random.below(20) {
+            0..=1 => {
+                let job = ChildJob {
+                    name: CHILD.to_owned(),
+                    params: Vec::new(),
+                    outputs_from: None,
+                    detached: random.chance(250),
+                };
+                make_control_task(task, Control::Job(job));
+            }
+            2 => make_control_task(task, Control::Delay(Millis(random.between(20, 2_000)))),
+            3..=4 => task.placement.semaphores = [(SEMAPHORES[0].to_owned(), 1)].into(),
+            _ => {}
+        }
+    }
     let mut spec = spec(tenant, name, None, tasks);
+    spec.semaphores.extend(random.chance(100).then(|| (SEMAPHORES[1].to_owned(), 1)));
     spec.timeout = random.chance(100).then(|| Millis(random.between(500, 8_000)));
     spec.queue_timeout = random.chance(100).then(|| Millis(random.between(500, 8_000)));
     Arc::new(spec)
+}
+
+/// Generates the job that other jobs run as a child. It competes with their tasks for permits.
+pub(crate) fn child(random: &mut Random, tenant: &str) -> Arc<JobSpec> {
+    let mut work = task(random, FIRST_TASK, Vec::new(), Count::Single);
+    work.placement.semaphores.insert(SEMAPHORES[0].to_owned(), 1);
+    Arc::new(spec(tenant, CHILD, None, vec![work]))
+}
+
+/// Replaces a task's program, and clears the fields that do not apply to the new one.
+fn make_control_task(task: &mut TaskSpec, control: Control) {
+    if !matches!(control, Control::Job(ChildJob { detached: false, .. })) {
+        (task.retry, task.runtime.timeout) = (Retry::default(), None);
+    }
+    task.program = ProgramSpec::Control(control);
+    task.resources.clear();
+    task.on_disconnect = None;
+    task.runtime.stop_grace = RuntimeOptions::STOP_GRACE;
 }
 
 /// Gives the last task a condition and, if it is an array, another array that follows it item by item.

@@ -62,6 +62,8 @@ fn invariants_hold_on_all_seeds_and_replays_are_deterministic() {
         ("preemptions", counts.preemptions, 100),
         ("retries", counts.retries, 2_000),
         ("repeated requests", counts.repeated_requests, 2_000),
+        ("child runs", counts.child_runs, 300),
+        ("permits", counts.permits, 500),
         ("fires", counts.fires, 2_000),
         ("agent crashes", counts.agent_crashes, 400),
         ("fenced reports", counts.fenced_reports, 30),
