@@ -262,6 +262,15 @@ impl Step {
         }
     }
 
+    /// Returns the state in which a waiting step is about to end, because its trigger rule can no longer be met.
+    pub fn pending_result(&self) -> Option<StepState> {
+        match (self.state, &self.first_failure, self.skip_reason) {
+            (StepState::Waiting, Some(_), _) => Some(StepState::Failed),
+            (StepState::Waiting, None, Some(_)) => Some(StepState::Skipped),
+            _ => None,
+        }
+    }
+
     pub fn is_ended(&self) -> bool {
         self.result().is_some()
     }

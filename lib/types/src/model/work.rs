@@ -14,7 +14,7 @@ use crate::time::Timestamp;
 /// An item that covers many records carries the position at which it continues.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum WorkItem {
-    /// Opens a step whose trigger rule is satisfied.
+    /// Opens a step whose trigger rule is satisfied, or ends one whose rule can no longer be.
     Open(StepHandle),
     /// Decides whether a step's blocked tasks with indexes in `from..until` may run.
     Release { step: StepHandle, from: u32, until: u32 },

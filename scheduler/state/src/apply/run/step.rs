@@ -36,13 +36,17 @@ impl Change<'_> {
 
     /// Opens a step that was ready in an earlier log entry. Its run may have been retried or compacted since.
     pub(in crate::apply) fn open_queued_step(&mut self, handle: StepHandle) {
-        if self.state.tables.steps.get(handle).is_some_and(|step| self.state.is_triggered(step)) {
+        let step = self.state.tables.steps.get(handle);
+        if step.is_some_and(|step| step.pending_result().is_some() || self.state.is_triggered(step)) {
             self.open_if_ready(handle);
         }
     }
 
     fn open_if_ready(&mut self, handle: StepHandle) {
         let step = self.state.step(handle);
+        if let Some(result) = step.pending_result() {
+            return self.close_step(handle, result);
+        }
         // The run may have been cancelled in the meantime. If a source is unfinished, `open_output_readers` tries
         // again when it finishes.
         if step.state == StepState::Waiting
@@ -209,7 +213,10 @@ impl Change<'_> {
 
     /// Fails a step that never opened, and updates its downstream steps.
     pub(super) fn fail_waiting_step(&mut self, handle: StepHandle, reason: EndReason) {
-        self.state.tables.steps.update(handle, |step| step.first_failure = Some(reason));
+        self.state
+            .tables
+            .steps
+            .update(handle, |step| (step.first_failure, step.skip_reason) = (Some(reason), None));
         self.close_step(handle, StepState::Failed);
     }
 
@@ -271,36 +278,26 @@ impl Change<'_> {
         self.spend_on_reads(STEP_CHANGE_READS);
     }
 
-    /// Evaluates the trigger rules of the steps downstream of a finished step. If that skips or fails a step,
-    /// continues with the steps downstream of it.
+    /// Evaluates the trigger rules of the steps directly downstream of a finished step. [`Change::open_steps`] acts on
+    /// the decisions, so that a chain of skips or failures stays within the budget.
     fn update_dependents(&mut self, handle: StepHandle) {
-        let mut finished = vec![handle];
-        while let Some(upstream) = finished.pop() {
-            for dependent in self.dependents_of(upstream) {
-                self.release_all_items(dependent);
-                match self.evaluate_trigger(dependent, upstream) {
-                    None => {}
-                    // If the run was cancelled, only a `finally` step opens. `sweep_run` ends the others.
-                    Some(TriggerDecision::Start) => self.to_open.push(dependent),
-                    Some(TriggerDecision::Skip) => {
-                        self.state
-                            .tables
-                            .steps
-                            .update(dependent, |step| step.skip_reason = Some(SkipReason::Upstream));
-                        self.end_step(dependent, StepState::Skipped);
-                        finished.push(dependent);
-                    }
-                    Some(TriggerDecision::Fail) => {
-                        self.state.tables.steps.update(dependent, |step| {
-                            step.first_failure = Some(EndReason::UpstreamFailed);
-                        });
-                        self.end_step(dependent, StepState::Failed);
-                        finished.push(dependent);
-                    }
+        for dependent in self.dependents_of(handle) {
+            self.release_all_items(dependent);
+            let Some(decision) = self.evaluate_trigger(dependent, handle) else { continue };
+            let steps = &mut self.state.tables.steps;
+            match decision {
+                // If the run was cancelled, only a `finally` step opens. `sweep_run` ends the others.
+                TriggerDecision::Start => {}
+                TriggerDecision::Skip => {
+                    steps.update(dependent, |step| step.skip_reason = Some(SkipReason::Upstream));
+                }
+                TriggerDecision::Fail => {
+                    steps.update(dependent, |step| step.first_failure = Some(EndReason::UpstreamFailed));
                 }
             }
-            self.open_output_readers(upstream);
+            self.to_open.push(dependent);
         }
+        self.open_output_readers(handle);
     }
 
     /// Opens the steps whose trigger rule is already satisfied, and that waited only for the outputs of this
@@ -332,6 +329,7 @@ impl Change<'_> {
         let step = self.state.step(handle);
         let spec = self.state.task_spec(step);
         match waits_for {
+            _ if step.pending_result().is_some() => None,
             // `open_item_dependent` decides.
             _ if !spec.flow.after_each.is_empty() => Some(TriggerDecision::Start),
             0 => Some(spec.trigger.decide(self.state.upstream_results(step))),

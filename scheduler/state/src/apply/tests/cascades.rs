@@ -264,6 +264,21 @@ fn long_chain_of_empty_steps_finishes() {
 }
 
 #[test]
+fn long_chain_of_steps_is_skipped_or_failed_in_later_entries() {
+    for (exit, result) in [(99, EndReason::Succeeded), (1, EndReason::FailedExit(1))] {
+        let mut metered = Metered::new();
+        let mut spec = long_job("j", 600);
+        spec.tasks[0].flow.skip_exit_codes = vec![99];
+        let job = metered.register(spec);
+        let run = metered.start(job, 1);
+        metered.settle();
+        metered.finish(run, &EndReason::FailedExit(exit));
+        assert!(metered.settle() > 1);
+        assert_eq!(metered.cluster.result_of(run), Some(result));
+    }
+}
+
+#[test]
 fn large_downstream_runs_are_created_even_if_their_upstream_run_is_gone() {
     let mut metered = Metered::new();
     let upstream = metered.register(evil_job("up"));
@@ -379,6 +394,7 @@ fn reports_that_finish_large_runs_are_applied_in_several_entries() {
         assert_ne!(applied, 0);
         attempts.drain(..applied);
     }
+    metered.settle();
     assert_eq!(metered.active_runs(), 0);
 }
 
