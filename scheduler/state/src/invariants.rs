@@ -433,7 +433,8 @@ fn transitions_are_legal(before: &State, after: &State) -> Check {
         let Some(next) = after.tables.tasks.get(handle) else { continue };
         // The retry may have begun in an earlier command, with a timer still requeuing the failed tasks.
         let retried = before.tables.steps.get(task.step).is_some_and(|step| {
-            is_retried(step.run) || (step.to_retry() > 0 && next.uncounted == task.attempts)
+            let mut steps = (0..=step.position).map(|at| before.step(before.run(step.run).step(at)));
+            is_retried(step.run) || (next.uncounted == task.attempts && steps.any(|step| step.to_retry() > 0))
         });
         let stays = matches!(task.state, TaskState::Ended(_)) && !retried;
         ensure("finished tasks are immutable", !stays || task == next, || {

@@ -36,7 +36,7 @@ pub const TASK_TRANSITIONS: &[(TaskPhase, TaskPhase)] = &[
     (TaskPhase::Blocked, TaskPhase::Blocked), // it now waits for its condition
     (TaskPhase::Blocked, TaskPhase::Ready),   // released
     (TaskPhase::Blocked, TaskPhase::Ended),   // skipped, cancelled, or its upstream item failed
-    (TaskPhase::Ended, TaskPhase::Blocked),   // it failed, and its run was retried
+    (TaskPhase::Ended, TaskPhase::Blocked),   // its item failed, and its run was retried
     (TaskPhase::Ready, TaskPhase::Live),      // placed
     (TaskPhase::Ready, TaskPhase::Ended),     // cancelled
     (TaskPhase::Live, TaskPhase::Ready),      // its attempt was lost or preempted

@@ -247,17 +247,30 @@ impl Change<'_> {
         if !is_due || record.compacting {
             return;
         }
+        let has_failures = record.step_handles().any(|step| self.state.step(step).failed > 0);
         let mut done = 0;
         for index in from..opened {
             if !self.try_spend() {
                 self.arm(self.now, Timer::CompactArray { step: handle, from: index });
                 break;
             }
+            if has_failures && self.may_repeat_item(handle, index) {
+                continue;
+            }
             let task = self.state.step(handle).task(index);
             done += u32::from(self.compact_task(run, task));
         }
         self.state.tables.steps.update(handle, |step| step.done += done);
         self.recount_details(run);
+    }
+
+    /// Returns true if a retry may need the record of a successful task, because its item may have failed upstream. Failed
+    /// tasks keep their records, so this holds for everything downstream of them.
+    fn may_repeat_item(&mut self, handle: StepHandle, index: u32) -> bool {
+        self.spend_on_reads(self.state.task_spec(self.state.step(handle)).flow.after_each.len());
+        self.state.item_upstream_steps(self.state.step(handle)).any(|upstream| {
+            index < upstream.opened && self.state.tables.tasks.get(upstream.task(index)).is_some()
+        })
     }
 
     /// Recomputes the size of a finished run's detailed records, unless the run is being compacted.

@@ -41,9 +41,12 @@ impl LaunchContext<'_> {
         Ok(files)
     }
 
-    /// Returns the number of times that the whole step was rerun, if it was. Retrying failed tasks does not count.
+    /// Returns the number of times that the whole step or this item was rerun, if it was. Retrying a failed task does
+    /// not count.
     fn rerun_setting(&self) -> Option<String> {
-        let reruns = self.step.previous_tasks().len();
+        let pairs = self.all_attempts().zip(self.all_attempts().skip(1));
+        let repeats = pairs.filter(|(later, earlier)| later.task == earlier.task && is_complete(earlier));
+        let reruns = self.step.previous_tasks().len() + repeats.count();
         (reruns > 0).then(|| format_setting("rerun", &reruns.to_string()))
     }
 
@@ -137,12 +140,21 @@ impl LaunchContext<'_> {
 
     /// Iterates over this attempt and its predecessors, back to the last manual rerun of the task.
     fn attempts(&self) -> impl Iterator<Item = &Attempt> {
-        let previous = |attempt: &&Attempt| {
-            let earlier = attempt.previous.get().and_then(|handle| self.state.tables().attempts.get(handle));
-            earlier.filter(|earlier| earlier.task == self.step.task(self.index))
-        };
-        std::iter::successors(self.attempt, previous)
+        let is_same_work =
+            |earlier: &&Attempt| earlier.task == self.step.task(self.index) && !is_complete(earlier);
+        self.attempt.into_iter().chain(self.all_attempts().skip(1).take_while(is_same_work))
     }
+
+    fn all_attempts(&self) -> impl Iterator<Item = &Attempt> {
+        std::iter::successors(self.attempt, |attempt| {
+            self.state.tables().attempts.get(attempt.previous.get()?)
+        })
+    }
+}
+
+/// Returns true if an attempt has left nothing for a later one to resume.
+fn is_complete(attempt: &Attempt) -> bool {
+    matches!(attempt.state, AttemptState::Ended { reason: EndReason::Succeeded | EndReason::Skipped(_), .. })
 }
 
 /// Returns the contents of the `berth-transfer` directory: the spec and one file per connection.

@@ -25,7 +25,7 @@ pub(super) fn blocked_tasks_have_causes(state: &State) -> Check {
     for (handle, step) in state.tables.steps.iter().filter(|(_, step)| step.blocked > 0) {
         ensure("only open steps have blocked tasks", step.state == StepState::Open, || format!("{step:?}"))?;
         let is_due = state.tables.timers.iter().any(|((at, timer), ())| {
-            *timer == Timer::RetryStep(handle) || (*timer == Timer::Timeout(step.run) && *at <= state.time())
+            matches!(timer, Timer::RetryStep(other) if (state.run(step.run).first_step..=handle).contains(other)) || (*timer == Timer::Timeout(step.run) && *at <= state.time())
         });
         if is_due || !state.may_run(step) || is_release_queued(state, step) {
             continue;

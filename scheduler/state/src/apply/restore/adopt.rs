@@ -212,7 +212,10 @@ impl Change<'_> {
             // retry or is downstream of a task that was.
             let record = self.state.run(step.run);
             let steps = record.step_handles().map(|step| self.state.step(step));
+            // A plain retry also repeats single items in the successful arrays that follow a failure.
+            let is_plain = step.state == StepState::Failed;
             let names = steps
+                .filter(|step| !is_plain || self.state.task_spec(step).flow.after_each.is_empty())
                 .filter(|step| step.state == StepState::Succeeded)
                 .map(|step| self.state.task_spec(step).name.clone());
             let is_recovered = |name: &String| {

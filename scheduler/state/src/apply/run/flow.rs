@@ -11,7 +11,7 @@ use berth_types::command::reply::Reply;
 use berth_types::command::{ConditionResult, Verdict};
 use berth_types::id::StepHandle;
 use berth_types::job_spec::TriggerDecision;
-use berth_types::model::{BlockedOn, StepState, Task, TaskState, WorkItem};
+use berth_types::model::{BlockedOn, StepState, Task, TaskState, Timer, WorkItem};
 use berth_types::reason::{EndReason, REASON_TEXT_MAX, SkipReason};
 
 use crate::apply::Change;
@@ -104,6 +104,19 @@ impl Change<'_> {
     /// Applies the trigger rule to the blocked tasks with these indexes, and creates their records if necessary. A work
     /// item continues beyond the budget.
     pub(in crate::apply) fn release_items(&mut self, handle: StepHandle, indexes: Range<u32>) {
+        let Some(step) = self.state.tables.steps.get(handle) else { return };
+        let mut reads = 0;
+        let may_release = step.blocked > 0 && self.state.may_run(step) && self.has_budget();
+        if may_release && !self.is_adopting && self.is_requeuing_items(step, &mut reads) {
+            self.arm(self.now, Timer::RetryStep(handle));
+        } else {
+            self.release_range(handle, indexes);
+        }
+        // Charge afterwards, so that a large run cannot use up the budget without making progress.
+        self.spend_on_reads(reads);
+    }
+
+    fn release_range(&mut self, handle: StepHandle, indexes: Range<u32>) {
         for index in indexes.clone() {
             let Some(step) = self.state.tables.steps.get(handle) else { return };
             // The indexes may date from before a retry. The tasks of a step that must stop are left to `sweep_run`.

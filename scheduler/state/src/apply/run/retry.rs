@@ -4,6 +4,7 @@
 //! ```text
 //!   step succeeded            unchanged
 //!   some of its tasks failed  reopens; only the failed tasks get new attempts
+//!   follows retried items     reopens; only those items run again, whatever their results were
 //!   step never opened         waits for its upstream steps again
 //!   retried in full           also waits; its tasks get new records and its outputs are deleted
 //! ```
@@ -149,7 +150,7 @@ impl Change<'_> {
         if retried == 0 { self.start_run(handle) } else { self.admit(handle) }
     }
 
-    /// Reopens a step that has failed tasks.
+    /// Reopens a step in which some tasks run again.
     fn reopen_step(&mut self, handle: StepHandle) {
         let is_per_item = self.state.task_spec(self.state.step(handle)).flow.is_per_item();
         let first_task = self.state.tables.steps.update(handle, |step| {
@@ -209,16 +210,7 @@ impl Change<'_> {
         while let Some(task) = self.earlier_output(handle)
             && self.try_spend()
         {
-            let Some(outputs) = self.state.tables.outputs.remove(&task) else { break };
-            let record = self.state.run(run);
-            let (tenant, has_ended) = (self.state.job(record.job).tenant, RunEnd::of(record).is_some());
-            self.state.tables.runs.update(run, |run| {
-                run.output_bytes = run.output_bytes.saturating_sub(outputs.bytes());
-                run.output_memory = run.output_memory.saturating_sub(outputs.memory());
-            });
-            if !has_ended {
-                self.state.index.refund(tenant, outputs.memory());
-            }
+            self.remove_outputs(run, task);
             has_removed = true;
         }
         // The run may have been cancelled and have finished in the meantime.
@@ -226,6 +218,19 @@ impl Change<'_> {
             self.recount_details(run);
         }
         self.earlier_output(handle).is_none()
+    }
+
+    fn remove_outputs(&mut self, run: RunHandle, task: TaskHandle) {
+        let Some(outputs) = self.state.tables.outputs.remove(&task) else { return };
+        let record = self.state.run(run);
+        let (tenant, has_ended) = (self.state.job(record.job).tenant, RunEnd::of(record).is_some());
+        self.state.tables.runs.update(run, |run| {
+            run.output_bytes = run.output_bytes.saturating_sub(outputs.bytes());
+            run.output_memory = run.output_memory.saturating_sub(outputs.memory());
+        });
+        if !has_ended {
+            self.state.index.refund(tenant, outputs.memory());
+        }
     }
 
     /// Returns a task from before the retry that still has outputs.
@@ -253,7 +258,8 @@ impl Change<'_> {
                 break;
             }
             if failed {
-                self.retry_failed_task(task);
+                self.requeue_task(task);
+                self.repeat_item_downstream(handle, index);
                 left -= 1;
             }
             index += 1;
@@ -263,8 +269,42 @@ impl Change<'_> {
         left == 0
     }
 
-    /// Lets a failed task wait again and resets its retry count. Attempt numbers keep increasing.
-    fn retry_failed_task(&mut self, handle: TaskHandle) {
+    /// Discards the results that an item got downstream of its failure in `origin`. Other failures of the item are left
+    /// to the scans of their own steps. This is one unit of work, so that a cancellation leaves no stale result.
+    fn repeat_item_downstream(&mut self, origin: StepHandle, index: u32) {
+        let mut pending = self.item_dependents_of(origin);
+        while let Some(handle) = pending.pop() {
+            let step = self.state.step(handle);
+            if step.state != StepState::Open || index >= step.opened {
+                continue;
+            }
+            let (run, task) = (step.run, step.task(index));
+            let has_succeeded = match self.state.tables.tasks.get(task).map(|task| &task.state) {
+                Some(state @ TaskState::Ended(reason)) if !has_failed(state) => reason.is_success(),
+                _ => continue,
+            };
+            self.state.tables.steps.update(handle, |step| {
+                step.succeeded -= u32::from(has_succeeded);
+                step.skipped -= u32::from(!has_succeeded);
+                step.skip_reason = step.skip_reason.filter(|_| step.skipped > 0);
+            });
+            self.remove_outputs(run, task);
+            self.requeue_task(task);
+            self.spend_saturating(1);
+            pending.extend(self.item_dependents_of(handle));
+        }
+    }
+
+    /// Returns true if a retry may still discard results that the items of a step depend on.
+    /// Adds the number of records visited to `reads`.
+    pub(super) fn is_requeuing_items(&self, step: &Step, reads: &mut usize) -> bool {
+        let run = self.state.run(step.run);
+        let mut steps = (0..=step.position).inspect(|_| *reads += 1);
+        run.retries.is_some() && steps.any(|at| self.state.step(run.step(at)).to_retry() > 0)
+    }
+
+    /// Lets a finished task wait again and resets its retry count. Attempt numbers keep increasing.
+    fn requeue_task(&mut self, handle: TaskHandle) {
         let step = self.state.task(handle).step;
         let is_per_item = self.state.task_spec(self.state.step(step)).flow.is_per_item();
         self.state.tables.tasks.update(handle, |task| {

@@ -8,7 +8,7 @@ use berth_types::id::SpecHandle;
 use berth_types::job_spec::{
     self, AllowFailure, Control, Count, JobSpec, ProgramSpec, TaskRole, TaskSpec, TriggerDecision,
 };
-use berth_types::model::{FileLocation, NodeState, Run, Step, StepState};
+use berth_types::model::{FileLocation, NodeState, Run, Step, StepState, TaskState};
 use berth_types::reason::{EndReason, SkipReason};
 
 use super::setup;
@@ -22,7 +22,7 @@ const LISTED_TASKS_MAX: usize = 10;
 pub(super) enum StepAction {
     /// The step succeeded and is not retried.
     Keep,
-    /// The step's failed tasks are retried.
+    /// The step's failed tasks are retried, and so are its tasks whose item is retried in an upstream array.
     Reopen,
     /// The step is reset, and waits for this many upstream steps that are also retried.
     Reset { waits_for: u16 },
@@ -93,7 +93,11 @@ impl Plan {
                     && state.step(run.step(marked)).state == StepState::Succeeded);
             actions.push(if resumes {
                 StepAction::Reset { waits_for }
-            } else if is_unblocked && has_failed_tasks(step) && follows_retried_items(task, tasks, &actions) {
+            } else if is_unblocked
+                && has_failed_tasks(step)
+                && follows_retried_items(task, &actions)
+                && stops_retried_items(task, tasks, &actions)
+            {
                 StepAction::Reopen
             } else {
                 StepAction::Keep
@@ -126,6 +130,8 @@ fn step_actions(
     let before = &state.spec(run.spec).tasks;
     let mut actions: Vec<StepAction> = Vec::with_capacity(tasks.len());
     let mut requested: Vec<bool> = Vec::with_capacity(tasks.len());
+    // The reopened steps in which a retried item may have succeeded.
+    let mut repeating = BTreeSet::new();
     for ((position, task), before) in (0u16..).zip(tasks).zip(before) {
         let step = state.step(run.step(position));
         let is_requested =
@@ -135,9 +141,14 @@ fn step_actions(
             task.after.iter().filter(|&&before| actions[usize::from(before)] != StepAction::Keep).count();
         let waits_for = u16::try_from(retried).expect("a spec has at most 5,000 tasks");
         let resumes = has_failed_tasks(step) && task.count == before.count && !task.flow.setup;
-        if retried > 0 && resumes && !is_requested && follows_retried_items(task, tasks, &actions) {
-            actions.push(StepAction::Reopen);
-            continue;
+        if retried > 0 && has_own_results(step) && !is_requested && follows_retried_items(task, &actions) {
+            let repeats = !stops_retried_items(task, tasks, &actions)
+                || task.after.iter().any(|at| repeating.contains(at));
+            if !repeats || can_repeat_items(state, step, task) {
+                repeating.extend(repeats.then_some(position));
+                actions.push(StepAction::Reopen);
+                continue;
+            }
         }
         // The values of a fan-out can move to other indexes, so its earlier results cannot be reused.
         let is_fan_out = matches!(task.count, Count::LengthOf { .. }) && task.role == TaskRole::Main;
@@ -208,7 +219,12 @@ fn check_approvals(
 }
 
 fn has_failed_tasks(step: &Step) -> bool {
-    step.state == StepState::Failed && step.size > 0 && step.mark.is_none()
+    step.state == StepState::Failed && has_own_results(step)
+}
+
+/// Returns true if a step's result is that of its tasks.
+fn has_own_results(step: &Step) -> bool {
+    step.size > 0 && step.mark.is_none()
 }
 
 /// Returns the positions of the failed steps to retry. Retrying a tolerated failure reruns everything downstream of
@@ -237,18 +253,40 @@ fn failures_to_retry(state: &State, run: &Run) -> BTreeSet<u16> {
     if positions.is_empty() { failed().map(|step| step.position).collect() } else { positions }
 }
 
-/// Returns true if everything that is retried upstream of an array is an item that has failed in that array too.
-/// Its other items then keep their results.
-fn follows_retried_items(task: &TaskSpec, tasks: &[TaskSpec], actions: &[StepAction]) -> bool {
+/// Returns true if only single items are retried upstream of an array. Its other items then keep their results.
+fn follows_retried_items(task: &TaskSpec, actions: &[StepAction]) -> bool {
+    task.after.iter().all(|&at| match actions[usize::from(at)] {
+        StepAction::Keep => true,
+        StepAction::Reopen => task.flow.follows_items_of(at),
+        StepAction::Reset { .. } => false,
+    })
+}
+
+/// Returns true if an item that failed in a retried upstream array has failed in this one too.
+fn stops_retried_items(task: &TaskSpec, tasks: &[TaskSpec], actions: &[StepAction]) -> bool {
     task.trigger.forbids_failure()
-        && task.after.iter().all(|&at| match actions[usize::from(at)] {
-            StepAction::Keep => true,
-            StepAction::Reopen => {
-                task.flow.follows_items_of(at)
-                    && tasks[usize::from(at)].flow.allow_failure != Some(AllowFailure::Always)
-            }
-            StepAction::Reset { .. } => false,
+        && task.after.iter().map(|&at| usize::from(at)).all(|at| {
+            actions[at] == StepAction::Keep || tasks[at].flow.allow_failure != Some(AllowFailure::Always)
         })
+}
+
+/// Returns true if single items that have passed a step can pass it again.
+fn can_repeat_items(state: &State, step: &Step, task: &TaskSpec) -> bool {
+    // A retry finds items by their failed records. Those that were abandoned without one must not have continued here.
+    let was_stopped = |index: u32| {
+        index >= step.opened
+            || state.tables.tasks.get(step.task(index)).is_some_and(|task| {
+                task.attempts == 0
+                    && matches!(
+                        task.state,
+                        TaskState::Ended(
+                            EndReason::UpstreamFailed | EndReason::Cancelled(_) | EndReason::TimedOut
+                        )
+                    )
+            })
+    };
+    let mut failed = state.item_upstream_steps(step).filter(|upstream| has_failed_tasks(upstream));
+    failed.all(|upstream| was_stopped(upstream.opened)) && (step.succeeded == 0 || !appends_rows(task))
 }
 
 /// Returns true if a step ended because of an upstream failure, or because its run was cancelled or timed
