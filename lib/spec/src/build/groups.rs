@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
 
-use berth_types::job_spec::{AllowFailure, Predicate, TASKS_MAX};
+use berth_types::job_spec::{AllowFailure, Predicate, TASKS_MAX, Trigger};
 
 use crate::code::Code;
 use crate::diagnostic::wording::{escape, quote};
@@ -23,7 +23,13 @@ type Names = Vec<Spanned<Name>>;
 
 /// Flattens all groups, and adds each task's `after_each` to its `after`. Returns `None` after reporting an error.
 pub(crate) fn flatten(job: &mut JobFields, reader: &mut Reader<'_>) -> Option<()> {
-    let mut groups = Groups { reader, last_tasks: BTreeMap::new(), copied: 0 };
+    let mut groups = Groups {
+        reader,
+        last_tasks: BTreeMap::new(),
+        handlers: BTreeSet::new(),
+        after_handlers: BTreeMap::new(),
+        copied: 0,
+    };
     let mut lists: Vec<&mut TaskList> = Vec::new();
     for slot in [&mut job.tasks, &mut job.on_failure, &mut job.finally] {
         let Slot::Valid(Spanned { value: list, .. }) = slot else { continue };
@@ -35,13 +41,23 @@ pub(crate) fn flatten(job: &mut JobFields, reader: &mut Reader<'_>) -> Option<()
         groups.check_name(task)?;
         groups.resolve(&mut task.value)?;
     }
-    Some(())
+    // The other lists have their own default rules.
+    job.tasks
+        .value()
+        .into_iter()
+        .flat_map(|list| &list.tasks)
+        .try_for_each(|task| groups.check_default_trigger(&task.value))
 }
 
 struct Groups<'a, 's> {
     reader: &'a mut Reader<'s>,
-    /// For each group, the members that no other member depends on. They stand for the group in `after`.
+    /// For each group, the members that no other member depends on, except as a handler. They stand for the group
+    /// in `after`.
     last_tasks: BTreeMap<String, Vec<Name>>,
+    /// The members that run only if another member has failed.
+    handlers: BTreeSet<String>,
+    /// For each task after a group that ends with a handler, that handler and where the task names the group.
+    after_handlers: BTreeMap<String, Spanned<Name>>,
     copied: usize,
 }
 
@@ -85,6 +101,17 @@ impl Groups<'_, '_> {
         self.reader.reject(condition.diagnostic(Code::IllegalValue, message).help(help))
     }
 
+    /// Rejects a task that would be skipped whenever the group before it succeeds.
+    fn check_default_trigger(&mut self, task: &TaskFields) -> Option<()> {
+        let name = task.name.value().filter(|_| matches!(task.when, Slot::Absent) && !task.tests_results());
+        let Some(handler) = name.and_then(|name| self.after_handlers.get(&name.0)) else { return Some(()) };
+        let message = format!(
+            "this group ends with {}, which is skipped unless a task fails, so the task after it would be skipped too",
+            quote(&handler.value.0)
+        );
+        self.reader.reject(handler.diagnostic(Code::IllegalValue, message).help("add `when: none_failed`"))
+    }
+
     /// Passes the fields of a group on to its members, whose own groups are already flattened.
     fn apply(&mut self, group: &Task, members: &mut [Task]) -> Option<()> {
         self.check_name(group)?;
@@ -95,7 +122,18 @@ impl Groups<'_, '_> {
             self.resolve(member)?;
             let after = member.after.value().into_iter().flatten();
             let inside: Names = after.filter(|name| names.contains(&name.value.0)).cloned().collect();
-            for name in &inside {
+            let is_handler = match member.when.value().and_then(|when| when.0) {
+                Some(Trigger::OneFailed | Trigger::AllFailed | Trigger::AllDoneMinOneFailed) => {
+                    !inside.is_empty()
+                }
+                Some(_) => false,
+                None => {
+                    !member.tests_results() && inside.iter().any(|name| self.handlers.contains(&name.value.0))
+                }
+            };
+            self.handlers.extend(member.name.value().filter(|_| is_handler).map(|name| name.0.clone()));
+            // The success of a handler must not hide the failure that it responds to.
+            for name in inside.iter().filter(|name| !is_handler || self.handlers.contains(&name.value.0)) {
                 last.remove(&name.value.0);
             }
             // The other members are skipped along with their upstream tasks.
@@ -188,6 +226,11 @@ impl Groups<'_, '_> {
                 list.value.extract_if(.., |name| self.last_tasks.contains_key(&name.value.0)).collect();
             for group in groups {
                 self.charge(&group, self.last_tasks[&group.value.0].len() * DEPENDENCY_BYTES)?;
+                let handler =
+                    self.last_tasks[&group.value.0].iter().find(|last| self.handlers.contains(&last.0));
+                if let (Some(name), Some(handler)) = (task.name.value(), handler) {
+                    self.after_handlers.insert(name.0.clone(), group.with(handler.clone()));
+                }
                 added
                     .value
                     .extend(self.last_tasks[&group.value.0].iter().map(|name| group.with(name.clone())));
@@ -276,6 +319,16 @@ mod tests {
         );
         assert_eq!(grouped, flat.unwrap());
         assert_eq!(crate::parse(crate::to_yaml(&grouped).as_bytes(), "j").unwrap().job, grouped);
+    }
+
+    #[test]
+    fn handler_neither_skips_the_task_after_its_group_nor_hides_a_failure() {
+        let group =
+            "- { name: g, count: 2, tasks: [{ name: a, F }, { name: b, after: [a], when: one_failed, F }] }";
+        let error = parse(&format!("{group}\n- {{ name: z, after: [g], F }}")).unwrap_err();
+        assert!(error.contains("add `when: none_failed`"), "{error}");
+        let job = parse(&format!("{group}\n- {{ name: z, after: [g], when: none_failed, F }}")).unwrap();
+        assert_eq!(job.tasks[2].after, [0, 1]);
     }
 
     #[test]
