@@ -205,6 +205,8 @@ fn flow(fields: &TaskFields, graph: &Graph, positions: &[u16]) -> Option<Control
     let codes = fields.skip_exit_codes.value().into_iter().flat_map(|codes| &codes.0);
     Some(ControlFlow {
         setup: fields.setup.value().is_some_and(|setup| setup.0),
+        failure_group: fields.failure_group.value().map(|name| name.0.clone()),
+        is_postcondition: fields.is_postcondition.value().is_some_and(|flag| flag.0),
         condition: fields.condition.value().map(|condition| condition.0.clone()),
         after_each: each.collect::<Option<BTreeSet<u16>>>()?.into_iter().collect(),
         allow_failure: fields.allow_failure.value().and_then(|allowed| allowed.0),

@@ -131,7 +131,15 @@ pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, 
     let name = |index: u16| job.tasks.get(usize::from(index)).map_or("", |task| task.name.as_str());
     let some = |field, text: String| Some((field, text));
     let stop = task.runtime.stop;
-    let ControlFlow { condition, after_each, allow_failure, skip_exit_codes, setup } = &task.flow;
+    let ControlFlow {
+        condition,
+        after_each,
+        allow_failure,
+        skip_exit_codes,
+        setup,
+        failure_group,
+        is_postcondition,
+    } = &task.flow;
     [
         some("name", double_quote(&task.name)),
         (!task.after.is_empty())
@@ -145,6 +153,8 @@ pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, 
             .then(|| ("after_each", list(after_each.iter().map(|&index| double_quote(name(index)))))),
         setup.then(|| ("setup", "true".to_owned())),
         allow_failure.map(|allowed| ("allow_failure", allowed.to_string())),
+        failure_group.as_ref().map(|name| ("failure_group", double_quote(name))),
+        is_postcondition.then(|| ("is_postcondition", "true".to_owned())),
         (!skip_exit_codes.is_empty())
             .then(|| ("skip_exit_codes", list(skip_exit_codes.iter().map(i32::to_string)))),
         match &task.count {

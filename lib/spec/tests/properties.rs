@@ -273,6 +273,8 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
         files: rng.maybe(|rng| vec![random_file(rng, is_exec)]).unwrap_or_default(),
         flow: ControlFlow {
             setup: false,
+            failure_group: None,
+            is_postcondition: false,
             condition: rng.maybe(|_| Predicate::parse("run.cause != \"manual\"").unwrap()),
             after_each: Vec::new(),
             allow_failure: rng

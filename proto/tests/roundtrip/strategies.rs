@@ -200,6 +200,8 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
                 files: files(index, in_container),
                 flow: ControlFlow {
                     setup: false,
+                    failure_group: None,
+                    is_postcondition: false,
                     condition: Predicate::parse("run.day == 1").ok().filter(|_| index == 1),
                     after_each: Vec::new(),
                     allow_failure: (index == 2).then_some(AllowFailure::Always),

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunId};
-use berth_types::job_spec::{ProgramSpec, TaskRole};
+use berth_types::job_spec::TaskRole;
 use berth_types::model::{OutcomeKind, Run, RunState, StepState, Window};
 use berth_types::time::Timestamp;
 
@@ -92,15 +92,12 @@ impl State {
     }
 
     /// Returns the position of the step whose success completes a task: the check of its postconditions if it has
-    /// any, which the parser inserts right after it.
+    /// any.
     pub(crate) fn deciding_step(&self, run: &Run, task: &str) -> Option<u16> {
         let record = self.spec_record(run.spec);
         let position = record.position_of(task)?;
-        let has_check = record.spec.tasks.get(usize::from(position) + 1).is_some_and(|next| {
-            matches!(next.program, ProgramSpec::Wait(_))
-                && next.after == [position]
-                && next.name.rsplit_once("-check").is_some_and(|(base, _)| task.starts_with(base))
-        });
+        let has_check =
+            record.spec.tasks.get(usize::from(position) + 1).is_some_and(|next| next.flow.is_postcondition);
         Some(position + u16::from(has_check))
     }
 

@@ -42,6 +42,15 @@ impl State {
 
     /// Tallies the results of a step's finished tasks as the trigger rule of `reader` counts them.
     pub(crate) fn results_for(&self, reader: &TaskSpec, step: &Step) -> ResultCounts {
+        if let Some(checked) = self.checked_step(step)
+            && checked.tolerated
+            && step.first_failure.is_none()
+            && step.mark.is_none()
+            && (step.is_ended() || step.finished() > 0)
+        {
+            // Postconditions that hold do not turn a failure into a success.
+            return ResultCounts { skipped: 0, ..self.results_for(reader, checked) };
+        }
         let counts = match step.result() {
             Some(result) if has_one_result(step) => ResultCounts::one(result),
             _ => ResultCounts {
@@ -60,6 +69,44 @@ impl State {
         } else {
             counts
         }
+    }
+
+    /// Returns the step whose postconditions a step checks.
+    pub(crate) fn checked_step(&self, step: &Step) -> Option<&Step> {
+        if self.task_spec(step).flow.is_postcondition { self.upstream_steps(step).next() } else { None }
+    }
+
+    /// Returns true if a step's `allow_failure` covers the items that have failed in it, or so far in its
+    /// `failure_group`. Adds the number of records visited to `reads`.
+    pub(crate) fn is_within_failure_limit(&self, step: &Step, reads: &mut usize) -> bool {
+        let flow = &self.task_spec(step).flow;
+        let covers =
+            |failed: u32| flow.allow_failure.is_some_and(|allowed| allowed.covers(failed, step.size));
+        if flow.failure_group.is_none() || !covers(step.failed) {
+            return covers(step.failed);
+        }
+        let run = self.run(step.run);
+        *reads += usize::from(run.steps);
+        let members: Vec<&Step> = run
+            .step_handles()
+            .map(|member| self.step(member))
+            .filter(|member| member.failed > 0 && member.mark.is_none())
+            .filter(|member| self.task_spec(member).flow.failure_group == flow.failure_group)
+            .collect();
+        if covers(members.iter().map(|member| member.failed).fold(0, u32::saturating_add).min(step.size)) {
+            return true;
+        }
+        // The items that a finished member has no records for were abandoned.
+        let finished = members.iter().filter(|member| member.finished() == member.size);
+        let recorded = finished.map(|member| member.opened).fold(step.size, u32::min);
+        let mut failed = vec![false; recorded as usize];
+        for member in members {
+            for (index, has_failed) in (0..member.opened).zip(&mut failed) {
+                *reads += 1;
+                *has_failed |= self.item_result(member, index) == Some(StepResult::Failed);
+            }
+        }
+        covers(step.size - recorded + failed.into_iter().map(u32::from).sum::<u32>())
     }
 
     /// Returns the result of one task of a step, or `None` if it has none yet.

@@ -199,6 +199,13 @@ impl Groups<'_, '_> {
         let would_bypass_approval = member.approval.valid().is_some() && group.count.valid().is_none();
         if matches!(member.allow_failure, Slot::Absent) && !would_bypass_approval {
             member.allow_failure = allowed;
+            let limit = group.allow_failure.value().and_then(|allowed| allowed.0);
+            // Members that have their own `count` have different items.
+            if limit.is_some_and(|limit| limit != AllowFailure::Always)
+                && matches!(member.count, Slot::Absent)
+            {
+                self.inherit("failure_group", &group.name, &mut member.failure_group)?;
+            }
         }
         self.inherit("count", &group.count, &mut member.count)
     }
@@ -344,6 +351,8 @@ mod tests {
             ("if: task.index == 0, F", "requires `count`"),
             ("allow_failure: 2, F", "requires `count`"),
             ("count: 2, allow_failure: 101%, F", "between 0 and 100"),
+            ("count: 2, failure_group: g, F", "requires a number or percentage"),
+            ("is_postcondition: true, F", "must directly follow"),
             ("count: 3, after_each: [a], F", "the same `count`"),
             ("count: 2, after_each: [a], gang: true, F", "one by one"),
             ("count: 2, after_each: [a], preconditions: /in, F", "separate `wait` task"),

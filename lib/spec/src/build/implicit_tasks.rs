@@ -49,6 +49,7 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
         let check = after.map(|wait| {
             let mut check = condition_task(&task, &names, "check", with_default_timeout(wait));
             check.after = vec![own];
+            check.flow.is_postcondition = true;
             check.flow.setup = task.flow.setup;
             check.flow.allow_failure =
                 task.flow.allow_failure.filter(|allowed| *allowed == AllowFailure::Always);

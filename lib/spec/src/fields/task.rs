@@ -51,6 +51,12 @@ object! {
         /// tasks or a percentage such as `5%`.
         optional allow_failure: AllowFailureShape, aka "continue_on_error", aka "continue-on-error", aka "continueon",
             aka "ignore_errors", aka "allow_failures";
+        /// Makes the arrays with the same name here share their `allow_failure`, which then counts the items that
+        /// failed in any of them. Implied by a limit on a group.
+        optional failure_group: Name;
+        /// Marks this task as the check of the task before it, which has not succeeded until this one has. Implied
+        /// for the task that `postconditions` generates.
+        optional is_postcondition: Flag;
         /// Marks a task that creates what `finally` removes. `berth run retry` repeats it before it retries a task
         /// downstream of it, and keeps the downstream tasks that succeeded.
         optional setup: Flag, aka "is_setup", aka "as_setup";

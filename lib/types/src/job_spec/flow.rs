@@ -20,9 +20,21 @@ pub struct ControlFlow {
     pub skip_exit_codes: Vec<i32>,
     /// A retry of the run repeats this task before it retries any task downstream of it.
     pub setup: bool,
+    /// The arrays with the same name here share their `allow_failure`, which counts the items that failed in any of them.
+    pub failure_group: Option<String>,
+    /// The task checks the postconditions of the task before it, which is its only upstream task.
+    pub is_postcondition: bool,
 }
 
-canonical!(ControlFlow { 1: condition, 2: after_each, 3: allow_failure, 4: skip_exit_codes, 5: setup });
+canonical!(ControlFlow {
+    1: condition,
+    2: after_each,
+    3: allow_failure,
+    4: skip_exit_codes,
+    5: setup,
+    6: failure_group,
+    7: is_postcondition
+});
 
 impl ControlFlow {
     /// Returns true if the array's tasks become ready one by one, instead of all when the step opens.

@@ -90,6 +90,8 @@ fn flow_from_proto(task: &v1::TaskSpec) -> Result<ControlFlow, Error> {
         .then(|| AllowFailure::parse(&task.allow_failure).ok_or_else(invalid));
     Ok(ControlFlow {
         setup: task.setup,
+        failure_group: Some(task.failure_group.clone()).filter(|name| !name.is_empty()),
+        is_postcondition: task.is_postcondition,
         condition: condition.transpose().map_err(|message| Violation {
             task: None,
             field: "condition".to_owned(),
@@ -116,6 +118,8 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         condition: task.flow.condition.as_ref().map_or("", Predicate::text).to_owned(),
         after_each: task.flow.after_each.iter().copied().map(u32::from).collect(),
         setup: task.flow.setup,
+        failure_group: task.flow.failure_group.clone().unwrap_or_default(),
+        is_postcondition: task.flow.is_postcondition,
         allow_failure: task.flow.allow_failure.map(|allowed| allowed.to_string()).unwrap_or_default(),
         skip_exit_codes: task.flow.skip_exit_codes.clone(),
         role: keyword(task.role, TaskRole::as_str),

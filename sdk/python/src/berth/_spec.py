@@ -91,6 +91,8 @@ class TaskFields(SharedFields, total=False):
     job: Table
     fake: Table
     after_each: Sequence[str]
+    failure_group: str
+    is_postcondition: bool
     tasks: Sequence[Table]
 
 

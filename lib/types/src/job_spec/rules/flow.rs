@@ -2,16 +2,25 @@
 
 use berth_expression::{Expression, Type};
 
-use super::{Checked, distinct, ensure, in_range, no_error};
+use super::{Checked, distinct, ensure, in_range, no_error, valid_name};
 use crate::job_spec::{
     AllowFailure, ControlFlow, Count, DateField, Operand, Param, ParamKind, Predicate, TaskField, TaskRole,
     TaskSpec, limits,
 };
 use crate::model::RootCause;
+use crate::name::NameKind;
 
 pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     // `graph` checks the references to other tasks.
-    let ControlFlow { condition, after_each, allow_failure, skip_exit_codes, setup } = &task.flow;
+    let ControlFlow {
+        condition,
+        after_each,
+        allow_failure,
+        skip_exit_codes,
+        setup,
+        failure_group,
+        is_postcondition,
+    } = &task.flow;
     let is_independent = task.role == TaskRole::Main && after_each.is_empty();
     ensure(
         "setup",
@@ -32,6 +41,11 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         ensure("allow_failure", is_array, "a number or percentage requires `count`; use `true`")?;
         in_range("allow_failure", Some(limit), bounds)?;
     }
+    if let Some(name) = failure_group {
+        valid_name("failure_group", name, NameKind::Object)?;
+        ensure("failure_group", limit.is_some(), "requires a number or percentage in `allow_failure`")?;
+    }
+    ensure("is_postcondition", !(*is_postcondition && is_array), "cannot be used with `count`")?;
     for code in skip_exit_codes {
         in_range("skip_exit_codes", Some(code.cast_unsigned()), limits::RETRY_EXIT_CODE)?;
     }

@@ -9,7 +9,12 @@ use crate::job_spec::{AllowFailure, Count, Predicate, TaskRole, TaskSpec, Trigge
 /// Checks that the tasks have distinct names, are in topological order, and use only the outputs of their
 /// ancestors. Other tasks may not have finished when they start.
 pub(super) fn check(tasks: &[TaskSpec]) -> Checked {
-    let mut graph = Graph { tasks, positions: BTreeMap::new(), ancestors: Vec::with_capacity(tasks.len()) };
+    let mut graph = Graph {
+        tasks,
+        positions: BTreeMap::new(),
+        failure_groups: BTreeMap::new(),
+        ancestors: Vec::with_capacity(tasks.len()),
+    };
     (0..tasks.len()).try_for_each(|position| {
         graph.add(position).map_err(|violation| Violation { task: Some(position), ..violation })
     })
@@ -19,6 +24,8 @@ pub(super) fn check(tasks: &[TaskSpec]) -> Checked {
 struct Graph<'a> {
     tasks: &'a [TaskSpec],
     positions: BTreeMap<&'a str, usize>,
+    /// The first task of each `failure_group`.
+    failure_groups: BTreeMap<&'a str, &'a TaskSpec>,
     ancestors: Vec<TaskSet>,
 }
 
@@ -42,6 +49,20 @@ impl Graph<'_> {
         }
         self.check_outputs(task, &own)?;
         self.check_after_each(task)?;
+        if let Some(name) = &task.flow.failure_group {
+            let first = *self.failure_groups.entry(name).or_insert(task);
+            ensure(
+                "failure_group",
+                first.count == task.count && first.flow.allow_failure == task.flow.allow_failure,
+                format_args!("`{}` must have the same `count` and `allow_failure`", first.name),
+            )?;
+        }
+        let is_checked = |at: usize| at + 1 == position && !self.tasks[at].flow.is_postcondition;
+        ensure(
+            "is_postcondition",
+            !task.flow.is_postcondition || matches!(task.after[..], [at] if is_checked(at.into())),
+            "the task must directly follow the task that it checks, and list only that task in `after`",
+        )?;
         self.ancestors.push(own);
         Ok(())
     }

@@ -248,9 +248,8 @@ impl Change<'_> {
 
     /// Returns true if `allow_failure` covers a step that is about to end as failed. It never covers a stopped run, or an
     /// upstream failure that was not tolerated itself.
-    fn tolerates_failure(&self, step: &Step) -> bool {
-        let allowed = self.state.task_spec(step).flow.allow_failure;
-        allowed.is_some_and(|allowed| allowed.covers(step.failed, step.size))
+    fn tolerates_failure(&self, step: &Step, reads: &mut usize) -> bool {
+        self.state.is_within_failure_limit(step, reads)
             && self.state.may_run(step)
             && self.stop_reason(step).is_none()
             && (step.size > 0 || step.first_failure != Some(EndReason::UpstreamFailed))
@@ -263,7 +262,9 @@ impl Change<'_> {
 
     fn end_step(&mut self, handle: StepHandle, state: StepState) {
         self.set_awaits_condition(handle, false);
-        let tolerated = state == StepState::Failed && self.tolerates_failure(self.state.step(handle));
+        let mut reads = STEP_CHANGE_READS;
+        let tolerated =
+            state == StepState::Failed && self.tolerates_failure(self.state.step(handle), &mut reads);
         let (run, first_task) = self.state.tables.steps.update(handle, |step| {
             (step.state, step.tolerated) = (state, tolerated);
             step.times.record_end(self.now);
@@ -275,7 +276,7 @@ impl Change<'_> {
         self.state.index.requeue(&self.state.tables, handle);
         self.state.tables.runs.update(run, |run| run.steps_open -= 1);
         self.emit(StateEvent::StepEnded(handle));
-        self.spend_on_reads(STEP_CHANGE_READS);
+        self.spend_on_reads(reads);
     }
 
     /// Evaluates the trigger rules of the steps directly downstream of a finished step. [`Change::open_steps`] acts on

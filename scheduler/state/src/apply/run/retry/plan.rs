@@ -238,8 +238,15 @@ fn failures_to_retry(state: &State, run: &Run) -> BTreeSet<u16> {
         let task = state.task_spec(step);
         if step.first_failure == Some(EndReason::UpstreamFailed) && !task.trigger.forbids_failure() {
             positions.extend(&task.after);
+            let checked = state.upstream_steps(step).filter_map(|upstream| state.checked_step(upstream));
+            positions.extend(checked.map(|checked| checked.position));
         }
     }
+    // The members of a group that finished before it exceeded its limit were tolerated, but share the blame.
+    let group_of = |step: &Step| state.task_spec(step).flow.failure_group.as_ref();
+    let groups: BTreeSet<&String> = failed().filter(|step| !step.tolerated).filter_map(group_of).collect();
+    let members = failed().filter(|step| group_of(step).is_some_and(|group| groups.contains(group)));
+    positions.extend(members.map(|step| step.position));
     // An item that an upstream array has stopped can only be retried from there.
     for step in failed().rev() {
         if positions.contains(&step.position) {
