@@ -10,7 +10,7 @@ use crate::encoding::stored::{self, Error, Reader, Stored, Writer};
 use crate::id::{ClassHandle, RunHandle, RunId, SpecHandle, TenantHandle};
 use crate::job_spec::rules::TaskSet;
 use crate::job_spec::template::{Template, Variable};
-use crate::job_spec::{Count, JobSpec, Predicate, Recurrence, TaskSpec};
+use crate::job_spec::{Count, JobSpec, Predicate, Recurrence, TaskSpec, Values};
 use crate::model::{Author, FailureStreak, JobSource};
 use crate::reason::SkipReason;
 use crate::time::Timestamp;
@@ -175,14 +175,17 @@ pub struct Outcome {
     /// Set if `succeeded` does not describe each task: those that succeeded, among the tasks that downstream jobs
     /// depended on when the run finished. It outlasts the run's steps.
     pub succeeded_tasks: Option<Arc<Vec<String>>>,
+    /// The run's values that a downstream job inherits once its other upstream jobs have succeeded, which can be after
+    /// the run is compacted.
+    pub params: Option<Arc<Values>>,
 }
 
-canonical!(Outcome { 1: kind, 2: count, 3: succeeded, 4: succeeded_tasks });
+canonical!(Outcome { 1: kind, 2: count, 3: succeeded, 4: succeeded_tasks, 5: params });
 
 impl Outcome {
     /// Creates the outcome of a single scheduled time that was just fired or skipped.
     pub fn new(kind: OutcomeKind) -> Outcome {
-        Outcome { kind, count: 1, succeeded: false, succeeded_tasks: None }
+        Outcome { kind, count: 1, succeeded: false, succeeded_tasks: None, params: None }
     }
 }
 

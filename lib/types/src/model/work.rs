@@ -129,7 +129,7 @@ pub enum CancelCause {
 
 canonical!(enum CancelCause { 1: NewerRun(run), 2: Backfill(id), 3: Repair(id) });
 
-/// A request for a run of a downstream job. It is self-contained, because the upstream run may be retried or
+/// A request for a run of a downstream job. It copies what it can, because the upstream run may be retried or
 /// compacted while the request is queued.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct DownstreamRequest {
@@ -143,6 +143,8 @@ pub struct DownstreamRequest {
     pub timezone: Option<Arc<String>>,
     /// False if the run takes the time zone of the nearest upstream schedule instead.
     pub inherits_timezone: bool,
+    /// True if the upstream run has values for the job's parameters. They are too large to copy into each request.
+    pub inherits_params: bool,
 }
 
 canonical!(DownstreamRequest {
@@ -152,5 +154,6 @@ canonical!(DownstreamRequest {
     4: root,
     5: logical_date,
     6: timezone,
-    7: inherits_timezone
+    7: inherits_timezone,
+    8: inherits_params
 });

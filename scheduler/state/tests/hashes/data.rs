@@ -50,6 +50,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     let (run, timezone) = (RunHandle(1), Some(Arc::new("Europe/Berlin".to_owned())));
     let request = DownstreamRequest {
         upstream: run,
+        inherits_params: true,
         job,
         id: RunId(2),
         root: RootCause::Manual,

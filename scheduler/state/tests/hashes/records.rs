@@ -290,6 +290,7 @@ fn an_outcome() -> Outcome {
         count: 4,
         succeeded: true,
         succeeded_tasks: Some(Arc::new(vec!["orders".into()])),
+        params: Some(Arc::new([("day".into(), "1".into())].into())),
     }
 }
 

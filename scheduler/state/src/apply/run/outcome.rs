@@ -28,8 +28,12 @@ impl Change<'_> {
                 }
                 _ => None,
             };
-            let outcome = Outcome { succeeded, succeeded_tasks, ..Outcome::new(OutcomeKind::Run(run.id)) };
-            self.record_outcome(run.job, run.logical_date, outcome);
+            let (id, job, logical_date) = (run.id, run.job, run.logical_date);
+            let params =
+                if succeeded || succeeded_tasks.is_some() { self.params_for_joins(handle) } else { None };
+            let outcome =
+                Outcome { succeeded, succeeded_tasks, params, ..Outcome::new(OutcomeKind::Run(id)) };
+            self.record_outcome(job, logical_date, outcome);
         }
     }
 

@@ -1,7 +1,10 @@
 //! The parameters of a run: those that it inherits from upstream runs, and those that size its arrays.
 
-use berth_types::id::JobHandle;
-use berth_types::job_spec::{self, Count, EVENTS_PARAM, JoinPolicy, UpstreamResult, Values};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use berth_types::id::{JobHandle, RunHandle};
+use berth_types::job_spec::{self, Count, EVENTS_PARAM, JoinPolicy, UpstreamJobs, UpstreamResult, Values};
 use berth_types::model::{DownstreamRequest, OutcomeKind, Run, Step};
 use berth_types::reason::{EndReason, REASON_TEXT_MAX};
 use berth_types::time::Timestamp;
@@ -14,35 +17,63 @@ const BYTES_PER_READ: usize = 32;
 
 impl Change<'_> {
     /// Returns the values that upstream runs were given for the parameters that the requested job also declares.
-    pub(in crate::apply) fn inherited_params(&mut self, request: &DownstreamRequest) -> Values {
+    /// Returns `None` if they were lost, because the upstream run was compacted while the request was queued.
+    pub(in crate::apply) fn inherited_params(&mut self, request: &DownstreamRequest) -> Option<Values> {
         let state = &*self.state;
         let job = state.job(request.job);
         let spec = state.spec(job.spec);
         let Some(after) = spec.after.as_ref().filter(|_| !spec.params.is_empty()) else {
-            return Values::new();
+            return Some(Values::new());
         };
-        let sources: Vec<&Run> = if (after.on, after.join) == (UpstreamResult::Succeeded, JoinPolicy::SameRun)
-        {
+        let upstream = state.tables.runs.get(request.upstream).filter(|run| !run.compacting);
+        if request.inherits_params && upstream.is_none() {
+            return None;
+        }
+        let sources: Vec<&Values> = if joins_by_date(after) {
             // The values must not depend on which upstream job finished last.
             let jobs = after.jobs.iter().filter_map(|name| state.job_named(job.tenant, name));
-            jobs.filter_map(|job| state.run_of_date(job, request.logical_date)).collect()
+            jobs.filter_map(|job| state.params_of_date(job, request.logical_date)).collect()
         } else {
-            state.tables.runs.get(request.upstream).into_iter().collect()
+            upstream.and_then(|run| run.params.as_deref()).into_iter().collect()
         };
-        // Each trigger event belongs to exactly one run.
-        let names = spec.params.iter().map(|param| &param.name).filter(|name| *name != EVENTS_PARAM);
-        let inherited =
-            names.filter_map(|name| sources.iter().find_map(|run| run.params.as_ref()?.get_key_value(name)));
-        let values = inherited.map(|(name, value)| (name.clone(), value.clone())).collect();
+        let inherited = sources.iter().rev().flat_map(|values| state.inheritable(values, request.job));
+        let values = to_values(inherited);
         self.spend_on_reads(sources.len() * spec.params.len() + bytes_of(&values) / BYTES_PER_READ);
-        values
+        Some(values)
+    }
+
+    /// Computes [`berth_types::model::Outcome::params`] for a finished run.
+    pub(super) fn params_for_joins(&mut self, handle: RunHandle) -> Option<Arc<Values>> {
+        let (state, mut reads) = (&*self.state, 0);
+        let run = state.run(handle);
+        let own = run.params.as_deref()?;
+        let joins = state.downstream_of(run.job).filter(|job| {
+            let spec = state.spec(state.job(*job).spec);
+            reads += spec.params.len();
+            spec.after.as_ref().is_some_and(|after| after.jobs.len() > 1 && joins_by_date(after))
+        });
+        let values = to_values(joins.flat_map(|job| state.inheritable(own, job)));
+        self.spend_on_reads(reads + bytes_of(&values) / BYTES_PER_READ);
+        (!values.is_empty()).then(|| Arc::new(values))
     }
 }
 
 impl State {
-    fn run_of_date(&self, job: JobHandle, date: Timestamp) -> Option<&Run> {
-        let OutcomeKind::Run(id) = self.tables.outcomes.get(&(job, date))?.kind else { return None };
-        Some(self.run(self.run_with_id(id)?))
+    /// Returns those of an upstream run's values that a run of `job` inherits.
+    pub(in crate::apply) fn inheritable<'a>(
+        &'a self,
+        values: &'a Values,
+        job: JobHandle,
+    ) -> impl Iterator<Item = (&'a String, &'a String)> {
+        // Each trigger event belongs to exactly one run.
+        let params = self.spec(self.job(job).spec).params.iter().filter(|param| param.name != EVENTS_PARAM);
+        params.filter_map(|param| values.get_key_value(&param.name))
+    }
+
+    fn params_of_date(&self, job: JobHandle, date: Timestamp) -> Option<&Values> {
+        let outcome = self.tables.outcomes.get(&(job, date))?;
+        let OutcomeKind::Run(id) = outcome.kind else { return None };
+        self.run_with_id(id).map_or(&outcome.params, |run| &self.run(run).params).as_deref()
     }
 
     /// Fails a step if its run has inherited a value that its own job does not accept. There was no request to reject.
@@ -77,6 +108,16 @@ impl State {
         let is_counted = matches!(self.task_spec(step).count, Count::Param(_));
         checked + if is_counted { job_spec::PARAM_BYTES_MAX / BYTES_PER_READ } else { 0 }
     }
+}
+
+fn joins_by_date(after: &UpstreamJobs) -> bool {
+    (after.on, after.join) == (UpstreamResult::Succeeded, JoinPolicy::SameRun)
+}
+
+/// Copies the last value of each name.
+fn to_values<'a>(entries: impl Iterator<Item = (&'a String, &'a String)>) -> Values {
+    let last: BTreeMap<&String, &String> = entries.collect();
+    last.into_iter().map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 fn inherited(run: &Run) -> Option<&Values> {

@@ -162,7 +162,18 @@ impl Change<'_> {
         } else {
             run_id(self.state, job, RunCause::After(root), logical_date)
         };
-        DownstreamRequest { upstream, job, id, root, logical_date, timezone, inherits_timezone: true }
+        let inherits_params =
+            run.params.as_deref().is_some_and(|values| self.state.inheritable(values, job).next().is_some());
+        DownstreamRequest {
+            upstream,
+            job,
+            id,
+            root,
+            logical_date,
+            timezone,
+            inherits_timezone: true,
+            inherits_params,
+        }
     }
 
     /// Requests a run of `job` if all of its upstream jobs have succeeded for the logical date of `upstream`.
@@ -230,7 +241,9 @@ impl Change<'_> {
         } else {
             Timezone::OfSource
         };
-        let params = self.inherited_params(request);
+        let Some(params) = self.inherited_params(request) else {
+            return self.skip_downstream(job, logical_date, SkipReason::Full);
+        };
         let request = RunRequest { params, ..RunRequest::new(RunCause::After(root), logical_date) };
         self.request_run_with_id(id, job, RunRequest { upstream: Some(upstream), timezone, ..request });
     }

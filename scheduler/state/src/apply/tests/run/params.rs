@@ -6,7 +6,8 @@ use berth_types::command::{Command, RetryRun, Submit};
 use berth_types::fixtures::test_node;
 use berth_types::id::{RequestId, RunHandle};
 use berth_types::job_spec::ExecutorKind;
-use berth_types::reason::EndReason;
+use berth_types::model::{OutcomeKind, Retention};
+use berth_types::reason::{EndReason, SkipReason};
 
 use crate::assignment::{date_in_utc, resolve};
 use crate::testing::{Cluster, parse_job, submit};
@@ -110,4 +111,38 @@ fn downstream_jobs_inherit_values_whichever_upstream_job_finishes_last() {
         let result = cluster.result_of(run_of(&cluster, "strict")).unwrap().to_string();
         assert!(result.contains("invalid value `acme` for parameter `p`"), "{result}");
     }
+}
+
+const WITH_PARAM: &str = "params: { p: { default: none } }
+tasks: [{ name: t, exec: { command: [x, '${params.p}'] } }]";
+
+#[test]
+fn join_inherits_from_a_compacted_run() {
+    let mut cluster = cluster_with(&[
+        ("a", WITH_PARAM),
+        ("slow", "after: [a]\ntasks: [{ name: t, exec: { command: [x] } }]"),
+        ("join", &format!("after: [a, slow]\n{WITH_PARAM}")),
+    ]);
+    let first = start(&mut cluster, &[("p", "acme")]).unwrap();
+    finish(&mut cluster, first, 0, 0, "");
+    cluster.sleep(Retention::DEFAULT.failed);
+    cluster.advance_all();
+    assert!(cluster.state.tables().runs.get(first).is_none());
+    for (job, arguments) in [("slow", ""), ("join", "acme")] {
+        let run = run_of(&cluster, job);
+        assert_eq!(finish(&mut cluster, run, 0, 0, "").concat(), arguments);
+    }
+}
+
+#[test]
+fn queued_request_whose_values_are_gone_is_skipped() {
+    let mut cluster = cluster_with(&[("a", WITH_PARAM), ("b", &format!("after: [a]\n{WITH_PARAM}"))]);
+    let first = start(&mut cluster, &[("p", "acme")]).unwrap();
+    let transitions = std::mem::replace(&mut cluster.state.limits.transitions, 2);
+    finish(&mut cluster, first, 0, 0, "");
+    cluster.state.limits.transitions = transitions;
+    cluster.sleep(Retention::DEFAULT.failed);
+    cluster.advance_all();
+    let (_, outcome) = cluster.state.tables().outcomes.iter().last().unwrap();
+    assert_eq!(outcome.kind, OutcomeKind::Skipped(SkipReason::Full));
 }
