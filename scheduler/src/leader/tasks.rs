@@ -8,7 +8,7 @@ use berth_state::{State, control, due};
 use berth_types::command::event::StateEvent;
 use berth_types::command::{Command, Fire, TRANSITIONS_MAX};
 use berth_types::id::NodeHandle;
-use berth_types::model::{NodeState, Restore};
+use berth_types::model::NodeState;
 use berth_types::time::{Millis, Timestamp};
 
 use super::calendar::SharedCalendar;
@@ -211,7 +211,7 @@ impl LeaderTasks {
 
     fn command(&mut self, task: LeaderTask, view: &View, now: Now) -> Option<Command> {
         match task {
-            LeaderTask::Adopt => view.state.restore().filter(Restore::is_adopting).map(|_| Command::Adopt),
+            LeaderTask::Adopt => due::adoption(&view.state, berth_calendar::format_date),
             // Until a restored cluster is resumed, its state lacks the attempts that nodes are running, so
             // these leader tasks could duplicate or kill work.
             LeaderTask::Place

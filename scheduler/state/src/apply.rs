@@ -158,7 +158,10 @@ impl Change<'_> {
             Command::Report(report) => self.apply_report(report),
             Command::Fire(fires) => Ok(self.fire_all(fires)),
             Command::SetIntervals(intervals) => Ok(self.set_intervals(intervals)),
-            Command::ResolveConditions(results) => Ok(self.resolve_conditions(results)),
+            Command::ResolveConditions(results) => Ok(match self.state.replayed_run() {
+                Some(replayed) => self.replay_conditions(replayed, results),
+                None => self.resolve_conditions(results),
+            }),
             Command::Advance => Ok(self.advance()),
             // The caller of `apply` compares the hash. The command changes nothing.
             Command::CheckHash { .. } => Ok(Reply::Done),

@@ -2,7 +2,7 @@
 
 use berth_expression::{COST_MAX, Error, Expression, VALUE_COST, Value};
 use berth_types::command::{ConditionResult, Verdict};
-use berth_types::id::{StepHandle, TenantHandle};
+use berth_types::id::{RunHandle, StepHandle, TenantHandle};
 use berth_types::job_spec::template::Variable;
 use berth_types::job_spec::{Count, DateField, Operand, ParamKind, StepResult, TaskField, json};
 use berth_types::model::{Run, Step};
@@ -53,27 +53,40 @@ pub fn evaluate(
     format_date: DateFormatter,
 ) -> impl Iterator<Item = (ConditionResult, u64)> {
     let pending = state.index.conditions.range(Pending::first_of(tenant)..);
-    pending.take_while(move |pending| pending.tenant == tenant).map(
-        move |&Pending { step: handle, index, .. }| {
-            let step = state.step(handle);
-            let run = state.run(step.run);
-            let mut evaluation =
-                Evaluation { state, run, step, index: index.unwrap_or(0), format_date, cost: 0 };
-            let verdict = match evaluation.holds() {
-                Ok(true) => Verdict::True,
-                Ok(false) => Verdict::False,
-                Err(error) => {
-                    let message = format!("cannot evaluate `if`: {error}");
-                    Verdict::Error(message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned())
-                }
-            };
-            // An evaluation that would exceed the limit is not carried out.
-            (
-                ConditionResult { step: handle, index, retries: run.times_retried(), verdict },
-                evaluation.cost.min(COST_MAX),
-            )
-        },
-    )
+    evaluate_each(state, pending.take_while(move |pending| pending.tenant == tenant), format_date)
+}
+
+/// Returns the pending conditions of one run.
+pub(crate) fn pending_in(state: &State, run: RunHandle) -> impl Iterator<Item = &Pending> {
+    state.tables.runs.get(run).into_iter().flat_map(move |record| {
+        let first = Pending { tenant: state.job(record.job).tenant, step: record.first_step, index: None };
+        state.index.conditions.range(first..).take_while(move |pending| state.step(pending.step).run == run)
+    })
+}
+
+pub(crate) fn evaluate_each<'a>(
+    state: &'a State,
+    pending: impl Iterator<Item = &'a Pending>,
+    format_date: DateFormatter,
+) -> impl Iterator<Item = (ConditionResult, u64)> {
+    pending.map(move |&Pending { step: handle, index, .. }| {
+        let step = state.step(handle);
+        let run = state.run(step.run);
+        let mut evaluation = Evaluation { state, run, step, index: index.unwrap_or(0), format_date, cost: 0 };
+        let verdict = match evaluation.holds() {
+            Ok(true) => Verdict::True,
+            Ok(false) => Verdict::False,
+            Err(error) => {
+                let message = format!("cannot evaluate `if`: {error}");
+                Verdict::Error(message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned())
+            }
+        };
+        // An evaluation that would exceed the limit is not carried out.
+        (
+            ConditionResult { step: handle, index, retries: run.times_retried(), verdict },
+            evaluation.cost.min(COST_MAX),
+        )
+    })
 }
 
 struct Evaluation<'a> {

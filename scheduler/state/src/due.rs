@@ -2,6 +2,7 @@
 //! with its own clock and calendar, and proposes the results. No other member computes scheduled times, so
 //! members may have different time zone data.
 
+mod adoption;
 mod decisions;
 mod intervals;
 #[cfg(test)]
@@ -9,6 +10,7 @@ mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
 
+pub use adoption::adoption;
 use decisions::Evaluator;
 pub use intervals::intervals;
 

@@ -12,6 +12,7 @@ use berth_types::model::{Packing, RecoveryState, Run, RunCause, RunState, Step, 
 use berth_types::time::Timestamp;
 
 use crate::apply::apply;
+use crate::assignment::DateFormatter;
 use crate::{State, due};
 
 /// Maximum number of schedule and timer commands to simulate.
@@ -62,11 +63,18 @@ pub struct DivergedJob {
 }
 
 /// Predicts the effects of resuming the cluster at `now`.
-pub fn plan_resume(before: &State, calendar: &mut dyn Calendar, now: Timestamp) -> Forecast {
+pub fn plan_resume(
+    before: &State,
+    calendar: &mut dyn Calendar,
+    format_date: DateFormatter,
+    now: Timestamp,
+) -> Forecast {
     let mut after = before.clone();
     simulate(&mut after, Command::Resume { force: true }, now);
-    while after.is_frozen() {
-        simulate(&mut after, Command::Adopt, now);
+    while after.is_frozen()
+        && let Some(command) = due::adoption(&after, format_date)
+    {
+        simulate(&mut after, command, now);
     }
     let mut forecast = Forecast::default();
     for (_, (_, recovered)) in before.tables.recovered.iter() {

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use crate::command::reply::Reply;
 use crate::encoding::canonical::canonical;
-use crate::id::{AttemptHandle, RequestId, TenantHandle};
+use crate::id::{AttemptHandle, RequestId, RunHandle, TenantHandle};
 use crate::time::{Millis, Timestamp};
 
 /// The scalar fields of the state, which are not part of any table.
@@ -263,9 +263,26 @@ pub struct Restore {
     pub lost_until: AttemptHandle,
     pub phase: RestorePhase,
     pub resumed: Option<Timestamp>,
+    /// The run whose conditions are evaluated before the next attempt is adopted.
+    pub replayed: Option<ReplayedRun>,
 }
 
-canonical!(Restore { 1: as_of, 2: lost_from, 3: lost_until, 4: phase, 5: resumed });
+canonical!(Restore { 1: as_of, 2: lost_from, 3: lost_until, 4: phase, 5: resumed, 6: replayed });
+
+/// A run whose recovered attempts have all been adopted. A skipped task leaves no attempt, so only its condition can
+/// show that the run had finished.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ReplayedRun {
+    pub run: RunHandle,
+    /// The time of its last recovered report.
+    pub at: Timestamp,
+    /// Whether that report was acknowledged, so that its notifications were already sent.
+    pub acknowledged: bool,
+    /// The number of log entries that have resolved its conditions since.
+    pub rounds: u32,
+}
+
+canonical!(ReplayedRun { 1: run, 2: at, 3: acknowledged, 4: rounds });
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RestorePhase {

@@ -120,7 +120,8 @@ impl Recovery for Api {
 /// resumed.
 fn resume_plan(state: &State, now: Timestamp) -> Option<v1::PlanResumeReply> {
     let restore = state.restore().filter(|restore| restore.phase == RestorePhase::Waiting)?;
-    let forecast = forecast::plan_resume(state, &mut ScheduleCache::default(), now);
+    let forecast =
+        forecast::plan_resume(state, &mut ScheduleCache::default(), berth_calendar::format_date, now);
     let reported = state.tables().nodes.iter().filter(|(_, node)| node.recovery == RecoveryState::Received);
     let is_valid = |token: &&Token| token.created <= restore.as_of && token.expires.is_none_or(|at| at > now);
     let tokens = state.tables().tokens.iter().map(|(_, token)| token).filter(is_valid);

@@ -13,17 +13,19 @@ use std::sync::Arc;
 
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::command::{AttemptReport, RecoveredAttempt, RecoveredAttempts};
+use berth_types::command::{AttemptReport, ConditionResult, RecoveredAttempt, RecoveredAttempts};
 use berth_types::encoding::hash;
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle};
 use berth_types::job_spec::JoinPolicy;
-use berth_types::model::{FileLocation, RecoveryState, Restore, RestorePhase, RunCause, Timer, Volume};
+use berth_types::model::{
+    FileLocation, RecoveryState, ReplayedRun, Restore, RestorePhase, RunCause, Timer, Volume,
+};
 use berth_types::name::NameKind;
 use berth_types::time::Timestamp;
 
 use super::Change;
-use crate::Tables;
 use crate::shares::{SharedResource, VOLUMES_MAX};
+use crate::{Tables, conditions};
 
 /// Maximum number of nodes listed in the error message.
 const LISTED_NODES_MAX: usize = 10;
@@ -64,11 +66,18 @@ impl Change<'_> {
         for node in replaced.map(|(handle, _)| handle).collect::<Vec<_>>() {
             self.arm(restore.as_of, Timer::Evacuate(node));
         }
+        self.set_replayed(None);
         while let Some(first) = self.first_recovered() {
             if !self.try_spend() {
                 return Reply::Done;
             }
-            self.adopt(&restore, first);
+            if let Some(replayed) = self.adopt(&restore, first)
+                && restore.is_frozen()
+                && conditions::pending_in(self.state, replayed.run).next().is_some()
+            {
+                self.set_replayed(Some(replayed));
+                return Reply::Done;
+            }
         }
         let nodes =
             self.state.tables.nodes.iter().filter(|(_, node)| node.recovery == RecoveryState::Received);
@@ -86,6 +95,28 @@ impl Change<'_> {
         self.state.tables.latest_recovered = Tables::new().latest_recovered;
         self.enter_phase(RestorePhase::Resumed);
         Reply::Done
+    }
+
+    fn set_replayed(&mut self, replayed: Option<ReplayedRun>) {
+        self.state.tables.header.restore =
+            self.state.restore().map(|restore| Restore { replayed, ..restore });
+    }
+
+    /// Applies the results of a replayed run's conditions as if they had directly followed its last attempt.
+    pub(super) fn replay_conditions(
+        &mut self,
+        replayed: ReplayedRun,
+        results: Vec<ConditionResult>,
+    ) -> Reply {
+        self.set_replayed(Some(ReplayedRun { rounds: replayed.rounds.saturating_add(1), ..replayed }));
+        let now = self.now;
+        (self.now, self.suppress_notifications) = (replayed.at.min(now), replayed.acknowledged);
+        self.is_adopting = true;
+        let reply = self.resolve_conditions(results);
+        self.open_steps();
+        self.propagate_results();
+        (self.now, self.suppress_notifications) = (now, false);
+        reply
     }
 
     fn first_recovered(&self) -> Option<AttemptHandle> {

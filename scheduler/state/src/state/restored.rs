@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use berth_types::id::{AttemptHandle, NodeHandle};
-use berth_types::model::{Node, NodeState, RecoveryState, Restore, RestorePhase};
+use berth_types::model::{Node, NodeState, RecoveryState, ReplayedRun, Restore, RestorePhase};
 
 use super::{State, Tables};
 
@@ -42,8 +42,14 @@ impl State {
         next.job += JOB_ID_GAP;
         next.user = next.user.wrapping_add(users / UID_GAP_DIVISOR) % users;
         let lost_until = AttemptHandle(next.attempt);
-        header.restore =
-            Some(Restore { as_of, lost_from, lost_until, phase: RestorePhase::Waiting, resumed: None });
+        header.restore = Some(Restore {
+            as_of,
+            lost_from,
+            lost_until,
+            phase: RestorePhase::Waiting,
+            resumed: None,
+            replayed: None,
+        });
         header.cluster_epoch = epoch;
         let nodes: Vec<NodeHandle> = tables.nodes.iter().map(|(handle, _)| handle).collect();
         for handle in nodes {
@@ -64,6 +70,10 @@ impl State {
     /// Returns true if the cluster was restored from a backup and an operator has not resumed it yet.
     pub fn is_frozen(&self) -> bool {
         self.restore().is_some_and(|restore| restore.is_frozen())
+    }
+
+    pub(crate) fn replayed_run(&self) -> Option<ReplayedRun> {
+        self.restore()?.replayed
     }
 
     /// Returns the nodes that have not reported their attempts since the restore. This includes lost nodes,

@@ -3,7 +3,7 @@
 use berth_types::command::{AttemptUpdate, Command, RecoveredAttempt, RecoveredAttempts};
 use berth_types::id::{AttemptHandle, NodeEpoch, NodeHandle, RequestId, RunId};
 use berth_types::model::{
-    Labels, RecoveryState, Restore, RestorePhase, RootCause, RunCause, RunOrigin, SkippedEntry,
+    Labels, RecoveryState, ReplayedRun, Restore, RestorePhase, RootCause, RunCause, RunOrigin, SkippedEntry,
 };
 use berth_types::time::{Millis, Timestamp};
 
@@ -13,6 +13,12 @@ pub(crate) fn add(hashes: &mut Hashes) {
     use RestorePhase::{Adopting, AdoptingLate, Resumed, Waiting};
     let restore = |phase| Restore {
         resumed: Some(Timestamp(2)),
+        replayed: Some(ReplayedRun {
+            run: berth_types::id::RunHandle(1),
+            at: Timestamp(2),
+            acknowledged: true,
+            rounds: 3,
+        }),
         as_of: Timestamp(1),
         lost_from: AttemptHandle(2),
         lost_until: AttemptHandle(3),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use berth_types::command::{AttemptReport, AttemptUpdate, MarkTask, RecoveredAttempt, RetryRun};
 use berth_types::id::{AttemptHandle, NodeHandle, RunHandle, StepHandle, TaskHandle};
 use berth_types::job_spec::{Count, Trigger};
-use berth_types::model::{Job, Mark, Restore, RunOrigin, RunState, StepState, TaskState};
+use berth_types::model::{Job, Mark, ReplayedRun, Restore, RunOrigin, RunState, StepState, TaskState};
 use berth_types::reason::EndReason;
 
 use super::{cancel_key, run_key, task_key};
@@ -21,10 +21,15 @@ use crate::outcomes::Timezone;
 impl Change<'_> {
     /// Takes one step toward adopting a recovered attempt. Task records must be created in index order, so
     /// this call may handle a lower index of the same array instead.
-    pub(in crate::apply) fn adopt(&mut self, restore: &Restore, attempt: AttemptHandle) {
-        let Some((node, recovered)) = self.state.remove_recovered(attempt) else { return };
+    /// Returns the attempt's run if it has no more attempts to adopt before its next retry.
+    pub(in crate::apply) fn adopt(
+        &mut self,
+        restore: &Restore,
+        attempt: AttemptHandle,
+    ) -> Option<ReplayedRun> {
+        let (node, recovered) = self.state.remove_recovered(attempt)?;
         if !self.may_have_run(node, &recovered) {
-            return;
+            return None;
         }
         // Replay the attempt at its original time, because by now the run may be past its `timeout`.
         let now = self.state.time();
@@ -46,7 +51,11 @@ impl Change<'_> {
         }
         self.open_steps();
         self.propagate_results();
+        let at = self.now;
         (self.now, self.suppress_notifications) = (now, false);
+        let run = self.state.run_with_id(recovered.labels.run)?;
+        let is_last = self.pending_recovered(run_key(&recovered)).is_none();
+        is_last.then_some(ReplayedRun { run, at, acknowledged: recovered.acknowledged, rounds: 0 })
     }
 
     fn adopt_in_step(
@@ -66,7 +75,9 @@ impl Change<'_> {
         if index > step.opened {
             let lower = task_key(&recovered, &recovered.labels.task, Some(step.opened));
             match self.pending_recovered(lower) {
-                Some(lower) => self.adopt(restore, lower),
+                Some(lower) => {
+                    self.adopt(restore, lower);
+                }
                 None => self.lose_next_index(handle, node),
             }
             self.state.insert_recovered(node, recovered);

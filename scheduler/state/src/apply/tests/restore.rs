@@ -21,7 +21,7 @@ use self::original::OriginalCluster;
 use super::random;
 use crate::assignment;
 use crate::forecast::{self, DivergedJob};
-use crate::testing::{every, submit};
+use crate::testing::{every, parse_job, submit};
 
 const OK: EndReason = EndReason::Succeeded;
 const BAD: EndReason = EndReason::FailedExit(1);
@@ -86,7 +86,8 @@ fn run_created_after_backup_keeps_id_uid_and_attempts() {
     let live = [original.start(run, 1, 0, 0), original.start(run, 1, 1, 1)];
     let mut restored = original.restore(&[0, 1]);
     let other = restored.run(single("other"));
-    let forecast = forecast::plan_resume(&restored.state, &mut SimpleCalendar, restored.now);
+    let forecast =
+        forecast::plan_resume(&restored.state, &mut SimpleCalendar, assignment::date_in_utc, restored.now);
     assert_eq!((forecast.running, forecast.ended, forecast.pending_runs.len()), (2, 1, 1));
     let mut restored = restored.resumed();
     assert_ne!(restored.state.run(other).user, original.cluster.state.run(run).user);
@@ -140,7 +141,12 @@ fn fired_and_downstream_runs_are_not_repeated() {
             }
         }
         let mut restored = original.restore(&[1, 0]);
-        let forecast = forecast::plan_resume(&restored.state, &mut SimpleCalendar, restored.now);
+        let forecast = forecast::plan_resume(
+            &restored.state,
+            &mut SimpleCalendar,
+            assignment::date_in_utc,
+            restored.now,
+        );
         assert_eq!(
             Vec::from_iter(forecast.diverged_jobs.into_values()),
             [DivergedJob { unknown: true, dropped: 3, ..DivergedJob::default() }]
@@ -243,6 +249,30 @@ fn run_retried_after_backup_keeps_latest_result() {
         original.finish(run, (0, 0), 1, OK);
         assert_eq!(original.restore(&[0, 1]).resumed().result_of(run), Some(OK));
     }
+}
+
+#[test]
+fn replays_the_retry_of_a_run_that_ended_with_a_false_condition() {
+    let fields = "timeout: 1m
+tasks:
+  - { name: a, count: 2, fake: {} }
+  - { name: b, count: 2, after_each: [a], when: all_done, fake: {} }
+  - { name: c, after: [b], if: run.day == 0, fake: {} }";
+    let mut original = OriginalCluster::new();
+    let handle = original.cluster.run(parse_job("j", fields));
+    original.save();
+    for (task, reason) in [((0, 0), OK), ((0, 1), BAD), ((1, 0), OK), ((1, 1), OK)] {
+        original.finish(handle, task, 0, reason);
+    }
+    original.cluster.resolve_conditions();
+    original.cluster.sleep(HOUR);
+    let run = original.cluster.state.run(handle).id;
+    let retry = RetryRun { run, from: Vec::new(), current: false, downstream: false, repair: None };
+    original.cluster.execute(Command::RetryRun(retry));
+    original.finish(handle, (0, 1), 0, OK);
+    original.finish(handle, (1, 1), 0, OK);
+    original.cluster.sleep(HOUR);
+    assert_eq!(original.restore(&[0, 1]).resumed().result_of(handle), Some(OK));
 }
 
 #[test]

@@ -11,7 +11,7 @@ use berth_types::model::{AttemptState, Usage};
 use berth_types::reason::{EndReason, FailureSource};
 
 use crate::testing::Cluster;
-use crate::{State, assignment};
+use crate::{State, assignment, due};
 
 pub(in crate::apply::tests) struct OriginalCluster {
     pub(in crate::apply::tests) cluster: Cluster,
@@ -125,8 +125,8 @@ impl Cluster {
     /// Resumes the cluster and adopts all recovered attempts.
     pub(in crate::apply::tests) fn resumed(mut self) -> Cluster {
         self.execute(Command::Resume { force: true });
-        while self.state.restore().unwrap().is_adopting() {
-            self.execute(Command::Adopt);
+        while let Some(command) = due::adoption(&self.state, assignment::date_in_utc) {
+            self.execute(command);
         }
         self
     }
