@@ -353,6 +353,7 @@ mod tests {
             ("count: 2, allow_failure: 101%, F", "between 0 and 100"),
             ("count: 2, failure_group: g, F", "requires a number or percentage"),
             ("is_postcondition: true, F", "must directly follow"),
+            ("env: { X: '${run.failed_tasks}' }, F", "only in `on_failure` and `finally`"),
             ("count: 3, after_each: [a], F", "the same `count`"),
             ("count: 2, after_each: [a], gang: true, F", "one by one"),
             ("count: 2, after_each: [a], preconditions: /in, F", "separate `wait` task"),

@@ -239,8 +239,9 @@ fn check_params(params: &[Param], starts_automatically: bool) -> Checked {
         };
         at_most(&field, default.to_string().len(), PARAM_BYTES_MAX)?;
         no_nul(&field, default)?;
-        let is_unavailable =
-            |used: &&Variable| used.param().is_some() || matches!(used, Variable::Output { .. });
+        let is_unavailable = |used: &&Variable| {
+            used.param().is_some() || matches!(used, Variable::Output { .. } | Variable::FailedTasks)
+        };
         no_error(
             &field,
             default.variables().find(is_unavailable).map(|used| format!("cannot use `{used}`")),

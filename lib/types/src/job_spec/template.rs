@@ -37,6 +37,8 @@ pub enum Variable {
     RunId,
     /// `run.dir`: a directory shared by the run's tasks.
     RunDir,
+    /// `run.failed_tasks`: in `on_failure` and `finally`, the names of the tasks that fail the run, separated by spaces.
+    FailedTasks,
     /// `run.logical_date`: the run's logical date, as RFC 3339 in UTC.
     RunLogicalDate,
     /// `run.date`: the calendar day of the logical date in the schedule's time zone, or in UTC if it has
@@ -99,6 +101,7 @@ canonical!(enum Variable {
     150: Date(expression),
     151: TaskField(path),
     152: ParamItems(name),
+    160: FailedTasks,
 });
 
 /// Selects values from an output.
@@ -118,13 +121,14 @@ pub enum Element {
 canonical!(enum Element { 1: All, 2: At(place), 3: OwnIndex, 150: Each });
 
 /// The variables that take no argument, in the order used in error messages.
-pub const PLAIN_VARIABLES: [(&str, Variable); 14] = [
+pub const PLAIN_VARIABLES: [(&str, Variable); 15] = [
     ("tenant", Variable::Tenant),
     ("job.name", Variable::JobName),
     ("run.id", Variable::RunId),
     ("run.dir", Variable::RunDir),
     ("run.logical_date", Variable::RunLogicalDate),
     ("run.date", Variable::RunDate),
+    ("run.failed_tasks", Variable::FailedTasks),
     ("task.name", Variable::TaskName),
     ("task.index", Variable::TaskIndex),
     ("task.count", Variable::TaskCount),

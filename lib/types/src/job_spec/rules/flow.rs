@@ -3,6 +3,7 @@
 use berth_expression::{Expression, Type};
 
 use super::{Checked, distinct, ensure, in_range, no_error, valid_name};
+use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{
     AllowFailure, ControlFlow, Count, DateField, Operand, Param, ParamKind, Predicate, TaskField, TaskRole,
     TaskSpec, limits,
@@ -26,6 +27,13 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         "setup",
         !setup || is_independent,
         "cannot be used in `on_failure`, in `finally` or with `after_each`",
+    )?;
+    let reads_failures =
+        task.templates().flat_map(Template::variables).any(|used| *used == Variable::FailedTasks);
+    ensure(
+        "",
+        !reads_failures || task.role != TaskRole::Main,
+        "uses `run.failed_tasks`, which is available only in `on_failure` and `finally`",
     )?;
     let is_array = task.count != Count::Single;
     no_error("if", condition.as_ref().and_then(|condition| check_types(condition, task, params).err()))?;

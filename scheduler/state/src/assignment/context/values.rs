@@ -3,6 +3,7 @@
 use berth_types::job_spec::template::{Element, Variable};
 use berth_types::job_spec::{Count, json};
 use berth_types::model::Run;
+use berth_types::reason::EndReason;
 use berth_types::time::date_math::DateExpression;
 use berth_types::time::window::Grid;
 
@@ -30,6 +31,7 @@ impl LaunchContext<'_> {
                 self.budget.add_work(DATE_WORK)?;
                 run_value(self.state, self.run, variable, self.format_date)?
             }
+            Variable::FailedTasks => self.failed_tasks()?,
             Variable::TaskName => self.spec.name.clone(),
             Variable::TaskIndex => self.index.to_string(),
             Variable::TaskCount => self.step.size.to_string(),
@@ -68,6 +70,21 @@ impl LaunchContext<'_> {
             }
             single => Ok(vec![self.value(single)?]),
         }
+    }
+
+    /// Names the tasks of the earlier lists that have failed by themselves, beyond their `allow_failure`.
+    fn failed_tasks(&self) -> Result<String, Error> {
+        self.budget.add_work(usize::from(self.run.steps))?;
+        let failed = self.run.step_handles().map(|step| self.state.step(step)).filter(|step| {
+            step.is_ended()
+                && !step.tolerated
+                && !matches!(
+                    step.first_failure,
+                    None | Some(EndReason::UpstreamFailed | EndReason::Cancelled(_))
+                )
+        });
+        let tasks = failed.map(|step| self.state.task_spec(step)).filter(|task| task.role < self.spec.role);
+        join(tasks.map(|task| &task.name))
     }
 
     fn param_items(&self, name: &str) -> Result<Vec<String>, Error> {
