@@ -152,9 +152,21 @@ impl Calendar for SimpleCalendar {
         true
     }
 
-    fn next_after(&mut self, when: &Recurrence, _: ScheduleOwner<'_>, after: Timestamp) -> Option<Timestamp> {
+    fn next_after(
+        &mut self,
+        when: &Recurrence,
+        owner: ScheduleOwner<'_>,
+        after: Timestamp,
+    ) -> Option<Timestamp> {
+        let is_open = |at: &Timestamp| {
+            owner
+                .calendar
+                .is_none_or(|calendar| !calendar.holidays().any(|day| at.rfc3339().starts_with(&day)))
+        };
         match when.patterns[..] {
-            [Pattern::Every(Millis(period))] => Some(Timestamp((after.0 / period + 1) * period)),
+            [Pattern::Every(Millis(period))] => {
+                (after.0 / period + 1..=u64::MAX).map(|count| Timestamp(count * period)).find(is_open)
+            }
             [Pattern::At(timestamp)] => Some(timestamp).filter(|timestamp| *timestamp > after),
             _ => unimplemented!("{when}"),
         }

@@ -2,19 +2,22 @@
 
 mod model;
 
+use berth_types::assignment::{FileSource, Intent, Launch};
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, MarkTask, RetryRun};
-use berth_types::fixtures::{test_job, test_task};
+use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{AttemptHandle, NodeHandle, RunHandle};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    AllowFailure, Count, JobSpec, Param, ParamKind, Predicate, TaskRole, TaskSpec, Trigger,
+    AllowFailure, Count, ExecutorKind, JobSpec, Param, ParamKind, Predicate, TaskRole, TaskSpec, Trigger,
 };
 use berth_types::model::Step;
 use berth_types::model::StepState::{self, Failed, Open, Skipped, Succeeded, Waiting};
 use berth_types::reason::EndReason;
 
-use crate::testing::Cluster;
+use crate::assignment::{date_in_utc, resolve};
+use crate::state::DETAILS_RETENTION_MIN;
+use crate::testing::{Cluster, parse_job};
 
 const OK: EndReason = EndReason::Succeeded;
 const BAD: EndReason = EndReason::FailedExit(1);
@@ -32,7 +35,44 @@ impl Scenario {
     }
 
     fn on(mut cluster: Cluster, spec: JobSpec) -> Scenario {
-        Scenario { node: cluster.node("n"), run: cluster.run(spec), cluster }
+        let mut node = test_node("n");
+        node.facts
+            .executors
+            .insert(ExecutorKind::Transfer, node.facts.executors[&ExecutorKind::Fake].clone());
+        cluster.execute(Command::RegisterNode(node));
+        Scenario { node: cluster.state.node_named("n").unwrap(), run: cluster.run(spec), cluster }
+    }
+
+    /// Starts a job with these YAML fields, in which `FAKE` stands for an executor.
+    fn parse(fields: &str) -> Scenario {
+        Scenario::on(Cluster::new(), parse_job("j", &fields.replace("FAKE", "fake: {}")))
+    }
+
+    /// Runs all tasks in order, and returns their names and indexes. Each writes two values of `k`.
+    fn drain(&mut self, failing: &[&str]) -> Vec<String> {
+        let mut ran = Vec::new();
+        for position in 0..self.cluster.state.run(self.run).steps {
+            for index in 0..self.step(position).size {
+                let Some(attempt) = self.start(position, index) else { continue };
+                let name = format!("{}{index}", self.cluster.state.task_spec(self.step(position)).name);
+                let reason = if failing.contains(&name.as_str()) { BAD } else { OK };
+                self.cluster.end_with_output(attempt, reason, "k=x\nk=y");
+                ran.push(name);
+            }
+        }
+        ran
+    }
+
+    fn launch(&mut self, position: u16, index: u32) -> Launch {
+        let attempt = self.start(position, index).expect("the task is ready");
+        let assignment = resolve(&self.cluster.state, attempt, date_in_utc).unwrap();
+        let Intent::Start(launch) = assignment.intent else { panic!() };
+        Launch::clone(&launch)
+    }
+
+    fn compact_arrays(&mut self) {
+        self.cluster.sleep(DETAILS_RETENTION_MIN);
+        self.cluster.advance_all();
     }
 
     fn start(&mut self, position: u16, index: u32) -> Option<AttemptHandle> {
@@ -64,10 +104,14 @@ impl Scenario {
 
     #[track_caller]
     fn retry(&mut self, from: Option<&str>) {
+        assert_eq!(self.try_retry(from), Reply::Done);
+    }
+
+    fn try_retry(&mut self, from: Option<&str>) -> Reply {
         let (run, from) =
             (self.cluster.state.run(self.run).id, from.into_iter().map(str::to_owned).collect());
         let retry = RetryRun { run, from, current: false, downstream: false, repair: None };
-        assert_eq!(self.cluster.execute(Command::RetryRun(retry)), Reply::Done);
+        self.cluster.execute(Command::RetryRun(retry))
     }
 }
 
@@ -278,4 +322,119 @@ fn blocked_tasks_are_limited_by_the_budget_and_the_share_of_memory() {
     assert!(run.step(1).opened < 200);
     run.cluster.advance_all();
     assert!(run.step(1).opened < 2_000 && run.step(1).failed == 1_000_000, "{:?}", run.step(1));
+}
+
+#[test]
+fn retry_repeats_one_item_through_handlers_even_after_compaction() {
+    let mut run = Scenario::parse(
+        "tasks:
+  - { name: list, FAKE }
+  - name: group
+    after: [list]
+    count: ${tasks.list.outputs.k}
+    tasks:
+      - { name: load, FAKE }
+      - { name: alert, after: [load], when: one_failed, FAKE }
+      - { name: clean, after: [load], when: all_done, FAKE }
+      - { name: log, after: [clean], FAKE }",
+    );
+    assert!(run.drain(&["load1"]).contains(&"alert1".to_owned()));
+    run.compact_arrays();
+    assert_eq!(run.step(4).done, 1);
+    run.retry(None);
+    assert_eq!(run.drain(&[]), ["load1", "clean1", "log1"]);
+    assert_eq!((run.result(), run.step(2).state), (Some(OK), Skipped));
+    assert_eq!(run.cluster.state.outputs_of(run.step(2)).count(), 0);
+}
+
+#[test]
+fn repeated_item_does_not_reuse_the_receipt_of_its_success() {
+    let mut run = Scenario::parse(
+        "tasks:
+  - { name: a, count: 2, FAKE }
+  - { name: b, count: 2, after_each: [a], when: all_done, transfer: { from: '/in/${task.index}', to: /out/ } }",
+    );
+    run.drain(&["a1"]);
+    run.retry(None);
+    run.finish(0, 1, OK, "");
+    let files = run.launch(1, 1).files;
+    assert!(matches!(&files[0].source, FileSource::Text(text) if text.contains("rerun 1")), "{files:?}");
+}
+
+#[test]
+fn limit_of_a_group_counts_items() {
+    for (failing, result) in [(["a0", "b0"], OK), (["a0", "b1"], BAD)] {
+        let mut run = Scenario::parse(
+            "tasks:
+  - { name: group, count: 3, allow_failure: 1, tasks: [{ name: a, FAKE }, { name: b, FAKE }] }
+  - { name: next, after: [group], FAKE }",
+        );
+        assert_eq!(run.drain(&failing).contains(&"next0".to_owned()), result == OK);
+        assert_eq!(run.result(), Some(result));
+        run.retry(None);
+        assert_eq!(run.drain(&[]), [failing[0], failing[1], "next0"]);
+    }
+}
+
+#[test]
+fn tolerated_task_has_failed_if_it_or_its_postconditions_have() {
+    for (failing, next) in [("", "use0"), ("a0", "mirror0"), ("a-check0", "mirror0")] {
+        let mut run = Scenario::parse(
+            "tasks:
+  - { name: a, allow_failure: true, postconditions: /out, FAKE }
+  - { name: mirror, after: [a], when: all_failed, FAKE }
+  - { name: use, after: [a], when: one_success, FAKE }
+  - { name: plain, after: [a], FAKE }",
+        );
+        assert_eq!(run.drain(&[failing]), ["a0", "a-check0", next, "plain0"], "{failing}");
+        if !failing.is_empty() {
+            run.retry(None);
+            assert_eq!(run.drain(&[])[0], failing);
+        }
+        assert_eq!(run.result(), Some(OK));
+    }
+}
+
+#[test]
+fn name_does_not_make_a_task_a_postcondition() {
+    let mut run = Scenario::parse("tasks: [{ name: a, FAKE }, { name: a-check, after: [a], wait: /out }]");
+    run.drain(&["a-check0"]);
+    assert!(run.cluster.state.has_task_succeeded(run.cluster.state.run(run.run), "a"));
+}
+
+#[test]
+fn fan_out_keeps_its_results_unless_a_setup_task_lists_its_items() {
+    let failed = |source: &str| {
+        let fields = "tasks:
+  - { name: up, setup: true, FAKE }
+  - { name: list, after: [up], FAKE }
+  - { name: work, after: [list], count: '${tasks.SOURCE.outputs.k}', FAKE }
+finally: [{ name: down, FAKE }]";
+        let mut run = Scenario::parse(&fields.replace("SOURCE", source));
+        run.drain(&["work1"]);
+        run
+    };
+    let mut run = failed("list");
+    run.retry(None);
+    assert_eq!(run.drain(&[]), ["up0", "work1", "down0"]);
+
+    let mut run = failed("up");
+    assert!(format!("{:?}", run.try_retry(None)).contains("add `--from work`"));
+    run.retry(Some("work"));
+    run.finish(0, 0, OK, "k=only");
+    assert_eq!(run.drain(&[]), ["work0", "down0"]);
+}
+
+#[test]
+fn handler_learns_which_tasks_failed_the_run() {
+    let mut run = Scenario::parse(
+        "tasks:
+  - { name: a, FAKE }
+  - { name: b, FAKE }
+  - { name: tolerated, allow_failure: true, FAKE }
+  - { name: stopped, after: [a], FAKE }
+on_failure: [{ name: alert, env: { NAMES: '${run.failed_tasks}' }, FAKE }]",
+    );
+    (0..3).for_each(|position| run.finish(position, 0, BAD, ""));
+    assert!(run.launch(4, 0).env.contains(&("NAMES".into(), "a b".into())));
 }

@@ -4,22 +4,35 @@
 //! the end requires that nothing waits without a reason.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use berth_types::command::{Fire, RepairRequest, WindowSelector};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{Data, EVENTS_PARAM, Output, Uri};
 use berth_types::model::{Run, TenantScope};
+use berth_types::time::business::{BusinessCalendar, BusinessDays, Roll};
 use berth_types::time::window::Size;
 use proptest::prelude::*;
 
 use super::*;
 use crate::apply::tests::run::control::call;
+use crate::testing::parse_job;
 
 /// `both` runs after `part` and a task of `other`, `report` after four runs of `part`, and `ledger` after its own
-/// previous run. `files` declares data.
+/// previous run. `files` declares data, and `ledger` follows the business calendar `bank`.
 const JOBS: [&str; 7] = ["part", "other", "both", "report", "ledger", "orders", "files"];
 /// The jobs whose runs each hold a permit of the semaphore `lock`.
 const LOCKED: [&str; 3] = ["other", "both", "orders"];
+/// The jobs that have these tasks instead of just `t`.
+const GROUPED: [&str; 2] = ["part", "ledger"];
+const GROUPED_TASKS: &str = "tasks:
+  - { name: t, fake: {} }
+  - name: group
+    after: [t]
+    if: tasks.t.outputs.enters == 'true'
+    count: 2
+    allow_failure: 1
+    tasks: [{ name: a, fake: {} }, { name: b, fake: {} }, { name: c, after: [a], fake: {} }]";
 const OVERLAPS: [Overlap; 5] =
     [Overlap::Skip, Overlap::AllowAll, Overlap::BufferOne, Overlap::BufferAll, Overlap::CancelOther];
 
@@ -68,13 +81,18 @@ enum Action {
     Finish {
         run: usize,
         succeeds: bool,
+        /// For each member of the group, the items that fail in it. `None` makes the group's condition false.
+        failures: Option<[[bool; 2]; 3]>,
     },
+    /// Sets whether today is a holiday.
+    Holiday(bool),
     /// Reloads the state from its tables, and applies the previous leader's last `Fire` again.
     ChangeLeader,
 }
 
 fn action() -> impl Strategy<Value = Action> {
     let job = || 0..JOBS.len();
+    let failures = prop::option::weighted(0.4, [[prop::bool::weighted(0.25); 2]; 3]);
     prop_oneof![
         4 => prop_oneof![4 => Just(1u64), 1 => 2u64..5].prop_map(Action::Wait),
         2 => (job(), prop::option::of(1u32..3), 0..OVERLAPS.len(), any::<bool>())
@@ -91,7 +109,9 @@ fn action() -> impl Strategy<Value = Action> {
         2 => (0u8..12).prop_map(Action::Emit),
         1 => (0u32..4).prop_map(Action::Resize),
         2 => (job(), prop::option::of(0u64..6)).prop_map(|(job, age)| Action::Call { job, age }),
-        14 => (any::<usize>(), prop::bool::weighted(0.8)).prop_map(|(run, succeeds)| Action::Finish { run, succeeds }),
+        14 => (any::<usize>(), prop::bool::weighted(0.8), failures)
+            .prop_map(|(run, succeeds, failures)| Action::Finish { run, succeeds, failures }),
+        1 => any::<bool>().prop_map(Action::Holiday),
         1 => Just(Action::ChangeLeader),
     ]
 }
@@ -102,7 +122,13 @@ fn spec(name: &str, overlap: Overlap) -> JobSpec {
         "other" => scheduled(name, 2, overlap),
         "both" => after(job(name), &["part", "other.t"], JoinPolicy::SameRun),
         "report" => report(overlap),
-        "ledger" => JobSpec { depends_on_past: true, ..scheduled(name, 1, overlap) },
+        "ledger" => {
+            with_schedule(JobSpec { depends_on_past: true, ..scheduled(name, 1, overlap) }, |schedule| {
+                let rule =
+                    BusinessDays { calendar: Some("bank".into()), of_month: Vec::new(), roll: Roll::Skip };
+                schedule.when.business_days = Some(Arc::new(rule));
+            })
+        }
         "orders" => on_events(name),
         _ => {
             let outputs =
@@ -112,6 +138,9 @@ fn spec(name: &str, overlap: Overlap) -> JobSpec {
             JobSpec { data: Some(data), ..scheduled(name, 1, overlap) }
         }
     };
+    if GROUPED.contains(&name) {
+        spec.tasks = parse_job(name, GROUPED_TASKS).tasks;
+    }
     spec.semaphores.extend(LOCKED.contains(&name).then(|| ("lock".to_owned(), 1)));
     spec
 }
@@ -142,6 +171,9 @@ struct Model {
     requested_while_paused: BTreeSet<RunHandle>,
     rerun_batches: BTreeSet<u64>,
     emitted: BTreeSet<String>,
+    is_holiday: bool,
+    /// The minutes that passed while today was a holiday.
+    closed: BTreeSet<u64>,
 }
 
 /// Returns the previous logical date for which a run of `ledger` was requested, if `run` depends on it.
@@ -150,6 +182,13 @@ fn previous_date(jobs: &Jobs, name: &str, run: &Run) -> Option<(&'static str, Ti
     let dates = runs.filter(|other| !other.ad_hoc).map(|other| other.logical_date);
     let date = dates.filter(|date| *date < run.logical_date).max()?;
     (name == "ledger" && !run.ad_hoc).then_some(("ledger", date))
+}
+
+fn set_holiday(jobs: &mut Jobs, is_holiday: bool) {
+    let holidays = Vec::from_iter(is_holiday.then(|| "1970-01-01".to_owned()));
+    let calendar = BusinessCalendar::parse(&[], &holidays).unwrap();
+    let command = Command::SetCalendar { tenant: "default".into(), name: "bank".into(), calendar };
+    assert_eq!(jobs.execute(command), Reply::Done);
 }
 
 struct Checker {
@@ -169,6 +208,19 @@ impl Checker {
                 self.last_fires =
                     due::fires(&self.jobs.cluster.state, &mut SimpleCalendar, self.jobs.cluster.now, 99);
                 self.jobs.cluster.fire_all();
+                if self.model.is_holiday {
+                    self.model.closed.extend(minute + 1..=minute + minutes);
+                } else if !self.model.paused.contains("ledger") {
+                    let key = (self.jobs.handle("ledger"), Timestamp((minute + minutes) * MINUTE));
+                    assert!(
+                        self.jobs.cluster.state.tables().outcomes.get(&key).is_some(),
+                        "{key:?} was missed"
+                    );
+                }
+            }
+            Action::Holiday(is_holiday) => {
+                self.model.is_holiday = is_holiday;
+                set_holiday(&mut self.jobs, is_holiday);
             }
             Action::Edit { job, limit, overlap, catch_up } => {
                 let mut spec = JobSpec { max_active_runs: limit, ..spec(JOBS[job], OVERLAPS[overlap]) };
@@ -235,11 +287,15 @@ impl Checker {
                 self.model.emitted.insert(id.to_string());
                 self.jobs.emit(&id.to_string());
             }
-            Action::Finish { run, succeeds } => {
+            Action::Finish { run, succeeds, failures } => {
                 let Some(run) = pick(&Vec::from_iter(self.model.running.keys().copied()), run) else {
                     return;
                 };
-                self.jobs.end(run, if succeeds { OK } else { BAD });
+                let failures = failures.filter(|_| succeeds && GROUPED.contains(&self.model.running[&run]));
+                self.run_tasks(run, succeeds, failures);
+                let lost = (0..2).filter(|item| failures.iter().flatten().any(|member| member[*item]));
+                let succeeds = succeeds && lost.count() <= 1;
+                assert_eq!(self.jobs.cluster.result_of(run).map(|result| result == OK), Some(succeeds));
                 if succeeds {
                     let date = self.jobs.cluster.state.run(run).logical_date;
                     self.model.succeeded.insert((self.model.running[&run], date), run);
@@ -253,6 +309,24 @@ impl Checker {
         self.jobs.cluster.start_control_tasks();
         self.jobs.cluster.fire_all();
         self.judge_starts();
+    }
+
+    fn run_tasks(&mut self, run: RunHandle, succeeds: bool, failures: Option<[[bool; 2]; 3]>) {
+        let Jobs { cluster, node } = &mut self.jobs;
+        let first = cluster.place(cluster.task(run, 0, 0), *node).unwrap();
+        cluster.end_with_output(
+            first,
+            if succeeds { OK } else { BAD },
+            &format!("enters={}", failures.is_some()),
+        );
+        cluster.resolve_conditions();
+        for (position, member) in (1..).zip(failures.into_iter().flatten()) {
+            for (index, fails) in (0..).zip(member) {
+                if let Some(attempt) = cluster.place(cluster.task(run, position, index), *node) {
+                    cluster.end(attempt, if fails { BAD } else { OK });
+                }
+            }
+        }
     }
 
     fn judge_starts(&mut self) {
@@ -279,6 +353,8 @@ impl Checker {
                     .chain(&previous_date(&self.jobs, name, run))
                     .all(|key| succeeded.contains_key(key));
                 assert!(is_ready || is_forced, "{name} started before its dependencies: {run:?}");
+                let is_closed = name == "ledger" && model.closed.contains(&(run.logical_date.0 / MINUTE));
+                assert!(!is_closed || !matches!(run.cause, RunCause::Schedule { .. }), "a holiday: {run:?}");
                 let was_asked = match run.cause {
                     RunCause::Schedule { .. } | RunCause::After(_) => is_retry,
                     RunCause::Backfill { id, .. } => is_retry || model.rerun_batches.contains(&id),
@@ -298,7 +374,7 @@ impl Checker {
         let batches: Vec<u64> = self.jobs.cluster.state.tables().batches.iter().map(|(id, _)| *id).collect();
         batches.into_iter().for_each(|batch| self.perform(&Action::Control { batch, action: 1 }));
         while !self.model.running.is_empty() {
-            self.perform(&Action::Finish { run: 0, succeeds: true });
+            self.perform(&Action::Finish { run: 0, succeeds: true, failures: None });
         }
         let state = &self.jobs.cluster.state;
         for name in JOBS {
@@ -329,7 +405,9 @@ proptest! {
 
     #[test]
     fn every_start_agrees_with_the_model(actions in prop::collection::vec(action(), 1..70)) {
-        let jobs = Jobs::new(JOBS.map(|name| spec(name, Overlap::BufferAll)));
+        let mut jobs = Jobs::new([]);
+        set_holiday(&mut jobs, false);
+        JOBS.into_iter().for_each(|name| jobs.apply(spec(name, Overlap::BufferAll)));
         let mut checker = Checker { jobs, model: Model::default(), last_fires: Vec::new() };
         checker.perform(&Action::Resize(2));
         actions.iter().for_each(|action| checker.perform(action));

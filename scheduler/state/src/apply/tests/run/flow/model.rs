@@ -118,6 +118,15 @@ fn assert_matches_model(run: &Scenario, members: &[Member]) {
     assert_eq!(run.result() != Some(OK), fails);
 }
 
+/// Returns the latest attempt of each of these items in each step.
+fn attempts_of(run: &Scenario, items: &[u32]) -> Vec<Option<AttemptHandle>> {
+    let state = &run.cluster.state;
+    let steps = state.run(run.run).step_handles().map(|step| state.step(step));
+    steps
+        .flat_map(|step| items.iter().map(move |item| Some(state.attempt_numbered(step, *item, None)?.0)))
+        .collect()
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
@@ -127,6 +136,8 @@ proptest! {
         picks in prop::collection::vec(0..60usize, 0..20),
         transitions in prop::sample::select(vec![3, 10_000]),
         cancels: bool,
+        compacts: bool,
+        interruption in prop::option::of(0..8usize),
     ) {
         let mut cluster = Cluster::new();
         cluster.state.limits.transitions = transitions;
@@ -143,9 +154,22 @@ proptest! {
         drive(&mut run, &members, 0..500);
         assert_matches_model(&run, &members);
 
+        let sound: Vec<u32> =
+            (0..3).filter(|item| !expected_results(&members, *item as usize).contains(&StepResult::Failed)).collect();
+        let before = attempts_of(&run, &sound);
+        if compacts {
+            run.compact_arrays();
+        }
+
         // Once the causes are fixed, one retry clears the run's failures and another the tolerated ones.
         let exits = members.iter_mut().flat_map(|member| &mut member.exits);
         exits.filter(|exit| **exit == BAD).for_each(|exit| *exit = OK);
+        if let Some(actions) = interruption.filter(|_| run.states().contains(&Failed)) {
+            run.retry(None);
+            drive(&mut run, &members, 0..actions);
+            run.cancel();
+            run.cluster.advance_all();
+        }
         for _ in 0..2 {
             if run.states().contains(&Failed) {
                 run.retry(None);
@@ -153,6 +177,7 @@ proptest! {
             }
         }
         assert_matches_model(&run, &members);
+        prop_assert_eq!(attempts_of(&run, &sound), before, "an item without failures ran again");
         run.cluster.sleep(Retention::DEFAULT.failed);
         run.cluster.advance_all();
         prop_assert!(run.cluster.state.tables().tasks.is_empty());
