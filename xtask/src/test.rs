@@ -116,6 +116,10 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     let mut variables = environment.variables.clone();
     variables.push(("BERTH_TEST_PROGRAMS", workspace::target().join("debug").into()));
     variables.extend(options.long.then(|| ("BERTH_TEST_SIZE", "long".into())));
+    // Only the long size explores new cases, so that a commit passes or fails on its own merits.
+    if !options.long && std::env::var_os("PROPTEST_RNG_SEED").is_none() {
+        variables.push(("PROPTEST_RNG_SEED", "1".into()));
+    }
     let mut context = Context { variables, long: options.long, executables: Vec::new() };
 
     let (lints, tests): (Vec<_>, Vec<_>) =

@@ -203,20 +203,22 @@ impl Cluster {
     }
 
     pub fn end_with_output(&mut self, attempt: AttemptHandle, reason: EndReason, output: &str) {
+        self.report(attempt, self.ended(reason, output));
+    }
+
+    /// Returns the report of an attempt that ends now.
+    pub fn ended(&self, reason: EndReason, output: &str) -> AttemptUpdate {
         let at = self.now;
-        self.report(
-            attempt,
-            AttemptUpdate::Ended {
-                reason,
-                started: Some(at),
-                at,
-                output: output.into(),
-                usage: berth_types::model::Usage::default(),
-                failure_source: FailureSource::Task,
-                stopped: false,
-                progress: None,
-            },
-        );
+        AttemptUpdate::Ended {
+            reason,
+            started: Some(at),
+            at,
+            output: output.into(),
+            usage: berth_types::model::Usage::default(),
+            failure_source: FailureSource::Task,
+            stopped: false,
+            progress: None,
+        }
     }
 
     pub fn result_of(&self, run: RunHandle) -> Option<EndReason> {

@@ -392,6 +392,21 @@ fn make_fire(cluster: &Cluster, job: u8, behind: u64, skip: bool) -> Option<Fire
     })
 }
 
+fn complete_live_attempts(cluster: &mut Cluster) {
+    let first_live = |cluster: &Cluster| cluster.state.index().live_attempts().next();
+    while let Some(first) = first_live(cluster) {
+        let (state, node) = (&cluster.state, cluster.state.attempt(first).node);
+        let update = cluster.ended(EndReason::Succeeded, "");
+        let reports = (state.node(node).reported + 1..).zip(state.index().attempts_on(node));
+        let reports =
+            reports.map(|(sequence, attempt)| AttemptReport { sequence, attempt, update: update.clone() });
+        let reports = reports.collect();
+        if matches!(cluster.report_all(node, reports), Reply::Rejected(_)) {
+            return;
+        }
+    }
+}
+
 /// Drives all runs to completion: registers the nodes again, places ready tasks and completes live attempts.
 pub(super) fn settle(cluster: &mut Cluster) {
     for (name, limit) in [("t0", 50_000), ("t1", 50_000), ("t2", 50_000)] {
@@ -419,16 +434,15 @@ pub(super) fn settle(cluster: &mut Cluster) {
         cluster.sleep(Millis(10_000));
         cluster.start_control_tasks();
         cluster.resolve_conditions();
+        // Each command checks the whole state, so use as few as possible.
         for node in 0..4 {
-            for _ in 0..4 {
-                let placement = placement(cluster, 0, node);
-                cluster.execute(Command::Place(placement.into_iter().collect()));
+            let steps = (0..64).take(cluster.state.index().queue.len());
+            let placements: Vec<_> = steps.filter_map(|step| placement(cluster, step, node)).collect();
+            if !placements.is_empty() {
+                cluster.execute(Command::Place(placements));
             }
         }
-        let live: Vec<_> = cluster.state.index().live_attempts().collect();
-        for attempt in live {
-            cluster.end(attempt, EndReason::Succeeded);
-        }
+        complete_live_attempts(cluster);
     }
     let state = &cluster.state;
     let describe = |run: RunHandle| {

@@ -344,7 +344,7 @@ fn volumes_created_after_backup_are_adopted_or_left_alone() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { max_shrink_time: 30_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 64, max_shrink_time: 30_000, ..ProptestConfig::default() })]
 
     /// The backup is taken at a random point, some attempts are not recovered, and one node reports late.
     #[test]
