@@ -220,6 +220,8 @@ impl Checker {
             }
             Action::Holiday(is_holiday) => {
                 self.model.is_holiday = is_holiday;
+                // Removing the holiday makes its times subject to the catch-up policy.
+                self.model.closed.retain(|_| is_holiday);
                 set_holiday(&mut self.jobs, is_holiday);
             }
             Action::Edit { job, limit, overlap, catch_up } => {
