@@ -44,7 +44,7 @@ pub(crate) fn apply(root: &Arc<Node>, reader: &mut Reader<'_>) -> Option<Arc<Nod
         .filter(|node| DefaultsFields::read(node, &mut trial).is_some() && !trial.has_errors());
     let Some(defaults) = valid else { return Some(Arc::clone(root)) };
     let mut merger =
-        Merger { defaults: entries(defaults), used: BTreeSet::new(), nodes: root.nodes, bytes: root.bytes };
+        Merger { defaults: defaults.entries(), used: BTreeSet::new(), nodes: root.nodes, bytes: root.bytes };
     let Some(merged) = merger.apply_to_lists(root) else {
         let diagnostic = Diagnostic::new(
             Code::TooLarge,
@@ -65,7 +65,7 @@ pub(crate) fn apply(root: &Arc<Node>, reader: &mut Reader<'_>) -> Option<Arc<Nod
             .at_path(format!("defaults.{key}"));
         reader.report(Diagnostic { severity: Severity::Warning, ..diagnostic });
     }
-    Some(rebuild(root, Value::Map(merged)))
+    Some(root.with_value(Value::Map(merged)))
 }
 
 struct Merger<'a> {
@@ -79,13 +79,13 @@ struct Merger<'a> {
 impl Merger<'_> {
     /// Returns the entries of a map, with the defaults applied to its lists of tasks.
     fn apply_to_lists(&mut self, map: &Node) -> Option<Vec<Entry>> {
-        let mut fields = entries(map).to_vec();
+        let mut fields = map.entries().to_vec();
         for field in &mut fields {
             if let Value::List(tasks) = &field.value.value
                 && TaskRole::ALL.iter().any(|role| role.as_str() == field.key)
             {
                 let tasks = tasks.iter().map(|task| self.apply_to_task(task)).collect::<Option<_>>()?;
-                field.value = rebuild(&field.value, Value::List(tasks));
+                field.value = field.value.with_value(Value::List(tasks));
             }
         }
         Some(fields)
@@ -113,21 +113,13 @@ impl Merger<'_> {
             }
         }
         (self.nodes <= NODES_MAX && self.bytes <= EXPANDED_BYTES_MAX)
-            .then(|| rebuild(task, Value::Map(fields)))
+            .then(|| task.with_value(Value::Map(fields)))
     }
 }
 
 fn merge(default: &Node, own: &Arc<Node>) -> Arc<Node> {
     let Value::Map(fields) = &own.value else { return Arc::clone(own) };
     let keys: BTreeSet<&String> = fields.iter().map(|field| &field.key).collect();
-    let inherited = entries(default).iter().filter(|field| !keys.contains(&field.key));
-    rebuild(own, Value::Map(inherited.chain(fields).cloned().collect()))
-}
-
-fn entries(node: &Node) -> &[Entry] {
-    if let Value::Map(entries) = &node.value { entries } else { &[] }
-}
-
-fn rebuild(original: &Node, value: Value) -> Arc<Node> {
-    Arc::new(Node { truncated: original.truncated, ..Node::new(original.span, value) })
+    let inherited = default.entries().iter().filter(|field| !keys.contains(&field.key));
+    own.with_value(Value::Map(inherited.chain(fields).cloned().collect()))
 }

@@ -5,6 +5,7 @@ mod transfer;
 mod control;
 mod data;
 mod defaults;
+mod duckdb;
 mod program;
 mod python;
 mod task;
@@ -29,6 +30,7 @@ use crate::shape::{integer, millis};
 pub(crate) use control::{ApprovalFields, ChildJobFields};
 pub(crate) use data::{EventsFields, InputFields, OutputFields, WindowFields};
 pub(crate) use defaults::DefaultsFields;
+pub(crate) use duckdb::DuckDbFields;
 pub(crate) use program::{DockerFields, ExecFields, FakeFields, FileFields, RightsFields, VolumeFields};
 pub(crate) use python::{IndexFields, PythonFields};
 pub(crate) use task::{
@@ -301,6 +303,10 @@ pub(crate) fn layouts() -> Vec<Layout> {
         RemoteFields::LAYOUT,
         TransferFields::LAYOUT,
         CsvFields::LAYOUT,
+        SqlFields::LAYOUT,
+        DuckDbFields::LAYOUT,
+        PythonFields::LAYOUT,
+        IndexFields::LAYOUT,
         ApprovalFields::LAYOUT,
         ChildJobFields::LAYOUT,
         FakeFields::LAYOUT,

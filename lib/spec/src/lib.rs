@@ -27,6 +27,7 @@ mod fields;
 mod build;
 mod check;
 mod defaults;
+mod duckdb;
 mod injection;
 mod jinja;
 

@@ -18,7 +18,7 @@ use crate::shape::{Shape, job};
 use crate::syntax::source::{self, Source, Span};
 use crate::syntax::tree::{Node, Value};
 use crate::syntax::yaml::{self, Documents};
-use crate::{defaults, injection, jinja};
+use crate::{defaults, duckdb, injection, jinja};
 
 /// A successfully parsed spec.
 #[derive(Debug)]
@@ -110,7 +110,8 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<(JobSpec, Arc<
         reader.inside(job::TODO, |reader| job::report_todo(todo, reader));
         return None;
     }
-    let root = defaults::apply(root, reader)?;
+    let root = duckdb::expand(root, reader)?;
+    let root = defaults::apply(&root, reader)?;
     let mut fields = JobFields::read(&root, reader)?;
     build::groups::flatten(&mut fields, reader)?;
     check_expansion(&fields, reader)?;

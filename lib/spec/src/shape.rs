@@ -6,6 +6,7 @@ pub(crate) mod collection;
 pub(crate) mod connections;
 pub(crate) mod control;
 pub(crate) mod data;
+pub(crate) mod duckdb;
 pub(crate) mod duration;
 pub(crate) mod flow;
 pub(crate) mod job;

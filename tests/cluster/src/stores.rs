@@ -3,5 +3,6 @@
 mod connections;
 mod examples;
 mod node_policy;
+mod report;
 mod text_pipeline;
 pub(crate) mod transfers;

@@ -156,6 +156,12 @@ pub(super) const SUITES: &[Suite] = &[
                 "cluster",
                 &["stores::text_pipeline::"],
             ),
+            tests(
+                "connectors: SQL across sources",
+                &[Cassandra, MariaDb, MongoDb, Postgres, ConnectorClients],
+                "cluster",
+                &["stores::report::"],
+            ),
         ],
     },
     Suite {

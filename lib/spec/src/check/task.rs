@@ -175,6 +175,7 @@ fn check_executor(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
         present(&fields.wait, "wait"),
         present(&fields.remote, "remote"),
         present(&fields.sql, "sql"),
+        present(&fields.duckdb, "duckdb"),
         present(&fields.approval, "approval"),
         present(&fields.job, "job"),
         present(&fields.fake, "fake"),
@@ -182,8 +183,9 @@ fn check_executor(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
     .into_iter()
     .flatten()
     .collect();
-    let names =
-        list(["exec", "python", "docker", "transfer", "wait", "remote", "sql", "approval", "job", "fake"]);
+    let names = list([
+        "exec", "python", "docker", "transfer", "wait", "remote", "sql", "duckdb", "approval", "job", "fake",
+    ]);
     if given.is_empty() && !fields.incomplete {
         let span = fields.name.valid().map_or(task.span, |name| name.span);
         let message = format!("{} has no executor", describe_task(fields));

@@ -2,7 +2,9 @@
 
 use berth_types::job_spec::StopOptions;
 
-use super::{ApprovalFields, ChildJobFields, DockerFields, ExecFields, FakeFields, RightsFields, Timeout};
+use super::{
+    ApprovalFields, ChildJobFields, DockerFields, DuckDbFields, ExecFields, FakeFields, RightsFields, Timeout,
+};
 use crate::reader::Spanned;
 use crate::reader::object::object;
 use crate::shape::amount::{Amount, Cpu, Memory};
@@ -92,6 +94,8 @@ object! {
         executor remote: RemoteShape, aka "http_job", aka "submit", aka "external";
         /// Runs SQL statements on a PostgreSQL or MySQL connection, in one transaction by default.
         executor sql: SqlShape, aka "query", aka "postgres", aka "mysql";
+        /// Runs one SQL query over tables and files from any stores, and writes the result to a store.
+        executor duckdb: DuckDbFields;
         /// Waits until a user approves or rejects the task. It runs on no node and holds no resources.
         executor approval: ApprovalFields, aka "suspend", aka "manual", aka "approve", aka "gate";
         /// Runs another job of the tenant and waits for it. The task runs on no node and holds no resources.

@@ -82,6 +82,16 @@ impl Node {
         }
     }
 
+    /// Returns a node with another value at the same location.
+    pub(crate) fn with_value(&self, value: Value) -> Arc<Node> {
+        Arc::new(Node { truncated: self.truncated, ..Node::new(self.span, value) })
+    }
+
+    /// Returns the entries of a map, and none for any other value.
+    pub(crate) fn entries(&self) -> &[Entry] {
+        if let Value::Map(entries) = &self.value { entries } else { &[] }
+    }
+
     /// Returns the first value for `key`.
     pub(crate) fn get(&self, key: &str) -> Option<&Arc<Node>> {
         match &self.value {

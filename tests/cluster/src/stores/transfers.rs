@@ -62,7 +62,7 @@ impl StoreServer {
 
     async fn spawn(command: &mut Command, address: SocketAddr, log: &Path) -> Result<StoreServer> {
         let daemon = Daemon::start("the store", command, log)?;
-        until("the store", READY_TIMEOUT, async || Ok(TcpStream::connect(address).is_ok().then_some(())))
+        until("the store", TRANSFER_TIMEOUT, async || Ok(TcpStream::connect(address).is_ok().then_some(())))
             .await?;
         Ok(StoreServer { address, _daemon: daemon })
     }
@@ -142,6 +142,35 @@ impl StoreServer {
             fixed.into_iter().chain([format!("--port={}", address.port())]).collect()
         };
         StoreServer::start("BERTH_TEST_MONGODB", &data, flags).await
+    }
+
+    /// Starts MariaDB without authentication.
+    pub(super) async fn mariadb(dir: &Path) -> Result<Option<StoreServer>> {
+        let data = dir.join("mariadb");
+        fs::create_dir(&data)?;
+        let fixed = "--no-defaults --user=root --skip-grant-tables --bind-address=127.0.0.1 --socket=socket";
+        let flags = |address: SocketAddr| {
+            let own = [format!("--datadir={}", data.display()), format!("--port={}", address.port())];
+            fixed.split(' ').map(str::to_owned).chain(own).collect()
+        };
+        StoreServer::start("BERTH_TEST_MARIADB", &data, flags).await
+    }
+
+    /// Starts Cassandra from the files of `berth-transfer`'s own tests, but without passwords and TLS.
+    pub(super) async fn cassandra(dir: &Path) -> Result<Option<StoreServer>> {
+        let Some(jars) = path_from_env("BERTH_TEST_CASSANDRA")? else { return Ok(None) };
+        let files = programs::repository().join("executors/transfer/tests/integration/connectors/cassandra");
+        let (address, config) = (ports::free(), dir.join("cassandra.yaml"));
+        let settings = fs::read_to_string(files.join("cassandra.yaml"))?
+            .replace("$STORAGE_PORT", &ports::free().port().to_string())
+            .replace("$PORT", &address.port().to_string());
+        fs::write(&config, settings.split("authenticator:").next().unwrap_or_default())?;
+        let mut java = Command::new("java");
+        java.arg(format!("@{}", files.join("jvm.options").display())).arg("-cp").arg(jars.join("*"));
+        java.arg(format!("-javaagent:{}", jars.join("jamm-0.4.0.jar").display()));
+        java.arg(format!("-Dcassandra.config=file://{}", config.display()));
+        java.arg("org.apache.cassandra.service.CassandraDaemon").current_dir(dir).stdout(Stdio::null());
+        StoreServer::spawn(&mut java, address, &dir.join("cassandra.log")).await.map(Some)
     }
 
     /// Starts Solr with empty cores, from the files of `berth-transfer`'s own tests.

@@ -11,33 +11,6 @@ use nix::sys::signal::Signal;
 use crate::connectors::Fixture;
 use crate::support::{PrivateCa, Server, env_or_skip, free_port, stdout_of, wait_for};
 
-/// The packages whose internals Cassandra uses.
-const OPENED: [&str; 15] = [
-    "java.base/java.io",
-    "java.base/java.lang",
-    "java.base/java.lang.reflect",
-    "java.base/java.math",
-    "java.base/java.net",
-    "java.base/java.nio",
-    "java.base/java.util",
-    "java.base/java.util.concurrent",
-    "java.base/java.util.concurrent.atomic",
-    "java.base/jdk.internal.misc",
-    "java.base/jdk.internal.ref",
-    "java.base/sun.nio.ch",
-    "java.management/com.sun.jmx.remote.security",
-    "java.rmi/sun.rmi.registry",
-    "jdk.management/com.sun.management.internal",
-];
-const PROPERTIES: [&str; 7] = [
-    "cassandra-foreground=yes",
-    "cassandra.storagedir=cassandra",
-    "cassandra.skip_wait_for_gossip_to_settle=0",
-    "cassandra.superuser_setup_delay_ms=0",
-    "cassandra.auth_bcrypt_gensalt_log2_rounds=4",
-    "cassandra.test.flush_local_schema_changes=false",
-    "logback.configurationFile=logback.xml",
-];
 const LOGBACK: &str = r#"<configuration><appender name="out" class="ch.qos.logback.core.ConsoleAppender">
     <encoder><pattern>%msg%n</pattern></encoder></appender><root level="WARN"><appender-ref ref="out"/></root></configuration>"#;
 const CQLSHRC: &str = "[ssl]\ncertfile = ca.pem\nusercert = client.pem\nuserkey = client.pem\n";
@@ -60,15 +33,14 @@ impl Cassandra<'_> {
         home.write("node.pem", [fs::read(node.key)?, fs::read(node.certificate)?].concat())?;
         home.write("client.pem", format!("{}{}", user.key, user.certificate))?;
         home.write("logback.xml", LOGBACK)?;
+        home.write("jvm.options", include_str!("jvm.options"))?;
         home.write("cqlshrc", CQLSHRC)?;
         let settings = include_str!("cassandra.yaml").replace("$STORAGE_PORT", &free_port()?.to_string());
         let settings = home.write("cassandra.yaml", settings.replace("$PORT", &port.to_string()))?;
 
         let mut java = Command::new("java");
-        java.args(["-Xmx768m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp"]).arg(jars.join("*"));
+        java.args(["@jvm.options", "-cp"]).arg(jars.join("*"));
         java.arg(format!("-javaagent:{}", jars.join("jamm-0.4.0.jar").display()));
-        java.args(OPENED.map(|package| format!("--add-opens={package}=ALL-UNNAMED")));
-        java.args(PROPERTIES.map(|property| format!("-D{property}")));
         java.arg(format!("-Dcassandra.config=file://{}", settings.display()));
         java.arg("org.apache.cassandra.service.CassandraDaemon").current_dir(home.dir());
         let server = Server::start(&mut java, port, &home.path("cassandra.log"), Signal::SIGKILL)?;
