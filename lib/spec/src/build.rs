@@ -210,6 +210,7 @@ fn flow(fields: &TaskFields, graph: &Graph, positions: &[u16]) -> Option<Control
         condition: fields.condition.value().map(|condition| condition.0.clone()),
         after_each: each.collect::<Option<BTreeSet<u16>>>()?.into_iter().collect(),
         allow_failure: fields.allow_failure.value().and_then(|allowed| allowed.0),
+        display_group: fields.display_group.value().map(|name| name.0.clone()),
         skip_exit_codes: codes.map(|code| i32::try_from(code.value.0).ok()).collect::<Option<_>>()?,
     })
 }

@@ -139,6 +139,7 @@ pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, 
         setup,
         failure_group,
         is_postcondition,
+        display_group,
     } = &task.flow;
     [
         some("name", double_quote(&task.name)),
@@ -151,6 +152,7 @@ pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, 
         condition.as_ref().map(|condition| ("if", double_quote(condition.text()))),
         (!after_each.is_empty())
             .then(|| ("after_each", list(after_each.iter().map(|&index| double_quote(name(index)))))),
+        display_group.as_ref().map(|name| ("display_group", double_quote(name))),
         setup.then(|| ("setup", "true".to_owned())),
         allow_failure.map(|allowed| ("allow_failure", allowed.to_string())),
         failure_group.as_ref().map(|name| ("failure_group", double_quote(name))),

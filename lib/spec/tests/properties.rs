@@ -279,6 +279,7 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
             after_each: Vec::new(),
             allow_failure: rng
                 .maybe(|_| length_of.map_or(AllowFailure::Always, |_| AllowFailure::Percent(5))),
+            display_group: rng.maybe(|_| "stage".to_owned()),
             skip_exit_codes: rng.maybe(|_| vec![99, 3]).unwrap_or_default(),
         },
         one_per_node: rng.index(4) == 0,

@@ -406,6 +406,11 @@ impl TaskSpec {
         if let Some(Control::Approval(approval)) = self.control() { Some(approval) } else { None }
     }
 
+    /// Returns the task's duration if it is a delay.
+    pub fn delay(&self) -> Option<Millis> {
+        if let Some(Control::Delay(delay)) = self.control() { Some(*delay) } else { None }
+    }
+
     /// Returns the task's workload if it runs another job.
     pub fn child_job(&self) -> Option<&ChildJob> {
         if let Some(Control::Job(job)) = self.control() { Some(job) } else { None }

@@ -206,6 +206,7 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
                     after_each: Vec::new(),
                     allow_failure: (index == 2).then_some(AllowFailure::Always),
                     skip_exit_codes: vec![99],
+                    display_group: Some("stage".to_owned()),
                 },
                 one_per_node: index == 1,
                 placement: berth_types::job_spec::PlacementOptions {

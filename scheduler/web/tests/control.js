@@ -38,6 +38,23 @@ describe("semaphores, approvals and child runs", () => {
     await waitForText(page, `is held by task load[0] of nightly run ${run}`);
   });
 
+  it("sums up a group in a collapsible row, and names its approvals by value", async () => {
+    const members = [fake("build"), { name: "ok", after: ["build"], approval: {} }];
+    const tasks = [
+      { name: "pause", wait: "200ms" },
+      { name: "shops", after: ["pause"], count: ["de", "fr"], tasks: members },
+    ];
+    const page = await suite.visit(`runs/${await cluster.submit("default/shops", { tasks })}?task=pause`);
+    await waitForText(page, "ok[fr] is waiting for approval");
+    await waitForText(page, "This task runs on no node");
+    const rows = page.getByRole("group", { name: "Tasks" }).getByRole("row");
+    await waitForText(rows.filter({ hasText: "shops" }), "2 of 4 succeeded");
+    await checkPage(page, "groups", COLOR_SCHEMES);
+    assert.equal(await rows.filter({ hasText: "build" }).count(), 1);
+    await clickButton(page, "shops");
+    await rows.filter({ hasText: "build" }).waitFor({ state: "detached" });
+  });
+
   it("lets only the named role decide, and links parent and child runs", async () => {
     await cluster.submit("default/deploy", { tasks: [fake("push")] }, {});
     const tasks = [

@@ -69,6 +69,9 @@ export function stepState(step) {
   return step.live && step.wait?.kind !== "approval" ? "running" : "waiting";
 }
 
+/** Returns true for a task that runs on no node, and so has no attempts. */
+export const isControlTask = (task) => Boolean(task.approval || task.child_run || task.delay_ms);
+
 /** Returns the state of a task or attempt, or its result if it has finished. */
 export const taskState = (task) => (task.state === "ended" ? (task.reason?.kind ?? "unknown") : task.state);
 

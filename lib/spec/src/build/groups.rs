@@ -1,4 +1,4 @@
-//! Replaces task groups with their members, so that nothing after the parser knows about groups (`docs/adr/0100`).
+//! Replaces task groups with their members, so that scheduling knows nothing about groups (`docs/adr/0100`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem;
@@ -77,7 +77,13 @@ impl Groups<'_, '_> {
                     }
                     list.tasks.push(entry);
                 }
-                Slot::Valid(members) => {
+                Slot::Valid(mut members) => {
+                    let label = entry.value.display_group.valid().or(entry.value.name.valid())?;
+                    for Spanned { value: member, .. } in &mut members.value.0.tasks {
+                        if matches!(member.display_group, Slot::Absent) {
+                            member.display_group = Slot::Valid(label.clone());
+                        }
+                    }
                     let first = list.tasks.len();
                     list.complete &= members.value.0.complete;
                     self.append(members.value.0.tasks, list)?;
@@ -317,10 +323,10 @@ mod tests {
         let flat = parse(
             "
 - { name: a, F }
-- { name: b, after: [a], if: params.full, count: [x, y], allow_failure: 100%, F }
-- { name: c, after_each: [b], count: [x, y], allow_failure: true, F }
+- { name: b, after: [a], if: params.full, count: [x, y], allow_failure: 100%, display_group: outer, F }
+- { name: c, after_each: [b], count: [x, y], allow_failure: true, display_group: outer, F }
 - { name: d, after_each: [c], when: all_done, if: (params.full) && (task.index > 0), count: [x, y],
-    allow_failure: 100%, F }
+    allow_failure: 100%, display_group: outer, F }
 - { name: z, after: [d], when: all_done, if: tasks.c.failed, F }
 ",
         );

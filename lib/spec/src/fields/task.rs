@@ -105,6 +105,8 @@ object! {
         /// Makes this entry a group of tasks, which `after` can refer to by its name. A group can set `after`,
         /// `when`, `if`, `allow_failure` and `count`. With `count`, each item moves through the tasks on its own.
         executor tasks: Members, aka "group", aka "steps";
+        /// Name under which the web UI lists the task. The default is the outermost group that contains it.
+        optional display_group: Name, aka "task_group";
         /// Resource requests and limits for each instance of the task.
         optional resources: ResourceFields = "{}", aka "resource", aka "limits", aka "requests";
         /// Environment variables. `${...}` variables in strings are expanded, and numbers are passed exactly

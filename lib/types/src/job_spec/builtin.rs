@@ -364,7 +364,10 @@ impl TaskSpec {
             name,
             after: Vec::new(),
             trigger: Trigger::default(),
-            flow: super::ControlFlow::default(),
+            flow: super::ControlFlow {
+                display_group: other.flow.display_group.clone(),
+                ..Default::default()
+            },
             count: Count::Single,
             program: ProgramSpec::Wait(wait),
             resources: Wait::default_resources(),

@@ -24,6 +24,8 @@ pub struct ControlFlow {
     pub failure_group: Option<String>,
     /// The task checks the postconditions of the task before it, which is its only upstream task.
     pub is_postcondition: bool,
+    /// The group under which the task is displayed. It has no effect on scheduling.
+    pub display_group: Option<String>,
 }
 
 canonical!(ControlFlow {
@@ -33,7 +35,8 @@ canonical!(ControlFlow {
     4: skip_exit_codes,
     5: setup,
     6: failure_group,
-    7: is_postcondition
+    7: is_postcondition,
+    8: display_group
 });
 
 impl ControlFlow {

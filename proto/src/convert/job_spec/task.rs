@@ -102,6 +102,7 @@ fn flow_from_proto(task: &v1::TaskSpec) -> Result<ControlFlow, Error> {
         })?,
         allow_failure: allow_failure.transpose()?,
         skip_exit_codes: task.skip_exit_codes.clone(),
+        display_group: task.display_group.clone(),
     })
 }
 
@@ -122,6 +123,7 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         is_postcondition: task.flow.is_postcondition,
         allow_failure: task.flow.allow_failure.map(|allowed| allowed.to_string()).unwrap_or_default(),
         skip_exit_codes: task.flow.skip_exit_codes.clone(),
+        display_group: task.flow.display_group.clone(),
         role: keyword(task.role, TaskRole::as_str),
         count: Some(match &task.count {
             Count::Single => v1::task_spec::Count::Single(v1::Single {}),

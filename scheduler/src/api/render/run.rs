@@ -170,6 +170,7 @@ pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
         skipped: skipped_tasks(state, step),
         blocked: step.blocked,
         tolerated: step.tolerated,
+        group: spec.flow.display_group.clone().unwrap_or_default(),
         skip_cause: step.skip_reason.map(|reason| skip_cause(spec, reason)).unwrap_or_default(),
         wait: explain::step_wait_reason(state, handle).as_ref().map(reason::wait_to_proto),
         first_failure: step.first_failure.as_ref().map(reason::to_proto),

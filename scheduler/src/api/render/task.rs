@@ -49,6 +49,7 @@ pub(in crate::api) fn task(
         reason: end.map(reason::to_proto),
         attempts: attempts(state, step, index),
         approval: control::approval(state, handle),
+        delay_ms: spec.delay().map(|delay| delay.0),
         child_run: control::child_run(state, handle),
         outputs: outputs
             .into_iter()

@@ -1,7 +1,8 @@
 // Gantt chart of a run: a bar per attempt, and a thin line for the wait before it.
 // An array is one row, which shows its first failures and expands to all of its tasks.
+// A group has a row that sums up its steps, and collapses them.
 
-import { duration, number, stepState, taskName, taskState, tone } from "../format.js";
+import { duration, isControlTask, number, stepState, taskName, taskState, tone } from "../format.js";
 import { useNow, usePages } from "../live/hooks.js";
 import { navigate, withQuery } from "../router.js";
 import { html } from "../ui.js";
@@ -60,6 +61,39 @@ function StepTrack({ step, from, until }) {
 const isTask = (row) => "attempts" in row;
 const taskLink = (task, index) => withQuery({ task, index, attempt: "", at: "", path: "" });
 
+/** A group has the first of these states that one of its steps has. */
+const GROUP_STATES = ["running", "waiting", "pending", "failed", "upstream_failed", "tolerated", "succeeded", "skipped"];
+
+/** Sums up a group's steps in the shape of a step. */
+function groupRow(name, members) {
+  const values = (key) => members.map((step) => step[key]).filter(Boolean);
+  const total = (key) => [key, values(key).reduce((sum, value) => sum + value, 0)];
+  const [placed, ended] = [values("placed_ms"), values("ended_ms")];
+  return {
+    name,
+    members,
+    ...Object.fromEntries(["size", "succeeded", "failed", "skipped", "live"].map(total)),
+    tolerated: members.every((step) => step.tolerated || !step.failed),
+    placed_ms: placed.length ? Math.min(...placed) : null,
+    ended_ms: ended.length === members.length ? Math.max(...ended) : null,
+  };
+}
+
+/** Moves the steps of each group below a row for it, and omits those of the `closed` groups. */
+function withGroups(steps, closed) {
+  return [...Map.groupBy(steps, (step) => step.group ?? step).values()].flatMap((members) => {
+    const { group } = members[0];
+    return group ? [groupRow(group, members), ...(closed.includes(group) ? [] : members)] : members;
+  });
+}
+
+function GroupName({ name, closed }) {
+  const isOpen = !closed.includes(name);
+  const toggled = isOpen ? [...closed, name] : closed.filter((other) => other !== name);
+  const toggle = () => navigate(withQuery({ closed: toggled.join(",") }), { replace: true });
+  return html`<button class="link disclosure" aria-expanded=${isOpen} onClick=${toggle}><b>${name}</b></button>`;
+}
+
 function Name({ row, open }) {
   if (isTask(row)) {
     return html`<a class=${row.array ? "item" : null} title=${row.value && `${taskName(row)}, index ${row.index}`}
@@ -73,6 +107,7 @@ function Name({ row, open }) {
 }
 
 function rowState(row, tolerated) {
+  if (row.members) return GROUP_STATES.find((state) => row.members.some((step) => rowState(step) === state));
   if (!isTask(row)) return row.state === "waiting" ? "pending" : stepState(row);
   if (tolerated.has(row.name) && tone(taskState(row)) === "bad") return "tolerated";
   return row.state === "waiting" && row.attempts.at(-1)?.preemption ? "preempted" : taskState(row);
@@ -80,32 +115,36 @@ function rowState(row, tolerated) {
 
 function nodeOrCounts(row) {
   if (isTask(row)) return row.attempts.at(-1)?.node ?? "–";
-  if (!row.array || !row.placed_ms) return "–";
+  if (!(row.array || row.members) || !row.placed_ms) return "–";
   return html`<span class="dim">${number(row.succeeded)} of ${number(row.size)} succeeded</span>`;
 }
 
 /** A row per step, followed by the tasks of the `open` array and by the first `failures` of the others. */
-function Steps({ run, failures, open, ...table }) {
+function Steps({ run, failures, open, closed, ...table }) {
   const range = useVirtualRows(DENSE_ROW_PX);
   const [first, last] = range;
   const parts = ["runs", run.id, "tasks"];
-  const position = run.steps.findIndex((step) => step.array && step.name === open);
+  const steps = withGroups(run.steps, closed);
+  const position = steps.findIndex((step) => step.array && step.name === open);
   const rowsAboveMax = position + 1 + failures.length;
-  const singles = usePages(parts, { skip_arrays: true }, 0, last);
+  const shown = new Set(steps.slice(0, last));
+  const lastShown = run.steps.findLastIndex((step) => shown.has(step));
+  const singles = usePages(parts, { skip_arrays: true }, 0, Math.max(last, lastShown + 1));
   const array = usePages(parts, position >= 0 && { task: open, failures_first: true }, first - rowsAboveMax, last);
-  // Approvals and child jobs have no attempts, so their steps stand in for them.
-  const byName = new Map(
-    singles.items?.filter((task) => !task.approval && !task.child_run).map((task) => [task.name, task]),
-  );
+  // Control tasks have no attempts, so their steps stand in for them.
+  const byName = new Map(singles.items?.filter((task) => !isControlTask(task)).map((task) => [task.name, task]));
   const failed = Map.groupBy(failures, (task) => task.name);
-  const items = run.steps.flatMap((step) => {
+  const items = steps.flatMap((step) => {
+    if (step.members) return [step];
     if (!step.array) return [byName.get(step.name) ?? step];
     return [step, ...((step.name === open && array.items) || (failed.get(step.name) ?? []).slice(0, FAILURES_SHOWN))];
   });
   return html`<${VirtualTable} ...${table} items=${items} range=${range} hasMore=${array.hasMore} error=${array.error} />`;
 }
 
-export function Timeline({ run, failures, from, selected, query: { only, open } }) {
+export function Timeline({ run, failures, from, selected, query }) {
+  const { only, open } = query;
+  const closed = query.closed?.split(",") ?? [];
   const now = useNow(!run.ended_ms);
   const until = run.ended_ms ?? now;
   const elapsed = (row) => {
@@ -114,8 +153,14 @@ export function Timeline({ run, failures, from, selected, query: { only, open } 
   };
   const tolerated = new Set(run.steps.filter((step) => step.tolerated).map((step) => step.name));
   const ticks = [1, 2, 3, 4].map((quarter) => html`<span>${duration(((until - from) * quarter) / 4)}</span>`);
+  const grouped = new Set(run.steps.filter((step) => step.group && !only).map((step) => step.name));
+  const name = (row) => {
+    if (row.members) return html`<${GroupName} name=${row.name} closed=${closed} />`;
+    const link = html`<${Name} row=${row} open=${open} />`;
+    return grouped.has(row.name) ? html`<div class="member">${link}</div>` : link;
+  };
   const columns = [
-    { name: "Task", width: "20%", cell: (row) => html`<${Name} row=${row} open=${open} />` },
+    { name: "Task", width: "20%", cell: name },
     { name: "State", width: "10rem", cell: (row) => html`<${State} of=${rowState(row, tolerated)} />` },
     { name: "Node", width: "12rem", cell: nodeOrCounts },
     { name: "Duration", width: "6rem", cell: elapsed },
@@ -129,7 +174,7 @@ export function Timeline({ run, failures, from, selected, query: { only, open } 
   ];
   const isSelected = (row) => row.name === selected.task && (!row.array || row.index === selected.index);
   const table = { label: "Tasks", dense: true, columns, isSelected };
-  if (!only) return html`<${Steps} ...${table} run=${run} failures=${failures} open=${open} />`;
+  if (!only) return html`<${Steps} ...${table} run=${run} failures=${failures} open=${open} closed=${closed} />`;
   return html`<${PagedTable} ...${table} parts=${["runs", run.id, "tasks"]} empty="No tasks in this state."
     query=${{ failed_only: only === "failed", states: only === "running" && "starting,running,stopping" }} />`;
 }

@@ -53,6 +53,7 @@ class SharedFields(TypedDict, total=False):
     allow_failure: bool | int | str
     setup: bool
     skip_exit_codes: int | Sequence[int]
+    display_group: str
     exec: Table
     docker: Table
     resources: Table

@@ -9,7 +9,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use berth_client::AttemptRef;
 use berth_client::api::UsageHistory;
-use futures_util::TryStreamExt;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
@@ -232,7 +231,7 @@ fn sdk_reads_the_grid_and_usage_history() {
         apply(cluster, "once", "", "true")?;
         berth(cluster, "job run once --wait", 0, &[])?;
         let client = cluster.client()?;
-        let grid = client.grid("default", "once").try_next().await?.context("no grid")?;
+        let grid = client.grid("default", "once").collect().await?.pop().context("no grid")?;
         ensure!(grid.tasks == ["t"] && grid.columns[0].states == "s", "{grid:?}");
         let run = grid.columns[0].run.as_ref().context("no run")?;
         let cpu =

@@ -21,7 +21,9 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         setup,
         failure_group,
         is_postcondition,
+        display_group,
     } = &task.flow;
+    display_group.iter().try_for_each(|name| valid_name("display_group", name, NameKind::Object))?;
     let is_independent = task.role == TaskRole::Main && after_each.is_empty();
     ensure(
         "setup",

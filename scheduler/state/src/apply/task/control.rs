@@ -73,8 +73,7 @@ impl Change<'_> {
                 Err(EndReason::StartFailed("the input is for another kind of task".into()))
             }
         };
-        let duration = if let Control::Delay(delay) = control { Some(*delay) } else { spec.runtime.timeout };
-        let expires = duration.map(|duration| self.now + duration);
+        let expires = spec.delay().or(spec.runtime.timeout).map(|duration| self.now + duration);
         let subject = started.clone().unwrap_or(ControlSubject::None);
         self.store_control_attempt(task, ControlAttempt { started: self.now, expires, ended: None, subject });
         expires.into_iter().for_each(|at| self.arm(at, Timer::ControlTimeout(task)));
@@ -159,7 +158,7 @@ impl Change<'_> {
     pub(in crate::apply) fn time_out_control_task(&mut self, task: TaskHandle) {
         let Some(step) = self.state.step_of(task).map(|step| self.state.step(step)) else { return };
         let spec = self.state.task_spec(step);
-        if let Some(Control::Delay(_)) = spec.control() {
+        if spec.delay().is_some() {
             return self.end_control_task(task, EndReason::Succeeded);
         }
         match spec.approval().map(|approval| approval.on_timeout) {

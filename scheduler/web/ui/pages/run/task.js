@@ -4,7 +4,7 @@ import { api, request } from "../../api.js";
 import { Action } from "../../components/action.js";
 import { Bar, Card, Empty, Loaded, Tabs } from "../../components/basics.js";
 import { Log } from "../../components/log.js";
-import { bytes, duration, number, taskName } from "../../format.js";
+import { bytes, duration, isControlTask, number, taskName } from "../../format.js";
 import { useLive } from "../../live/hooks.js";
 import { navigate, withQuery } from "../../router.js";
 import { html, useEffect, useRef } from "../../ui.js";
@@ -54,12 +54,12 @@ export function Task({ run, selected, query }) {
     }`;
   const source = { run: run.id, ...selected, attempt: attempt?.number };
   const panel = PANELS.get(query.panel) ?? PANELS.get("");
-  const isControlTask = task?.approval || task?.child_run;
+  const hasNoNode = task && isControlTask(task);
   const content = () =>
-    attempt || (isControlTask && panel.view === Outputs)
+    attempt || (hasNoNode && panel.view === Outputs)
       ? html`<${panel.view} key=${JSON.stringify([source, query.at])} source=${source} query=${query}
           task=${task} attempt=${attempt} />`
-      : html`<${Empty} text=${isControlTask ? "This task runs on no node, so it has only outputs." : "This task has not started."} />`;
+      : html`<${Empty} text=${hasNoNode ? "This task runs on no node, so it has only outputs." : "This task has not started."} />`;
   return html`<${Card} title="${panel.title} of ${task ? taskName(task) : selected.task}" tools=${tools}>
     <div ref=${anchor} />
     <${Tabs} name="panel" value=${query.panel} choices=${TABS} />
