@@ -58,6 +58,7 @@ mod driver;
 mod effect_thread;
 mod metrics;
 mod run_dirs;
+mod staging;
 
 /// Capacity of the executor event queue and of the request queue. Senders block when a queue is full.
 const QUEUE_CAPACITY: usize = 1024;
@@ -259,7 +260,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
             servers: config.servers.clone(),
             incarnation: random()?,
             new_journal_id: JournalId(random()?),
-            boot_id,
+            boot_id: boot_id.clone(),
             seed: u64::try_from(random()? >> 64).unwrap_or(0),
             paths: paths.clone(),
             run_dirs: inventory.run_dirs.clone(),
@@ -280,6 +281,10 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
             deps.executors.extend((deps.disabled)(kind));
         }
     }
+    let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
+    let handle = AgentHandle { requests };
+    let stager = staging::Stager::new(blobs.clone(), handle.clone(), tasks.clone(), boot_id);
+    deps.executors = deps.executors.into_iter().map(|executor| stager.wrap(executor)).collect();
     let inspectors =
         deps.executors.iter().filter_map(|executor| Some((executor.kind(), executor.inspector()?)));
     let inspectors = inspectors.collect();
@@ -292,9 +297,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
     let stats = supervisor.stats();
     tracing::info!(node = config.node, attempts = stats.live, "agent started");
 
-    let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
-    let handle = AgentHandle { requests };
-    driver::forward_events(deps.events, handle.clone(), tasks).map_err(Error::Thread)?;
+    driver::forward_events(deps.events, stager, handle.clone(), tasks).map_err(Error::Thread)?;
     let (batch_sender, batches) = sync_channel(1);
     let effect_thread = EffectThread {
         effect_runner: EffectRunner::new(journal, deps.executors, paths),

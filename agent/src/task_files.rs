@@ -23,7 +23,7 @@ const PENDING_MAX: usize = 10_000;
 /// Maximum number of entries in a listed directory.
 const NAMES_MAX: usize = 50_000;
 /// `PATH_MAX`. A task can create deeper trees, but listings stop descending at this length.
-const PATH_BYTES_MAX: usize = 4096;
+pub(crate) const PATH_BYTES_MAX: usize = 4096;
 
 /// The directories that can be browsed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,6 +83,22 @@ pub fn serve(roots: &Roots, request: &Wanted, mut emit: impl FnMut(Part) -> bool
             Ok(())
         }
         FileKind::Link | FileKind::Other | FileKind::Unspecified => Err(Error::NotRegular(display_path)),
+    }
+}
+
+/// Opens a regular file in the working directory or `/tmp` of the attempt in `dir`, by the path that the task uses.
+pub(crate) fn open(dir: &Path, path: &str) -> Result<File, Error> {
+    let beneath = |root: &Path| Path::new(path).strip_prefix(root).ok().and_then(Path::to_str);
+    let in_tmp = beneath(&dir.join(TMP_DIR)).or_else(|| beneath(Path::new("/tmp")));
+    let (name, root, relative) = match (beneath(&dir.join(WORK_DIR)), in_tmp) {
+        (None, Some(relative)) => ("tmp", TMP_DIR, relative),
+        (relative, _) => ("work", WORK_DIR, relative.unwrap_or(path)),
+    };
+    let found = Root::open(name, dir, Path::new(root))?.find(relative, path)?;
+    match kind(&found.metadata) {
+        FileKind::File => File::open(found.path()).map_err(|error| Error::Read(path.to_owned(), error)),
+        FileKind::Directory => Err(Error::Directory(path.to_owned())),
+        FileKind::Link | FileKind::Other | FileKind::Unspecified => Err(Error::NotRegular(path.to_owned())),
     }
 }
 

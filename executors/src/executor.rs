@@ -126,7 +126,8 @@ pub struct AttemptResult {
     pub memory_peak: u64,
     /// CPU time in milliseconds, or 0 if unknown.
     pub cpu_ms: u64,
-    /// Content of the file named by `BERTH_OUTPUT`.
+    /// Content of the file named by `BERTH_OUTPUT`. If it exceeds what a report can hold, this is only its start,
+    /// and one byte too long.
     pub output: Vec<u8>,
     /// What caused the failure. Meaningless if the attempt succeeded.
     pub fault: FailureSource,

@@ -63,6 +63,7 @@ pub(crate) fn file_specs(files: &[LaunchFile]) -> Vec<FileSpec> {
         source: match file.source.clone() {
             FileSource::Text(text) => record::FileSource::Text(text),
             FileSource::SecretText(parts) => record::FileSource::SecretText(record_parts(&parts)),
+            FileSource::Output { .. } => record::FileSource::Staged,
             FileSource::Download { url, sha256, unpack } => {
                 record::FileSource::Download { url, sha256, unpack }
             }

@@ -19,6 +19,7 @@ use super::contact::ContactFile;
 use super::disk_quota::DiskQuotas;
 use super::metrics::Metrics;
 use super::run_dirs::RunDirs;
+use super::staging::Stager;
 use super::{AgentHandle, Cancel, Config, Request, duration_until};
 use crate::clock::Now;
 use crate::effect::Effect;
@@ -238,12 +239,18 @@ impl Driver {
 const SHUTDOWN_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Spawns the thread that forwards executor events. It exits when the driver or the last executor is dropped.
-pub(super) fn forward_events(events: Receiver<Event>, handle: AgentHandle, tasks: &Tasks) -> io::Result<()> {
+pub(super) fn forward_events(
+    events: Receiver<Event>,
+    stager: Arc<Stager>,
+    handle: AgentHandle,
+    tasks: &Tasks,
+) -> io::Result<()> {
     let requests = handle.requests;
     tasks.spawn_thread("agent.events", move || {
         loop {
             match events.recv_timeout(SHUTDOWN_POLL_INTERVAL) {
                 Ok(event) => {
+                    let Some(event) = stager.filter(event) else { continue };
                     let request = Request::Input(Box::new(Input::Executor(event)));
                     if requests.blocking_send(request).is_err() {
                         return;

@@ -42,6 +42,7 @@ struct Leader {
 
 #[tonic::async_trait]
 impl Agents for Leader {
+    type InputsStream = tokio_stream::Empty<Result<proto::InputPart, Status>>;
     type SessionStream = ResponseStream<proto::ToAgent>;
     type LogsStream = ResponseStream<proto::LogRequest>;
     type InspectStream = ResponseStream<berth_proto::v1::ExecInput>;
@@ -91,6 +92,10 @@ impl Agents for Leader {
         _: Call<proto::RecoverAttemptsRequest>,
     ) -> Result<Response<proto::RecoverAttemptsReply>, Status> {
         unimplemented!("this cluster was never restored")
+    }
+
+    async fn inputs(&self, _: Call<proto::InputsRequest>) -> Result<Response<Self::InputsStream>, Status> {
+        Err(Status::unimplemented("no test uses inputs"))
     }
 
     async fn secrets(&self, _: Call<proto::SecretsRequest>) -> Result<Response<proto::SecretsReply>, Status> {

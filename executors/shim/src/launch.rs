@@ -42,6 +42,9 @@ pub const WORK_DIR: &str = "task/work";
 /// Path of the file that `BERTH_OUTPUT` points to, relative to the attempt directory. The task creates it if
 /// it has output.
 pub const OUTPUT_FILE: &str = "task/output";
+/// Where the agent stages the outputs of upstream tasks, relative to the attempt directory. Each entry is named by its
+/// position among the task's files.
+pub const INPUTS_DIR: &str = "inputs";
 /// The search path if the task's environment has no `PATH`.
 pub const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 

@@ -1,12 +1,12 @@
 //! Converts the exit record of an attempt to its result.
 
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::Path;
 
 use berth_shim::clock;
-use berth_shim::record::fsync::{self, OUTPUT_MAX};
+use berth_shim::record::fsync;
 use berth_shim::record::{self, EXIT_FILE, ExitRecord, Outcome, Record};
-use berth_types::model::Progress;
+use berth_types::model::{OUTPUT_BYTES_MAX, Progress};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Timestamp;
 
@@ -41,18 +41,13 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         Outcome::Disconnected => EndReason::NodeLost,
         Outcome::NotStarted { cause, .. } => EndReason::StartFailed(cause.into()),
     };
-    let output = match output(dir) {
-        Some(output) => output,
-        None => {
-            // Truncated output is worse than none, because downstream tasks would assume that it is complete.
-            // If the task failed anyway, its own failure is the more useful reason.
-            if reason.is_success() {
-                let message = format!("BERTH_OUTPUT: the output is larger than {OUTPUT_MAX} bytes");
-                reason = EndReason::PostconditionFailed(message.into());
-            }
-            Vec::new()
+    let output = output(dir).unwrap_or_else(|error| {
+        // If the task failed anyway, its own failure is the more useful reason.
+        if reason.is_success() {
+            reason = EndReason::PostconditionFailed(format!("cannot read BERTH_OUTPUT: {error}").into());
         }
-    };
+        Vec::new()
+    });
     AttemptResult {
         reason,
         started: record.started_ms.map(Timestamp),
@@ -81,15 +76,13 @@ fn convert_failure_source(fault: record::FailureSource) -> FailureSource {
     }
 }
 
-/// Reads the task's output. It is empty if the file is missing or not a regular file. Returns `None` if it
-/// exceeds 64 KiB.
-fn output(dir: &Path) -> Option<Vec<u8>> {
-    let Some(mut file) = fsync::open_output(dir) else { return Some(Vec::new()) };
+/// Reads [`AttemptResult::output`]. It is empty if the file is missing or not a regular file.
+fn output(dir: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    let Ok(length) = file.by_ref().take(OUTPUT_MAX + 1).read_to_end(&mut bytes) else {
-        return Some(Vec::new());
-    };
-    (length as u64 <= OUTPUT_MAX).then_some(bytes)
+    if let Some(file) = fsync::open_output(dir) {
+        file.take(OUTPUT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    }
+    Ok(bytes)
 }
 
 /// Returns the result of an attempt that never started, timestamped now.

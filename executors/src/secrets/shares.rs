@@ -41,7 +41,7 @@ impl Charge {
         };
         let files = launch.files.iter().filter_map(|file| match &file.source {
             FileSource::SecretText(parts) => Some(parts.iter().map(length).sum()),
-            FileSource::Text(_) | FileSource::Download { .. } => None,
+            FileSource::Text(_) | FileSource::Download { .. } | FileSource::Output { .. } => None,
         });
         // Escaping can double the length of a value.
         let stored: u64 = values.iter().map(|(name, value)| 2 * (name.len() + value.len()) as u64).sum();

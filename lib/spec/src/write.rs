@@ -223,6 +223,8 @@ pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, 
 fn file(file: &TaskFile) -> String {
     let content = match &file.content {
         FileContent::Text(text) => format!("text: {}", template(text)),
+        FileContent::Output { reference, directory: false } => format!("output: {}", template(reference)),
+        FileContent::Output { reference, directory: true } => format!("outputs: {}", template(reference)),
         FileContent::Download { url, sha256, unpack } => {
             format!("url: {}, checksum: \"sha256:{sha256}\", unpack: {unpack}", template(url))
         }

@@ -14,6 +14,8 @@ pub use crate::model::Labels;
 
 /// The directory, relative to the working directory, that holds the spec of a transfer.
 pub const TRANSFER_DIR: &str = ".transfer";
+/// The file that lists the values in a directory of outputs.
+pub const VALUES_FILE: &str = "values";
 
 /// The maximum encoded size of a [`Launch`], in bytes.
 pub const LAUNCH_BYTES_MAX: usize = 1 << 20;
@@ -75,6 +77,9 @@ pub struct Launch {
     /// Requested resources other than CPU and memory, in thousandths.
     pub resources: Vec<(String, u64)>,
     pub origin: Option<RunOrigin>,
+    /// Whether the agent must request the attempt's inputs, which include a replacement for this launch spec.
+    /// Until then, values from large lists are placeholders.
+    pub needs_inputs: bool,
 }
 
 impl Launch {
@@ -118,6 +123,7 @@ canonical!(Launch {
     16: tenant_user,
     17: origin,
     18: secret_env,
+    19: needs_inputs,
 });
 
 /// A part of a string that contains secrets. The node concatenates the parts and never searches them, so no
@@ -155,9 +161,18 @@ pub enum FileSource {
     },
     /// Text that contains secrets. The node keeps the file in memory.
     SecretText(Vec<Part>),
+    /// Outputs of an upstream task, which are among the attempt's inputs.
+    Output {
+        directory: bool,
+    },
 }
 
-canonical!(enum FileSource { 1: Text(text), 2: Download { 1: url, 2: sha256, 3: unpack }, 3: SecretText(parts) });
+canonical!(enum FileSource {
+    1: Text(text),
+    2: Download { 1: url, 2: sha256, 3: unpack },
+    3: SecretText(parts),
+    180: Output { 1: directory },
+});
 
 /// A directory on the node that outlives the attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]

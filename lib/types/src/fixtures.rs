@@ -107,6 +107,7 @@ pub fn test_launch(program: Program) -> Launch {
         },
         run_dir: None,
         needs_run_dir: false,
+        needs_inputs: false,
         runtime: RuntimeOptions {
             timeout: None,
             stop_grace: Millis(700),

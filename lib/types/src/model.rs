@@ -14,6 +14,7 @@ mod pool;
 mod run;
 mod semaphore;
 mod step;
+mod outputs;
 mod task;
 mod tenant;
 mod timer;
@@ -47,6 +48,7 @@ pub use node::{
     Drain, ExecutorStatus, Isolation, Node, NodeFacts, NodeState, RemovedNode, Unhealthy, Volume, Writes,
 };
 pub use notification::{DatasetEvent, FailureStreak, Notification, NotificationEvent, NotificationState};
+pub use outputs::{OUTPUT_BYTES_MAX, OutputLine, OutputPage, Outputs, RUN_OUTPUT_BYTES_MAX};
 pub use pool::{
     DEFAULT_POOL, Instance, InstanceState, POOL_ATTRIBUTE, Packing, Pool, PoolSpec, Scaling, Shape,
 };
@@ -57,8 +59,7 @@ pub use run::{
 pub use semaphore::Semaphore;
 pub use step::{MISSING_ON_MAX, Step, StepState, StepTimes};
 pub use task::{
-    Attempt, AttemptState, BlockedOn, DoneTask, OUTPUT_BYTES_MAX, Outputs, Previous, Progress, PublishedPort,
-    RUN_OUTPUT_BYTES_MAX, Task, TaskState, Usage,
+    Attempt, AttemptState, BlockedOn, DoneTask, Previous, Progress, PublishedPort, Task, TaskState, Usage,
 };
 pub use tenant::{
     Claim, DEFAULT_TENANT, Preemption, PreemptionCause, RequestClass, Reservation, ReservationKind, Tenant,

@@ -125,6 +125,7 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.agent.v1.Agents/Logs", Action::Serve),
     ("berth.agent.v1.Agents/ShipLogs", Action::Serve),
     ("berth.agent.v1.Agents/Inspect", Action::Serve),
+    ("berth.agent.v1.Agents/Inputs", Action::Serve),
     ("berth.agent.v1.Agents/Secrets", Action::Serve),
     ("berth.agent.v1.Agents/RecoverAttempts", Action::Serve),
     ("berth.agent.v1.Agents/RunDirOwners", Action::Serve),

@@ -4,6 +4,7 @@ mod budget;
 mod transfer;
 mod context;
 mod description;
+mod inputs;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -20,6 +21,7 @@ use crate::{State, outputs};
 use context::LaunchContext;
 pub(crate) use context::run_value;
 pub use description::{Description, describe};
+pub use inputs::Inputs;
 
 /// Maximum length in bytes of an argument, environment variable or file after substitution. Linux rejects longer
 /// arguments and variables.
@@ -57,7 +59,7 @@ pub enum Error {
     MisplacedSecret { name: String },
     #[error(
         "an argument, variable or file exceeds {TEXT_BYTES_MAX} bytes after substitution; pass large values \
-         in `${{run.dir}}`"
+         in `files` with `output` or `outputs`"
     )]
     TextTooLong,
     #[error(
@@ -69,6 +71,12 @@ pub enum Error {
         "the task's variables take too long to substitute; use fewer, request more memory, or pass the values in `${{run.dir}}`"
     )]
     TooMuchWork,
+    #[error(
+        "the task uses more than {max} values of large lists; read the lists from `files` with `outputs`"
+    )]
+    TooManyLookups { max: usize },
+    #[error("cannot create `{path}`: the output has {count} values; select one with `[N]`, or use `outputs`")]
+    NotOneValue { path: String, count: usize },
 }
 
 /// Evaluates a date expression for a logical date in the named time zone. An empty name means UTC.

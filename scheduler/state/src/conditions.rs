@@ -8,7 +8,7 @@ use berth_types::job_spec::{Count, DateField, Operand, ParamKind, StepResult, Ta
 use berth_types::model::{Run, Step};
 
 use crate::assignment::{DateFormatter, run_value};
-use crate::outputs::StepOutput;
+use crate::outputs::{Segment, StepOutput};
 use crate::{State, Tables};
 
 /// The cost of parsing one byte of an expression, in the unit of [`COST_MAX`].
@@ -171,7 +171,8 @@ impl Evaluation<'_> {
                 let source = self.state.step(self.run.step(*task));
                 self.charge(VALUE_COST * u64::from(source.succeeded))?;
                 let output = StepOutput::new(self.state, source, key);
-                output.position(self.index).and_then(|position| output.value_at(position)).ok().cloned()
+                let value = output.position(self.index).and_then(|position| output.value_at(position));
+                Some(value.map_err(|error| Error::Evaluation(error.to_string()))?.clone())
             }
             Count::Param(name) => match self.param(name)? {
                 Some(Value::List(items)) => items.into_iter().nth(self.index as usize),
@@ -208,13 +209,16 @@ impl Evaluation<'_> {
     /// Returns the values of one item or of the whole step, or `None` if the key was not written.
     fn output(&mut self, source: &Step, item: Option<u32>, key: &str) -> Result<Option<Vec<String>>, Error> {
         let output = StepOutput::new(self.state, source, key);
-        let lists: Vec<&[String]> = match item {
+        let segments: Vec<Segment<'_>> = match item {
             Some(index) => output.of_task(index).into_iter().collect(),
             None => {
                 self.charge(VALUE_COST * u64::from(source.succeeded))?;
                 output.lists().map(|(_, values)| values).collect()
             }
         };
+        let lists: Result<Vec<&[String]>, _> =
+            segments.into_iter().map(|segment| output.inline(segment)).collect();
+        let lists = lists.map_err(|error| Error::Evaluation(error.to_string()))?;
         lists.iter().copied().flatten().try_for_each(|value| self.charge(VALUE_COST + value.len() as u64))?;
         Ok((!lists.is_empty()).then(|| lists.concat()))
     }

@@ -6,6 +6,7 @@ mod calendars;
 mod control_flow;
 mod lineage;
 mod notifications;
+mod outputs;
 mod remote;
 mod retries;
 mod run_dirs;

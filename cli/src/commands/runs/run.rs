@@ -1,4 +1,4 @@
-//! `berth run list | show | wait | cancel | retry | mark | approve | reject | files`
+//! `berth run list | show | wait | cancel | retry | mark | approve | reject | output | files`
 
 mod approval;
 mod control;
@@ -7,6 +7,7 @@ mod files;
 mod isolation;
 mod list;
 mod named;
+mod output;
 mod wait;
 
 pub(crate) use failures::failed_tasks;
@@ -63,6 +64,8 @@ pub(crate) enum Run {
     Approve(approval::Decide),
     /// Reject a task that is waiting for approval, which fails it
     Reject(approval::Decide),
+    /// Print the values of a task's output, or an output file
+    Output(output::Output),
     /// List, print and download the files of a task or run
     #[command(subcommand)]
     Files(files::Files),
@@ -105,6 +108,7 @@ impl Run {
             Run::Mark(mark) => Box::pin(mark.run(session, &client)).await,
             Run::Approve(decide) => Box::pin(decide.run(session, &client, true)).await,
             Run::Reject(decide) => Box::pin(decide.run(session, &client, false)).await,
+            Run::Output(output) => Box::pin(output.run(session, &client)).await,
             Run::Files(files) => Box::pin(files.run(session, &client)).await,
         }
     }

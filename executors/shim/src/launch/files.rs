@@ -1,16 +1,20 @@
 //! Writes a task's inline files into its working directory before it starts.
 
-use std::fs::{DirBuilder, File, OpenOptions, Permissions};
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
 
 use nix::unistd::{Gid, Uid, fchown};
 
+use crate::INPUTS_DIR;
 use crate::launch::secrets::SecretDir;
 use crate::record::{FileSource, FileSpec, Part};
 
-/// Writes the inline files into `dir`, which must not be in use yet. A file that contains secrets is stored
+/// Writes the inline files into the working directory `dir`, which must not be in use yet, and moves the staged
+/// files there.
+///
+/// A file that contains secrets is stored
 /// on tmpfs and symlinked. Scripts are made executable. `owner` is `(uid, gid)`; `None` keeps this process's
 /// IDs.
 ///
@@ -34,6 +38,7 @@ pub fn write_inline(
                 Some(Part::Text(text)) => text,
                 Some(Part::Secret(_)) | None => "",
             },
+            FileSource::Staged => "",
             FileSource::Download { .. } => continue,
         };
         let path = dir.join(&file.path);
@@ -48,8 +53,15 @@ pub fn write_inline(
             secrets.write_file(number, &path, parts, executable, owner)?;
             continue;
         }
-        let mut written = OpenOptions::new().write(true).create_new(true).open(&path)?;
-        written.write_all(text.as_bytes())?;
+        let written = if file.source == FileSource::Staged {
+            fs::rename(dir.join("../..").join(INPUTS_DIR).join(number.to_string()), &path)?;
+            File::open(&path)?
+        } else {
+            let mut created = OpenOptions::new().write(true).create_new(true).open(&path)?;
+            created.write_all(text.as_bytes())?;
+            created
+        };
+        let executable = executable || written.metadata()?.is_dir();
         written.set_permissions(Permissions::from_mode(if executable { 0o755 } else { 0o644 }))?;
         chown(&written)?;
     }
@@ -58,8 +70,6 @@ pub fn write_inline(
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use super::*;
 
     #[test]

@@ -10,7 +10,7 @@ use nix::sys::statfs::{BTRFS_SUPER_MAGIC, EXT4_SUPER_MAGIC, FsType, XFS_SUPER_MA
 use crate::OUTPUT_FILE;
 
 /// Maximum size of a task's output file, in bytes. A task with more output fails.
-pub const OUTPUT_MAX: u64 = 64 << 10;
+pub const OUTPUT_MAX: u64 = 64 << 20;
 /// File systems on which fsyncing a new file also persists its directory entry. POSIX does not guarantee
 /// that.
 const SYNCS_DIR_ENTRY: [FsType; 3] = [EXT4_SUPER_MAGIC, XFS_SUPER_MAGIC, BTRFS_SUPER_MAGIC];

@@ -94,7 +94,13 @@ pub struct FileSpec {
 pub enum FileSource {
     Text(String),
     SecretText(Vec<Part>),
-    Download { url: String, sha256: String, unpack: bool },
+    Download {
+        url: String,
+        sha256: String,
+        unpack: bool,
+    },
+    /// A file or directory that the agent has put in [`crate::INPUTS_DIR`].
+    Staged,
 }
 
 /// A part of a string that contains secrets.
@@ -142,7 +148,7 @@ impl FileSpec {
         fields.put("file_executable", self.executable);
         let (source, sha256, unpack) = match &self.source {
             FileSource::Text(text) => (text.as_str(), "", false),
-            FileSource::SecretText(_) => ("", "", false),
+            FileSource::SecretText(_) | FileSource::Staged => ("", "", false),
             FileSource::Download { url, sha256, unpack } => (url.as_str(), sha256.as_str(), *unpack),
         };
         let parts = if let FileSource::SecretText(parts) = &self.source { parts.as_slice() } else { &[] };
@@ -150,19 +156,22 @@ impl FileSpec {
         fields.put("file_source", source);
         fields.put("file_sha256", sha256);
         fields.put("file_unpack", unpack);
+        fields.put("file_staged", self.source == FileSource::Staged);
     }
 
     fn from_fields(fields: &Fields) -> Result<Vec<FileSpec>, Error> {
         let sources = fields.all("file_source").zip(fields.all("file_sha256")).zip(fields.all("file_unpack"));
         let files = fields.all("file").zip(fields.all("file_executable")).zip(sources);
         let mut parts = Part::read_all(fields, "file_part")?.into_iter();
+        let mut staged = fields.all("file_staged");
         Ok(files
             .map(|((path, executable), ((source, sha256), unpack))| FileSpec {
                 path: path.to_owned(),
                 executable: executable == "true",
-                source: match (parts.next(), sha256) {
-                    (Some(parts), _) if !parts.is_empty() => FileSource::SecretText(parts),
-                    (_, "") => FileSource::Text(source.to_owned()),
+                source: match (parts.next(), staged.next(), sha256) {
+                    (_, Some("true"), _) => FileSource::Staged,
+                    (Some(parts), ..) if !parts.is_empty() => FileSource::SecretText(parts),
+                    (.., "") => FileSource::Text(source.to_owned()),
                     _ => FileSource::Download {
                         url: source.to_owned(),
                         sha256: sha256.to_owned(),

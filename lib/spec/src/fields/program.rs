@@ -8,7 +8,7 @@ use crate::shape::amount::Memory;
 use crate::shape::collection::OneOrMore;
 use crate::shape::program::{Checksum, Command, Ports, VolumePath};
 use crate::shape::secret::SecretName;
-use crate::shape::template::{AnyText, TemplateText};
+use crate::shape::template::{AnyText, OutputReference, TemplateText};
 use crate::shape::text::{Flag, FreeText, Name};
 use crate::shape::{integer, millis};
 
@@ -111,12 +111,18 @@ object! {
 }
 
 object! {
-    /// A file created in the task's working directory, from `text`, `secret`, or `url` and `checksum`.
+    /// A file created in the task's working directory, from `text`, `secret`, `output`, `outputs`, or `url` and `checksum`.
     FileFields, "file" {
         /// File contents. Variables are expanded.
         optional text: AnyText, aka "content", aka "data";
         /// Name of a secret whose value becomes the file's contents.
         optional secret: FreeText;
+        /// One value of an output, such as `tasks.train.outputs.model` or `task.value`. The file gets its text,
+        /// or its contents if it was written as `KEY<PATH`.
+        optional output: OutputReference;
+        /// Like `output`, for any number of values. Creates a directory whose file `values` has one line per
+        /// value. A value that is a file is listed as `blob:NAME`, and is in the directory as `NAME`.
+        optional outputs: OutputReference;
         /// HTTP or HTTPS URL that the node downloads the file from.
         optional url: TemplateText, aka "source", aka "from";
         /// Expected checksum: `sha256:` followed by 64 hexadecimal digits.

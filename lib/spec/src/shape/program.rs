@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::diagnostic::wording::quote;
 use crate::fields::{FileFields, SecretFields, VolumeFields};
 use crate::reader::{Reader, Spanned};
-use crate::shape::template::{self, AnyText};
+use crate::shape::template::{self, AnyText, OutputReference};
 use crate::shape::{Shape, secret};
 use crate::syntax::tree::{self, Node, ScalarKind};
 
@@ -168,13 +168,23 @@ fn read_file(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<TaskFil
         Some(name) => Some(secret::template_for(&name.0, node, reader)?),
         None => None,
     };
-    let content = match (fields.text.value(), fields.url.value(), fields.checksum.value()) {
-        (None, None, None) if !unpack && secret.is_some() => FileContent::Text(secret?),
-        (Some(text), None, None) if !unpack && secret.is_none() => FileContent::Text(text.0.clone()),
-        (None, Some(url), Some(checksum)) if secret.is_none() => {
+    let output = |reference: &OutputReference, directory| FileContent::Output {
+        reference: reference.0.clone(),
+        directory,
+    };
+    let sources = [
+        secret.map(FileContent::Text),
+        fields.text.value().map(|text| FileContent::Text(text.0.clone())),
+        fields.output.value().map(|reference| output(reference, false)),
+        fields.outputs.value().map(|reference| output(reference, true)),
+    ];
+    let sources: Vec<FileContent> = sources.into_iter().flatten().collect();
+    let content = match (sources.as_slice(), fields.url.value(), fields.checksum.value()) {
+        ([only], None, None) if !unpack => only.clone(),
+        ([], Some(url), Some(checksum)) => {
             FileContent::Download { url: url.0.clone(), sha256: checksum.0.clone(), unpack }
         }
-        (None, Some(_), None) => {
+        ([], Some(_), None) => {
             let diagnostic = reader.invalid_value(node.span, "a downloaded file requires a `checksum`");
             return reader.reject(diagnostic.help("run `sha256sum FILE` and set `checksum: \"sha256:...\"`"));
         }
@@ -183,7 +193,7 @@ fn read_file(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<TaskFil
                 reader
                     .invalid_value(
                         node.span,
-                        "a file must have exactly one source: `text`, `secret`, or `url` with `checksum`",
+                        "a file must have exactly one source: `text`, `secret`, `output`, `outputs`, or `url` with `checksum`",
                     )
                     .help(FILES_HELP),
             );

@@ -83,6 +83,22 @@ impl Shape for AnyText {
     }
 }
 
+/// A reference to an output, with or without `${...}` around it.
+#[derive(Debug)]
+pub(crate) struct OutputReference(pub(crate) Template);
+
+impl Shape for OutputReference {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let text = reader.string(node, "an output such as `tasks.NAME.outputs.KEY`")?;
+        let text = if text.starts_with("${") { text.to_owned() } else { format!("${{{text}}}") };
+        parse(&text, node, reader).map(OutputReference)
+    }
+
+    fn schema() -> Value {
+        json!({ "type": "string", "minLength": 1 })
+    }
+}
+
 /// Parses a template, reporting every undefined variable.
 pub(crate) fn parse(text: &str, node: &Node, reader: &mut Reader<'_>) -> Option<Template> {
     if let Some(at) = text.find('\0') {

@@ -210,7 +210,7 @@ pub struct Port {
 canonical!(Port { 1: name, 2: container, 3: node, 4: udp });
 
 /// The maximum number of files per task.
-pub const FILES_MAX: usize = 64;
+pub const FILES_MAX: usize = 1_024;
 /// The maximum length of a file path, in bytes.
 pub const FILE_PATH_BYTES_MAX: usize = 1_024;
 /// The maximum length of a path component, in bytes.
@@ -239,15 +239,27 @@ pub enum FileContent {
         /// Extract the download as an archive into the directory at `path`.
         unpack: bool,
     },
+    /// Outputs of an upstream task.
+    Output {
+        /// See [`Template::output_reference`].
+        reference: Template,
+        /// Create a directory with any number of values, instead of a file with one.
+        directory: bool,
+    },
 }
 
-canonical!(enum FileContent { 1: Text(text), 2: Download { 1: url, 2: sha256, 3: unpack } });
+canonical!(enum FileContent {
+    1: Text(text),
+    2: Download { 1: url, 2: sha256, 3: unpack },
+    180: Output { 1: reference, 2: directory },
+});
 
 impl TaskFile {
     pub fn template(&self) -> &Template {
         match &self.content {
             FileContent::Text(text) => text,
             FileContent::Download { url, .. } => url,
+            FileContent::Output { reference, .. } => reference,
         }
     }
 

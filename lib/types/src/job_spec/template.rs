@@ -218,6 +218,14 @@ impl Template {
         })
     }
 
+    /// Returns the variable if the template is exactly one output or `task.value`.
+    pub fn output_reference(&self) -> Option<&Variable> {
+        match self.pieces() {
+            [Piece::Variable(variable @ (Variable::Output { .. } | Variable::TaskValue))] => Some(variable),
+            _ => None,
+        }
+    }
+
     pub fn has_secret(&self) -> bool {
         self.variables().any(|variable| variable.stored_secret().is_some())
     }

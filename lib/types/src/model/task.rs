@@ -1,6 +1,5 @@
-//! Task and attempt records, and the data that attempts report: resource usage, progress, ports and outputs.
+//! Task and attempt records, and the data that attempts report: resource usage, progress and ports.
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use crate::encoding::canonical::{Canonical, canonical};
@@ -309,90 +308,3 @@ pub struct PublishedPort {
 }
 
 canonical!(PublishedPort { 1: name, 2: port });
-
-/// The maximum size of a task's output file, in bytes.
-pub const OUTPUT_BYTES_MAX: usize = 64 * 1024;
-/// The maximum total size of a run's outputs, in bytes.
-pub const RUN_OUTPUT_BYTES_MAX: u32 = 4 * 1024 * 1024;
-
-/// The values that a task passes to downstream tasks. Each key has one or more values.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Outputs(pub BTreeMap<String, Vec<String>>);
-
-canonical!(Outputs(_));
-
-impl Outputs {
-    /// Parses `key=value` lines. A repeated key appends a value. Empty lines and trailing carriage returns
-    /// are ignored.
-    ///
-    /// # Errors
-    /// Returns a message if the input is too large, is not UTF-8, contains NUL, or has a malformed line.
-    pub fn parse(bytes: &[u8]) -> Result<Outputs, String> {
-        if bytes.len() > OUTPUT_BYTES_MAX {
-            return Err(format!("the output exceeds {OUTPUT_BYTES_MAX} bytes"));
-        }
-        let text = std::str::from_utf8(bytes).map_err(|_| "the output is not valid UTF-8".to_owned())?;
-        if text.contains('\0') {
-            return Err("the output contains a NUL byte, which cannot be passed to a process".to_owned());
-        }
-        let mut outputs = Outputs::default();
-        // `str::lines` would keep the carriage return of a final line that has no line feed.
-        for (number, line) in (1u32..).zip(text.split('\n')) {
-            let line = line.strip_suffix('\r').unwrap_or(line);
-            if line.is_empty() {
-                continue;
-            }
-            let (key, value) = line
-                .split_once('=')
-                .filter(|(key, _)| crate::name::is_output_key(key))
-                .ok_or_else(|| format!("line {number} of the output is not key=value"))?;
-            outputs.0.entry(key.to_owned()).or_default().push(value.to_owned());
-        }
-        Ok(outputs)
-    }
-
-    /// Returns the size in bytes of the outputs as `key=value` lines.
-    pub fn bytes(&self) -> u32 {
-        let lines =
-            self.0.iter().flat_map(|(key, values)| values.iter().map(|value| key.len() + value.len()));
-        u32::try_from(lines.map(|text| text + "=\n".len()).sum::<usize>()).unwrap_or(u32::MAX)
-    }
-
-    /// Estimates the memory that the outputs use, in bytes. For short values, it is many times [`Outputs::bytes`].
-    pub fn memory(&self) -> u64 {
-        const MAP_BYTES: u64 = 640;
-        const KEY_BYTES: u64 = 96;
-        MAP_BYTES + self.0.len() as u64 * KEY_BYTES + crate::encoding::stored::footprint(self)
-    }
-
-    /// Returns the values of `key`, or `None` if the task did not write it. A single empty value, written as
-    /// `key=`, is an empty list.
-    pub fn get(&self, key: &str) -> Option<&[String]> {
-        self.0.get(key).map(|values| match values.as_slice() {
-            [only] if only.is_empty() => &[],
-            values => values,
-        })
-    }
-
-    /// Returns the values of `key`, or an empty slice.
-    pub fn values(&self, key: &str) -> &[String] {
-        self.get(key).unwrap_or_default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn ignores_trailing_carriage_returns() {
-        let outputs = Outputs::parse(b"a=1\r\na=2\r\n\r\nb=3\r").unwrap();
-        assert_eq!(outputs.values("a"), ["1", "2"]);
-        assert_eq!(outputs.values("b"), ["3"]);
-    }
-
-    #[test]
-    fn rejects_nul() {
-        assert!(Outputs::parse(b"name=\0db/pw\0\n").unwrap_err().contains("NUL"));
-    }
-}

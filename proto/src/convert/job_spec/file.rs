@@ -15,6 +15,12 @@ pub(super) fn from_proto(files: Vec<v1::TaskFile>) -> Result<Vec<TaskFile>, Erro
                 let url = parse_template(&download.url, "download.url")?;
                 FileContent::Download { url, sha256: download.sha256, unpack: download.unpack }
             }
+            v1::task_file::Content::Output(text) => {
+                FileContent::Output { reference: parse_template(&text, "output")?, directory: false }
+            }
+            v1::task_file::Content::Outputs(text) => {
+                FileContent::Output { reference: parse_template(&text, "outputs")?, directory: true }
+            }
         };
         Ok(TaskFile { path: file.path, executable: file.executable, content })
     })
@@ -28,6 +34,12 @@ pub(super) fn to_proto(file: &TaskFile) -> v1::TaskFile {
             sha256: sha256.clone(),
             unpack: *unpack,
         }),
+        FileContent::Output { reference, directory: false } => {
+            v1::task_file::Content::Output(reference.to_string())
+        }
+        FileContent::Output { reference, directory: true } => {
+            v1::task_file::Content::Outputs(reference.to_string())
+        }
     };
     v1::TaskFile { path: file.path.clone(), executable: file.executable, content: Some(content) }
 }

@@ -5,7 +5,7 @@ use berth_state::State;
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle};
 use berth_types::job_spec::Count;
 use berth_types::model::{
-    Attempt, AttemptState, DoneTask, PublishedPort, Run, Step, StepState, TaskState, Usage,
+    Attempt, AttemptState, DoneTask, OutputPage, PublishedPort, Run, Step, StepState, TaskState, Usage,
 };
 use berth_types::reason::EndReason;
 use berth_types::resources::MEMORY;
@@ -53,8 +53,18 @@ pub(in crate::api) fn task(
         child_run: control::child_run(state, handle),
         outputs: outputs
             .into_iter()
-            .flat_map(|outputs| &outputs.0)
+            .flat_map(|outputs| &outputs.inline)
             .map(|(key, values)| (key.clone(), v1::OutputValues { values: values.clone() }))
+            .collect(),
+        large_outputs: outputs
+            .into_iter()
+            .flat_map(|outputs| &outputs.large)
+            .map(|(key, pages)| (key.clone(), large_output(pages)))
+            .collect(),
+        output_files: outputs
+            .into_iter()
+            .flat_map(|outputs| &outputs.files)
+            .map(ToString::to_string)
             .collect(),
         array: spec.count != Count::Single,
         disconnection: record
@@ -62,6 +72,13 @@ pub(in crate::api) fn task(
             .map(|s| disconnection(state, s)),
         memory_max_bytes: spec.memory_max.or_else(|| spec.resources.get(MEMORY).copied()),
     })
+}
+
+fn large_output(pages: &[OutputPage]) -> v1::LargeOutput {
+    v1::LargeOutput {
+        count: pages.iter().map(|page| u64::from(page.count)).sum(),
+        pages: pages.iter().map(|page| page.digest.to_string()).collect(),
+    }
 }
 
 /// Adds the value of a mapped task. Finding it can take a search, so lists do this after filtering.

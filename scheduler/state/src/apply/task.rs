@@ -12,10 +12,11 @@ use std::sync::Arc;
 use berth_types::command::event::StateEvent;
 use berth_types::encoding::hash;
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle};
-use berth_types::job_spec::StepResult;
+use berth_types::job_spec::{ProgramSpec, StepResult};
 use berth_types::model::transition::Phased;
 use berth_types::model::{
-    Attempt, AttemptState, BlockedOn, Outputs, RUN_OUTPUT_BYTES_MAX, Step, StepTimes, Task, TaskState, Timer,
+    Attempt, AttemptState, BlobHolder, BlockedOn, Outputs, RUN_OUTPUT_BYTES_MAX, Step, StepTimes, Task,
+    TaskState, Timer,
 };
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::{Millis, Timestamp};
@@ -398,9 +399,17 @@ impl Change<'_> {
     fn store_outputs(&mut self, handle: TaskHandle, outputs: Outputs) -> Result<(), String> {
         let step = self.state.task(handle).step;
         let run = self.state.step(step).run;
+        // The state machine reads a poller's lists, and cannot read blobs.
+        if !outputs.large.is_empty()
+            && matches!(self.state.task_spec(self.state.step(step)).program, ProgramSpec::Wait(_))
+        {
+            return Err("the output is too large".to_owned());
+        }
         let total = self.state.run(run).output_bytes.saturating_add(outputs.bytes());
         if total > RUN_OUTPUT_BYTES_MAX {
-            return Err(format!("the run's outputs exceed {RUN_OUTPUT_BYTES_MAX} bytes in total"));
+            return Err(format!(
+                "the run's outputs exceed {RUN_OUTPUT_BYTES_MAX} bytes in total; pass larger values as files with `KEY<PATH`"
+            ));
         }
         let (tenant, memory) = (tenant_of(&self.state.tables, handle), outputs.memory());
         // The outputs of an approval are small, and a full share must not undo the decision.
@@ -408,6 +417,15 @@ impl Change<'_> {
             self.state
                 .check_share(tenant, SharedResource::Memory, memory)
                 .map_err(|error| error.to_string())?;
+        }
+        // A `job` task takes over its child's blobs. A node can name only those that were stored for this run.
+        let takes_over = self.state.task_spec(self.state.step(step)).child_job().is_some();
+        self.spend_on_reads(outputs.blobs().count());
+        for digest in outputs.blobs() {
+            let (holder, key) = (BlobHolder::Run(run), (tenant, digest));
+            if !(self.state.holds_blob(holder, key) || (takes_over && self.state.hold_blob(holder, key))) {
+                return Err(format!("the servers do not have blob {digest}; retry the task"));
+            }
         }
         self.state.index.charge(tenant, memory);
         self.state.tables.runs.update(run, |run| {

@@ -1,6 +1,10 @@
 //! Builds the launch spec for one attempt.
 
+mod upstream;
 mod values;
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 
 use berth_types::assignment::{FileSource, Labels, Launch, LaunchFile, Limits, Part, Program, Volume};
 use berth_types::command::ControlInput;
@@ -17,6 +21,7 @@ use super::budget::Budget;
 use super::syntax::Syntax;
 use super::{DateFormatter, Error, TEXT_BYTES_MAX};
 use crate::State;
+use crate::outputs::{LoadedValues, PageLine};
 pub(crate) use values::run_value;
 
 /// The work of looking up one variable, in the units of [`Budget::add_work`].
@@ -40,6 +45,10 @@ pub(super) struct LaunchContext<'a> {
     pub(super) job: &'a str,
     format_date: DateFormatter,
     pub(super) budget: Budget,
+    /// The values from large lists, once a server has loaded them.
+    pub(super) loaded: Option<&'a LoadedValues>,
+    /// The values from large lists that were replaced with placeholders.
+    pub(super) deferred: RefCell<BTreeSet<PageLine>>,
 }
 
 impl<'a> LaunchContext<'a> {
@@ -89,6 +98,8 @@ impl<'a> LaunchContext<'a> {
             job: &job.name,
             format_date,
             budget: Budget::new(state.task_spec(step), step),
+            loaded: None,
+            deferred: RefCell::default(),
         }
     }
 
@@ -162,8 +173,11 @@ impl<'a> LaunchContext<'a> {
             security: spec.security.clone(),
             resources: self.named_resources(),
             origin: Some(self.origin()),
+            needs_inputs: false,
         };
         self.add_env(&mut launch)?;
+        launch.needs_inputs = !self.deferred.borrow().is_empty()
+            || launch.files.iter().any(|file| matches!(file.source, FileSource::Output { .. }));
         self.budget.reach_bytes(stored::write(&launch, u32::MAX).len())?;
         Ok(launch)
     }
@@ -214,9 +228,10 @@ impl<'a> LaunchContext<'a> {
 
     fn files(&self) -> Result<Vec<LaunchFile>, Error> {
         let files = &self.spec.files;
-        let file = |file: &TaskFile| -> Result<LaunchFile, Error> {
+        let file = |file: &'a TaskFile| -> Result<LaunchFile, Error> {
             let source = match &file.content {
                 FileContent::Text(text) => self.render_file(text, Syntax::Plain)?,
+                FileContent::Output { directory, .. } => return self.output_file(file, *directory),
                 FileContent::Download { url, sha256, unpack } => {
                     FileSource::Download { url: self.render(url)?, sha256: sha256.clone(), unpack: *unpack }
                 }
@@ -319,7 +334,7 @@ impl<'a> LaunchContext<'a> {
             env.push(("BERTH_RUN_DIR".to_owned(), self.run_dir()?));
         }
         for param in &self.state.spec(self.run.spec).params {
-            let value = self.default_if_running(self.param(&param.name))?;
+            let value = self.default_if_running(self.or_defer(self.param(&param.name), String::new))?;
             self.budget.add_bytes(value.len())?;
             env.push((param.env_name(), value));
         }
@@ -359,7 +374,7 @@ impl<'a> LaunchContext<'a> {
                 continue;
             };
             let (prefix, suffix) = (self.render(&prefix)?, self.render(&suffix)?);
-            for item in self.default_if_running(self.items(list))? {
+            for item in self.default_if_running(self.or_defer(self.items(list), Vec::new))? {
                 let argument = format!("{prefix}{item}{suffix}");
                 if argument.len() > TEXT_BYTES_MAX {
                     return Err(Error::TextTooLong);
@@ -414,6 +429,7 @@ impl<'a> LaunchContext<'a> {
                         let to_error = |problem| Error::Unsafe { variable: variable.to_string(), problem };
                         value = value.and_then(|value| syntax.escape(&text, value).map_err(to_error));
                     }
+                    let value = self.or_defer(value, || format!("${{{variable}}}"));
                     text.push_str(&self.default_if_running(value)?);
                 }
             }

@@ -261,6 +261,7 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         // These handlers reject the request without error details.
         ("berth.agent.v1.Agents/Logs", Some(ErrorCode::Unspecified)),
         ("berth.agent.v1.Agents/Inspect", Some(ErrorCode::Unspecified)),
+        ("berth.agent.v1.Agents/Inputs", Some(ErrorCode::Unspecified)),
         ("berth.agent.v1.Agents/Secrets", Some(ErrorCode::Unspecified)),
     ])
 }

@@ -19,6 +19,14 @@ tasks:
   - name: say
     docker: { image: "berth-test:local", command: [sh, "${spec.dir}/say.sh"] }
     resources: { cpu: 100m, memory: 32Mi }
+  - name: save
+    docker: { image: "berth-test:local", command: [sh, -c, 'echo one > f; echo two > /tmp/f; printf "k<f\nk</tmp/f" > $BERTH_OUTPUT'] }
+    resources: { cpu: 100m, memory: 32Mi }
+  - name: load
+    after: [save]
+    files: { first: { output: "tasks.save.outputs.k[0]" }, all: { outputs: tasks.save.outputs.k } }
+    docker: { image: "berth-test:local", work_dir: /tmp, command: [sh, -c, 'grep one first && grep two all/*'] }
+    resources: { cpu: 100m, memory: 32Mi }
 "#;
 
 /// Waits until the readiness of the Docker executor on node `a` equals `is_ready`. The timeout is shorter
@@ -60,7 +68,7 @@ fn container_runs_uploaded_script_and_waits_for_missing_engine() {
         fs::write(&file, SPEC)?;
         check_output(&cluster.berth(&["job", "run", &file, "--wait"])?, 20, &["rerun with --upload"])?;
         check_output(&cluster.berth(&["job", "run", &file, "--upload", "--wait"])?, 0, &[])?;
-        check_output(&cluster.berth(&["logs", "script"])?, 0, &["I am berth"])?;
+        check_output(&cluster.berth(&["logs", "script", "--task", "say"])?, 0, &["I am berth"])?;
 
         fs::remove_file(&socket)?;
         check_output(&cluster.berth(&["job", "run", "script"])?, 0, &[])?;

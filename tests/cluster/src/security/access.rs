@@ -226,6 +226,16 @@ tasks:
         check_output(&shown, 0, &["postcondition_failed"])?;
         ensure!(!String::from_utf8_lossy(&shown.stdout).contains(VALUE), "a viewer can read the secret");
         ensure!(!contains_text(&secure.dir.join("server"), VALUE)?, "the secret is on the server's disk");
+        // In the file, the secret spans a multiple of any likely buffer size.
+        for large in ["(seq -f k=%g 50000; echo k=$P)", r#"truncate -s 1048573 f; echo $P >> f; echo "k<f""#]
+        {
+            fs::write(secure.dir.join("leak.yaml"), spec.replace("echo tok=$P", large))?;
+            check_output(
+                &secure.local(&["job", "run", "leak.yaml", "--wait"])?,
+                20,
+                &["the value of a secret"],
+            )?;
+        }
         Ok(())
     });
 }

@@ -135,7 +135,7 @@ fn check_splats(task: &TaskSpec) -> Checked {
         arguments.iter().all(|argument| splats(argument) <= 1),
         "can use `[*]` only once per argument",
     )?;
-    let files = task.files.iter().filter(|file| matches!(file.content, FileContent::Text(_)));
+    let files = task.files.iter().filter(|file| !matches!(file.content, FileContent::Download { .. }));
     let allowed =
         arguments.iter().chain(task.env.iter().map(|(_, value)| value)).chain(files.map(TaskFile::template));
     let are_allowed = allowed.map(splats).sum::<usize>() == task.templates().map(splats).sum::<usize>();
@@ -262,8 +262,13 @@ fn check_volumes(volumes: &[VolumeMount]) -> Checked {
 
 fn check_files(files: &[TaskFile]) -> Checked {
     at_most("files", files.len(), FILES_MAX)?;
-    for TaskFile { path, executable: _, content } in files {
+    for TaskFile { path, executable, content } in files {
         no_error("files", TaskFile::path_error(path).map(|error| format!("a path {error}")))?;
+        if let FileContent::Output { reference, directory } = content {
+            let expected = "an output must be `tasks.NAME.outputs.KEY` or `task.value`";
+            ensure("files", reference.output_reference().is_some(), expected)?;
+            ensure("files", !(*directory && *executable), "a directory of `outputs` cannot be `executable`")?;
+        }
         if let FileContent::Download { url, sha256, unpack: _ } = content {
             ensure("files", !url.is_empty(), "a URL is empty")?;
             ensure("files", TaskFile::is_sha256(sha256), "a checksum must be 64 hexadecimal digits")?;

@@ -136,8 +136,8 @@ impl Change<'_> {
             Count::Each(values) => Ok(u32::try_from(values.len()).unwrap_or(u32::MAX)),
             Count::LengthOf { task, key } => {
                 let source = self.state.step(self.state.run(step.run).step(*task));
-                let values = StepOutput::new(self.state, source, key).values();
-                let values = values.map_err(|error| assignment::Error::from(error).end_reason())?.count();
+                let values = StepOutput::new(self.state, source, key).array_size();
+                let values = values.map_err(|error| assignment::Error::from(error).end_reason())?;
                 let limit = self.state.limits.array;
                 match u32::try_from(values) {
                     Ok(size) if size <= limit => Ok(size),

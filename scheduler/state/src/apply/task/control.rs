@@ -124,10 +124,9 @@ impl Change<'_> {
 
     /// Ends a live control task with success, unless its outputs are missing or cannot be stored.
     fn complete_control_task(&mut self, task: TaskHandle, outputs: Result<Outputs, String>) {
-        let stored =
-            outputs.and_then(
-                |outputs| if outputs.0.is_empty() { Ok(()) } else { self.store_outputs(task, outputs) },
-            );
+        let stored = outputs.and_then(|outputs| {
+            if outputs == Outputs::default() { Ok(()) } else { self.store_outputs(task, outputs) }
+        });
         let failure = stored.err().map(|cause| EndReason::PostconditionFailed(cause.into()));
         self.end_control_task(task, failure.unwrap_or(EndReason::Succeeded));
     }

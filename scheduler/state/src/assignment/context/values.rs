@@ -10,7 +10,6 @@ use berth_types::time::window::Grid;
 use super::{LaunchContext, PIECE_WORK, Syntax};
 use crate::State;
 use crate::assignment::{DateFormatter, Error, TEXT_BYTES_MAX};
-use crate::outputs::{self, Position, StepOutput};
 
 /// The work of evaluating a date expression.
 const DATE_WORK: usize = 256;
@@ -50,7 +49,7 @@ impl LaunchContext<'_> {
             Variable::Secret(_) | Variable::Connection { .. } => {
                 return Err(Error::MisplacedSecret { name: variable.stored_secret().unwrap_or_default() });
             }
-            Variable::Output { task, key, element } => self.output(task, key, *element)?,
+            Variable::Output { task, key, element } => self.output_items(task, key, *element)?.join(" "),
         })
     }
 
@@ -59,14 +58,7 @@ impl LaunchContext<'_> {
         match variable {
             Variable::ParamItems(name) => self.param_items(name),
             Variable::Output { task, key, element: Element::Each } => {
-                let source = self.source(task, key)?;
-                let copy =
-                    |value: &String| self.budget.add_work(PIECE_WORK + value.len()).map(|()| value.clone());
-                if self.state.spec_record(self.run.spec).reads_own_item(self.step.position, source) {
-                    self.step_output(source, key).of_item(self.index)?.iter().map(copy).collect()
-                } else {
-                    self.searched_output(source, key)?.values_for_text()?.map(copy).collect()
-                }
+                self.output_items(task, key, Element::Each)
             }
             single => Ok(vec![self.value(single)?]),
         }
@@ -110,8 +102,8 @@ impl LaunchContext<'_> {
                 value.cloned().ok_or_else(missing)
             }
             Count::LengthOf { task, key } => {
-                let output = self.searched_output(*task, key)?;
-                Ok(output.value_at(output.position(self.index)?)?.clone())
+                let output = self.step_output(*task, key);
+                Ok(output.value_at(self.own_position(output)?)?.clone())
             }
             Count::Param(name) => {
                 self.param_items(name)?.into_iter().nth(self.index as usize).ok_or_else(missing)
@@ -148,49 +140,6 @@ impl LaunchContext<'_> {
             if len > TEXT_BYTES_MAX { Err(Error::TextTooLong) } else { Ok(value) }
         })
     }
-
-    /// Returns the position of the task whose output `key` is read.
-    fn source(&self, task: &str, key: &str) -> Result<u16, Error> {
-        let missing = || outputs::Error::NotWritten { task: task.to_owned(), key: key.to_owned() };
-        let (source, _) = self.state.spec(self.run.spec).task(task).ok_or_else(missing)?;
-        self.budget.add_work(usize::from(source))?;
-        Ok(source)
-    }
-
-    /// Resolves an output of an upstream task.
-    fn output(&self, task: &str, key: &str, element: Element) -> Result<String, Error> {
-        let source = self.source(task, key)?;
-        let output = self.step_output(source, key);
-        if self.state.spec_record(self.run.spec).reads_own_item(self.step.position, source) {
-            return match element {
-                Element::All | Element::Each | Element::OwnIndex => join(output.of_item(self.index)?),
-                Element::At(at) => {
-                    Ok(output.value_at(Position { task: self.index, value: at as usize })?.clone())
-                }
-            };
-        }
-        match (element, &self.spec.count) {
-            (Element::All | Element::Each, _) => join(self.searched_output(source, key)?.values_for_text()?),
-            (Element::At(index), _) => join(output.select(index)?),
-            // This task stands for one of the source's values, so `[index]` refers to the task that wrote that
-            // value, and to the same position in its list.
-            (Element::OwnIndex, Count::LengthOf { task, key: counted }) if *task == source => {
-                let position = self.searched_output(source, counted)?.position(self.index)?;
-                Ok(output.value_at(position)?.clone())
-            }
-            (Element::OwnIndex, _) => join(output.select(self.index)?),
-        }
-    }
-
-    /// Like `step_output`, for a caller that visits the outputs of all the step's tasks.
-    fn searched_output<'a>(&'a self, position: u16, key: &'a str) -> Result<StepOutput<'a>, Error> {
-        self.budget.add_work(self.state.step(self.run.step(position)).succeeded as usize)?;
-        Ok(self.step_output(position, key))
-    }
-
-    fn step_output<'a>(&'a self, position: u16, key: &'a str) -> StepOutput<'a> {
-        StepOutput::new(self.state, self.state.step(self.run.step(position)), key)
-    }
 }
 
 /// Resolves a variable that has the same value for all tasks of a run.
@@ -221,20 +170,4 @@ pub(crate) fn run_value(
         Variable::Window(format) => format_window(&|grid, number| grid.render(format, number)),
         _ => Err(Error::NotPlaced { variable: variable.to_string() }),
     }
-}
-
-/// Joins values with single spaces.
-fn join<'a>(values: impl IntoIterator<Item = &'a String>) -> Result<String, Error> {
-    let mut text = String::new();
-    for (position, value) in values.into_iter().enumerate() {
-        if position > 0 {
-            text.push(' ');
-        }
-        text.push_str(value);
-        // A run may have megabytes of outputs, so stop copying at the limit.
-        if text.len() > TEXT_BYTES_MAX {
-            return Err(Error::TextTooLong);
-        }
-    }
-    Ok(text)
 }

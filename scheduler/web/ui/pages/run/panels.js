@@ -17,6 +17,9 @@ const Entries = ({ entries }) => html`<dl class="entries">
 export function Outputs({ task, attempt }) {
   if (attempt !== task.attempts.at(-1)) return html`<${Empty} text="Only the latest attempt has outputs." />`;
   const entries = Object.entries(task.outputs).map(([name, values]) => ({ name, value: values.join("\n") }));
+  for (const [name, { count }] of Object.entries(task.large_outputs)) {
+    entries.push({ name, value: `${count} values; print them with "berth run output"` });
+  }
   if (entries.length) return html`<${Entries} entries=${entries} />`;
   return html`<${Empty} text=${"No outputs. They appear when a task writes `key=value` to `$BERTH_OUTPUT` and succeeds."} />`;
 }

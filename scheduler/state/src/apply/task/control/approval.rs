@@ -73,9 +73,7 @@ impl Change<'_> {
 
 /// Returns the outputs of an approved task.
 pub(super) fn outputs(approver: &str, comment: &str) -> Outputs {
-    Outputs(
-        [("approver", approver), ("comment", comment)]
-            .map(|(key, value)| (key.to_owned(), vec![value.to_owned()]))
-            .into(),
-    )
+    let values = [("approver", approver), ("comment", comment)];
+    let inline = values.map(|(key, value)| (key.to_owned(), vec![value.to_owned()])).into();
+    Outputs { inline, ..Outputs::default() }
 }

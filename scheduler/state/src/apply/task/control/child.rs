@@ -106,9 +106,7 @@ impl Change<'_> {
             if bytes > OUTPUT_BYTES_MAX {
                 break;
             }
-            for key in outputs.0.keys() {
-                merged.0.entry(key.clone()).or_default().extend_from_slice(outputs.values(key));
-            }
+            merged.append(outputs).map_err(|cause| error(&cause))?;
         }
         self.spend_on_reads(usize::from(position) + bytes / 16);
         if bytes > OUTPUT_BYTES_MAX {

@@ -1,0 +1,284 @@
+//! Fetches an attempt's inputs before its executor starts it, and stores its outputs before the supervisor learns its
+//! result (`docs/adr/0111`). Attempts with neither pass straight through.
+//!
+//! Nothing here is journaled. To the supervisor the attempt is live throughout, so timeouts, disk quotas and stop
+//! requests apply. After a crash, the executor reports its result again and the outputs are stored again.
+
+mod inputs;
+mod outputs;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use berth_daemon::tasks::{OnFailure, Tasks};
+use berth_executors::executor::{
+    AttemptResult, Event, Executor, Health, Kind, Launch, Recovered, Registration,
+};
+use berth_executors::inspect::Inspector;
+use berth_types::id::AttemptHandle;
+use berth_types::reason::{EndReason, FailureSource};
+use berth_types::time::Millis;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio::time::sleep;
+
+use super::connection::blobs::{BlobClient, Error};
+use super::{AgentHandle, Cancel};
+use crate::clock::Now;
+use crate::supervisor::Input;
+
+/// The number of a tenant's attempts that transfer data at once. The others wait.
+const SLOTS_PER_TENANT: u32 = 4;
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// An attempt that cannot get its inputs in this many tries is left to another node.
+const INPUT_TRIES: u32 = 15;
+
+type SharedExecutor = Arc<Mutex<Box<dyn Executor>>>;
+
+pub(super) struct Stager {
+    blobs: BlobClient,
+    agent: AgentHandle,
+    tasks: Tasks,
+    runtime: Handle,
+    boot_id: String,
+    /// The attempts that have been passed to an executor and not yet removed.
+    attempts: Mutex<BTreeMap<AttemptHandle, Attempt>>,
+    slots: Mutex<BTreeMap<String, Weak<Semaphore>>>,
+}
+
+#[derive(Clone)]
+struct Attempt {
+    dir: PathBuf,
+    tenant: String,
+    is_current_boot: bool,
+    stop: Cancel,
+}
+
+impl Stager {
+    pub(super) fn new(blobs: BlobClient, agent: AgentHandle, tasks: Tasks, boot_id: String) -> Arc<Stager> {
+        let (attempts, slots) = (Mutex::default(), Mutex::default());
+        Arc::new(Stager { blobs, agent, tasks, runtime: Handle::current(), boot_id, attempts, slots })
+    }
+
+    /// Adds staging to an executor, whose events must pass through [`Stager::filter`].
+    pub(super) fn wrap(self: &Arc<Self>, executor: Box<dyn Executor>) -> Box<dyn Executor> {
+        Box::new(StagedExecutor { inner: Arc::new(Mutex::new(executor)), stager: Arc::clone(self) })
+    }
+
+    /// Returns the event, unless it is a result with outputs to store. The supervisor then receives it later.
+    pub(super) fn filter(self: &Arc<Self>, event: Event) -> Option<Event> {
+        match event {
+            Event::Ended { attempt, end } if outputs::need_storing(&end) => {
+                self.finish(attempt, end);
+                None
+            }
+            event @ (Event::Started { .. } | Event::Ended { .. }) => Some(event),
+        }
+    }
+
+    fn track(&self, launch: &Launch) -> Cancel {
+        let attempt = Attempt {
+            dir: launch.dir.clone(),
+            tenant: launch.params.labels.tenant.clone(),
+            is_current_boot: launch.boot_id == self.boot_id,
+            stop: Cancel::new(),
+        };
+        lock(&self.attempts).entry(launch.attempt).or_insert(attempt).stop.clone()
+    }
+
+    async fn prepare_and_start(self: Arc<Self>, mut launch: Launch, executor: SharedExecutor, stop: Cancel) {
+        let attempt = launch.attempt;
+        let prepared = stop.run_until_cancelled(self.prepare(&mut launch)).await;
+        let start = move || {
+            // A stop request is either seen under this lock, or reaches the executor after the start.
+            let mut executor = lock(&executor);
+            let (reason, source) = match prepared.filter(|_| !stop.is_cancelled()) {
+                Some(Ok(())) => {
+                    executor.start(launch);
+                    return None;
+                }
+                Some(Err(error)) => {
+                    let message = format!("cannot fetch the task's inputs: {error}");
+                    (EndReason::StartFailed(message.into()), failure_source(&error))
+                }
+                None => (EndReason::Cancelled("stopped before it started".into()), FailureSource::Task),
+            };
+            Some(AttemptResult {
+                stopped: stop.is_cancelled(),
+                ..AttemptResult::not_started(reason, source, Now::read().wall)
+            })
+        };
+        if let Ok(Some(end)) = tokio::task::spawn_blocking(start).await {
+            self.agent.input(Input::Executor(Event::Ended { attempt, end })).await;
+        }
+    }
+
+    async fn prepare(&self, launch: &mut Launch) -> Result<(), Error> {
+        let slots = self.slots_of(&launch.params.labels.tenant);
+        let _slot = slots.acquire().await;
+        let mut tries = 0;
+        while launch.params.needs_inputs {
+            tries += 1;
+            match inputs::fetch(&self.blobs, launch.attempt, &launch.dir).await {
+                Err(Error::Unreachable(_)) if tries < INPUT_TRIES => sleep(RETRY_DELAY).await,
+                complete => launch.params = complete?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Stores an attempt's outputs in the background, and then reports its result.
+    fn finish(self: &Arc<Self>, handle: AttemptHandle, mut end: AttemptResult) {
+        let Some(attempt) = lock(&self.attempts).get(&handle).cloned() else { return };
+        let stager = Arc::clone(self);
+        self.spawn(async move {
+            let output = std::mem::take(&mut end.output);
+            if attempt.is_current_boot {
+                match attempt.stop.run_until_cancelled(stager.store(handle, &attempt, &output)).await {
+                    Some(Ok(report)) => end.output = report,
+                    Some(Err(error)) => {
+                        end.reason = EndReason::PostconditionFailed(format!("BERTH_OUTPUT: {error}").into());
+                    }
+                    None => end.stopped = true,
+                }
+            } else {
+                // The task's files were never synced, so they may be incomplete.
+                end.reason = EndReason::NodeLost;
+            }
+            stager.agent.input(Input::Executor(Event::Ended { attempt: handle, end })).await;
+        });
+    }
+
+    /// Retries for as long as the servers are unreachable, because the task's work would otherwise be lost.
+    async fn store(&self, handle: AttemptHandle, attempt: &Attempt, output: &[u8]) -> Result<Vec<u8>, Error> {
+        let slots = self.slots_of(&attempt.tenant);
+        loop {
+            // A large output is held in memory, so a tenant gets one at a time.
+            let slot = slots.acquire_many(if outputs::is_large(output) { SLOTS_PER_TENANT } else { 1 }).await;
+            match outputs::store(&self.blobs, handle, &attempt.dir, output).await {
+                Err(Error::Unreachable(cause)) => {
+                    tracing::warn!(attempt.id = handle.0, cause, "cannot store outputs; will retry");
+                }
+                result => return result,
+            }
+            drop(slot);
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    fn slots_of(&self, tenant: &str) -> Arc<Semaphore> {
+        let mut all = lock(&self.slots);
+        all.retain(|_, slots| slots.strong_count() > 0);
+        all.get(tenant).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let slots = Arc::new(Semaphore::new(SLOTS_PER_TENANT as usize));
+            all.insert(tenant.to_owned(), Arc::downgrade(&slots));
+            slots
+        })
+    }
+
+    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+        let _entered = self.runtime.enter();
+        self.tasks.spawn_until_stop("agent.staging", OnFailure::Log, work);
+    }
+}
+
+struct StagedExecutor {
+    inner: SharedExecutor,
+    stager: Arc<Stager>,
+}
+
+impl Executor for StagedExecutor {
+    fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered> {
+        for launch in &known {
+            self.stager.track(launch);
+        }
+        let resume = |found| match found {
+            Recovered::Ended { attempt, end } if outputs::need_storing(&end) => {
+                let started = end.started.unwrap_or(end.finished);
+                self.stager.finish(attempt, end);
+                Recovered::Running { attempt, started, ports: Vec::new() }
+            }
+            found @ (Recovered::Running { .. } | Recovered::Ended { .. }) => found,
+        };
+        lock(&self.inner).recover(known).into_iter().map(resume).collect()
+    }
+
+    fn start(&mut self, launch: Launch) {
+        let stop = self.stager.track(&launch);
+        if launch.params.needs_inputs {
+            self.stager.spawn(Arc::clone(&self.stager).prepare_and_start(
+                launch,
+                Arc::clone(&self.inner),
+                stop,
+            ));
+        } else {
+            lock(&self.inner).start(launch);
+        }
+    }
+
+    fn stop(&mut self, attempt: AttemptHandle, grace: Millis) {
+        if let Some(attempt) = lock(&self.stager.attempts).get(&attempt) {
+            attempt.stop.cancel();
+        }
+        lock(&self.inner).stop(attempt, grace);
+    }
+
+    fn remove(&mut self, attempt: AttemptHandle) {
+        if let Some(attempt) = lock(&self.stager.attempts).remove(&attempt) {
+            attempt.stop.cancel();
+        }
+        lock(&self.inner).remove(attempt);
+    }
+
+    fn kind(&self) -> Kind {
+        lock(&self.inner).kind()
+    }
+
+    fn health(&self) -> Health {
+        lock(&self.inner).health()
+    }
+
+    fn offered_kinds(&self) -> Vec<(Kind, Health)> {
+        lock(&self.inner).offered_kinds()
+    }
+
+    fn self_test(&mut self) -> Result<(), String> {
+        lock(&self.inner).self_test()
+    }
+
+    fn inspector(&self) -> Option<Arc<dyn Inspector>> {
+        lock(&self.inner).inspector()
+    }
+
+    fn orphans(&mut self) -> Vec<String> {
+        lock(&self.inner).orphans()
+    }
+
+    fn on_registered(&mut self, registration: Registration) {
+        lock(&self.inner).on_registered(registration);
+    }
+
+    fn kill_orphan(&mut self, name: &str) {
+        lock(&self.inner).kill_orphan(name);
+    }
+}
+
+fn failure_source(error: &Error) -> FailureSource {
+    match error {
+        Error::Refused(_) => FailureSource::Task,
+        Error::Unreachable(_) | Error::Io(_) => FailureSource::Node,
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    tokio::task::spawn_blocking(work).await.map_err(|error| Error::Io(io::Error::other(error)))?
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

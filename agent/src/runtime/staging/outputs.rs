@@ -1,0 +1,237 @@
+//! Turns a task's output file into a report, by moving its files and long lists to the blob store.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read};
+use std::path::Path;
+
+use berth_executors::executor::AttemptResult;
+use berth_shim::record::fsync::{OUTPUT_MAX, open_output};
+use berth_types::blob::{BLOB_BYTES_MAX, Digest};
+use berth_types::id::AttemptHandle;
+use berth_types::model::{OUTPUT_BYTES_MAX, OutputLine, OutputPage, Outputs};
+
+use super::{BlobClient, Error, blocking};
+use crate::runtime::connection::blobs::Content;
+use crate::task_files;
+
+/// The maximum number of output files. Their digests take half of a report.
+const FILES_MAX: usize = 500;
+/// The maximum number of an attempt's files that are open at once.
+const OPEN_FILES_MAX: usize = 32;
+/// No report has room for more keys.
+const KEYS_MAX: usize = OUTPUT_BYTES_MAX / "k=\n".len();
+/// The maximum size of a value in a large list, in bytes.
+const VALUE_BYTES_MAX: usize = OutputPage::BYTES_MAX / 2;
+/// The keys that the state machine reads for lineage, and that must therefore stay inline.
+const LINEAGE_KEYS: [&str; 4] = ["read", "wrote", "version", "data_version"];
+
+/// Returns whether a result must not be reported as it is. The servers trust the references in a report, so this
+/// includes every result whose references they would accept.
+pub(super) fn need_storing(end: &AttemptResult) -> bool {
+    let has_reference = || {
+        OutputLine::parse_all(&end.output)
+            .is_ok_and(|mut lines| lines.any(|line| matches!(line, Ok(OutputLine::Reference { .. }))))
+    };
+    end.reason.is_success() && (is_large(&end.output) || has_reference())
+}
+
+/// Returns whether the output in an executor's result is only the start of the file.
+pub(super) fn is_large(output: &[u8]) -> bool {
+    output.len() > OUTPUT_BYTES_MAX
+}
+
+/// Stores the blobs of the attempt in `dir` durably, and returns the outputs to report.
+pub(super) async fn store(
+    blobs: &BlobClient,
+    attempt: AttemptHandle,
+    dir: &Path,
+    output: &[u8],
+) -> Result<Vec<u8>, Error> {
+    let (attempt_dir, output) = (dir.to_owned(), output.to_vec());
+    let (paths, output) = blocking(move || {
+        let output = if is_large(&output) { read(&attempt_dir)? } else { output };
+        Ok((file_paths(&output).map_err(Error::Refused)?, output))
+    })
+    .await?;
+    let mut files = BTreeMap::new();
+    for batch in paths.chunks(OPEN_FILES_MAX) {
+        let (dir, paths) = (dir.to_owned(), batch.to_vec());
+        let contents = blocking(move || open_all(&dir, &paths)).await?;
+        let stored = blobs.put(attempt, contents).await?;
+        files.extend(batch.iter().cloned().zip(stored.iter().map(|blob| blob.digest)));
+    }
+    let (outputs, pages) = blocking(move || pack(&output, &files).map_err(Error::Refused)).await?;
+    if !pages.is_empty() {
+        let contents: Vec<Content> = pages.into_iter().map(Content::Bytes).collect();
+        blobs.put(attempt, contents).await?;
+    }
+    Ok(outputs.to_string().into_bytes())
+}
+
+fn read(dir: &Path) -> Result<Vec<u8>, Error> {
+    let file = open_output(dir).ok_or_else(|| Error::Io(io::ErrorKind::NotFound.into()))?;
+    let mut bytes = Vec::new();
+    file.take(OUTPUT_MAX + 1).read_to_end(&mut bytes).map_err(Error::Io)?;
+    check_size(bytes.len()).map_err(Error::Refused)?;
+    Ok(bytes)
+}
+
+fn check_size(bytes: usize) -> Result<(), String> {
+    if bytes as u64 > OUTPUT_MAX {
+        return Err(format!(
+            "the output exceeds {} MiB; pass the data as a file with `KEY<PATH`",
+            OUTPUT_MAX >> 20
+        ));
+    }
+    Ok(())
+}
+
+fn open_all(dir: &Path, paths: &[String]) -> Result<Vec<Content>, Error> {
+    let open = |path: &String| match task_files::open(dir, path) {
+        Ok(file) if file.metadata().is_ok_and(|found| found.len() > BLOB_BYTES_MAX) => Err(Error::Refused(
+            format!("`{path}` exceeds {} GiB; copy it to a store with a transfer", BLOB_BYTES_MAX >> 30),
+        )),
+        Ok(file) => Ok(Content::File(file)),
+        Err(task_files::Error::NotFound(_)) => Err(Error::Refused(format!(
+            "`{path}` does not exist; in a container with its own working directory, write the file to /tmp"
+        ))),
+        Err(error) => {
+            Err(Error::Refused(format!("{error}; output a regular file in the working directory or in /tmp")))
+        }
+    };
+    paths.iter().map(open).collect()
+}
+
+/// Returns the distinct paths of the `KEY<PATH` lines.
+fn file_paths(output: &[u8]) -> Result<Vec<String>, String> {
+    let mut paths = BTreeSet::new();
+    for line in OutputLine::parse_all(output)? {
+        let OutputLine::Reference { key, target } = line? else { continue };
+        if key.is_empty() || target.is_empty() || target.len() > task_files::PATH_BYTES_MAX {
+            return Err("a line that adds a file must be `KEY<PATH`".to_owned());
+        }
+        paths.insert(target);
+        if paths.len() > FILES_MAX {
+            return Err(format!("a task can output at most {FILES_MAX} files; put them in an archive"));
+        }
+    }
+    Ok(paths.into_iter().map(str::to_owned).collect())
+}
+
+/// The values of one key.
+#[derive(Default)]
+struct List {
+    /// Each value, followed by a line feed.
+    text: String,
+    count: usize,
+}
+
+impl List {
+    fn inline_bytes(&self, key: &str) -> usize {
+        self.text.len() + self.count * (key.len() + "=".len())
+    }
+}
+
+/// Moves the longest lists to pages until the rest fits in a report. Returns the outputs and the pages' contents.
+fn pack(output: &[u8], files: &BTreeMap<String, Digest>) -> Result<(Outputs, Vec<Vec<u8>>), String> {
+    let mut lists = Vec::from_iter(group_by_key(output, files)?);
+    let can_move = |key: &str, list: &List| list.count > 1 && !LINEAGE_KEYS.contains(&key);
+    lists.sort_by_key(|(key, list)| (can_move(key, list), list.inline_bytes(key)));
+    let mut inline_bytes: usize = lists.iter().map(|(key, list)| list.inline_bytes(key)).sum();
+    let mut outputs = Outputs { files: files.values().copied().collect(), ..Outputs::default() };
+    let mut contents = Vec::new();
+    while inline_bytes > OUTPUT_BYTES_MAX.checked_sub(outputs.bytes() as usize).ok_or_else(does_not_fit)? {
+        let (key, list) = lists.pop().filter(|(key, list)| can_move(key, list)).ok_or_else(does_not_fit)?;
+        inline_bytes -= list.inline_bytes(key);
+        outputs.large.insert(key.to_owned(), paginate(&list.text, &mut contents)?);
+    }
+    for (key, list) in lists {
+        outputs.inline.insert(key.to_owned(), list.text.split_terminator('\n').map(str::to_owned).collect());
+    }
+    Ok((outputs, contents))
+}
+
+fn does_not_fit() -> String {
+    format!(
+        "the keys, single values and lineage outputs exceed {OUTPUT_BYTES_MAX} bytes; write a list as one line per \
+         item, and pass a large value as a file with `KEY<PATH`"
+    )
+}
+
+fn group_by_key<'a>(
+    output: &'a [u8],
+    files: &BTreeMap<String, Digest>,
+) -> Result<BTreeMap<&'a str, List>, String> {
+    let (mut lists, mut bytes) = (BTreeMap::<&str, List>::new(), 0);
+    for line in OutputLine::parse_all(output)? {
+        let file;
+        let (key, value) = match line? {
+            OutputLine::Value { key, value } => (key, value),
+            OutputLine::Reference { key, target } => {
+                file =
+                    format!("{}{}", Outputs::FILE_PREFIX, files.get(target).ok_or("a file was not stored")?);
+                (key, file.as_str())
+            }
+        };
+        let list = lists.entry(key).or_default();
+        list.text.extend([value, "\n"]);
+        list.count += 1;
+        // A file's text form can be much longer than its path.
+        bytes += value.len() + 1;
+        check_size(bytes)?;
+        if lists.len() > KEYS_MAX || key.len() > OUTPUT_BYTES_MAX {
+            return Err(does_not_fit());
+        }
+    }
+    Ok(lists)
+}
+
+/// Splits lines into pages, whose contents are appended to `contents`.
+fn paginate(text: &str, contents: &mut Vec<Vec<u8>>) -> Result<Vec<OutputPage>, String> {
+    if text.split('\n').any(|value| value.len() > VALUE_BYTES_MAX) {
+        return Err(format!("a value exceeds {VALUE_BYTES_MAX} bytes; pass it as a file with `KEY<PATH`"));
+    }
+    let (mut lines, mut pages) = (text.split_inclusive('\n').peekable(), Vec::new());
+    while lines.peek().is_some() {
+        let (mut content, mut count) = (Vec::new(), 0);
+        while let Some(line) = lines.next_if(|line| content.len() + line.len() <= OutputPage::BYTES_MAX) {
+            content.extend_from_slice(line.as_bytes());
+            count += 1;
+        }
+        pages.push(OutputPage { digest: Digest::of(&content), count });
+        contents.push(content);
+    }
+    Ok(pages)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_list_moves_to_pages_and_other_keys_stay_inline() {
+        let values: Vec<String> = (0..100_000).map(|number| format!("part-{number}\n")).collect();
+        let output = format!("rows=7\nfew=a\nfew=\nmodel<m\nitem={}", values.join("item="));
+        let model = Digest::of(b"weights");
+        let (outputs, pages) = pack(output.as_bytes(), &[("m".to_owned(), model)].into()).unwrap();
+        assert_eq!(pages.concat(), values.concat().into_bytes());
+        assert!(pages.iter().all(|page| page.len() <= OutputPage::BYTES_MAX && page.ends_with(b"\n")));
+        assert_eq!(outputs.large["item"].iter().map(|page| page.count).sum::<u32>(), 100_000);
+        assert_eq!(outputs.values("few"), ["a", ""]);
+        assert_eq!(outputs.file(&outputs.values("model")[0]), Some(model));
+        assert_eq!(Outputs::parse(outputs.to_string().as_bytes()), Ok(outputs));
+    }
+
+    #[test]
+    fn what_cannot_move_to_pages_is_an_error() {
+        let many_keys: Vec<String> = (0..30_000).map(|number| format!("k{number}=")).collect();
+        for output in [
+            format!("one={}", "x".repeat(OUTPUT_BYTES_MAX)),
+            format!("two=\ntwo={}", "x".repeat(VALUE_BYTES_MAX + 1)),
+            "wrote=s3://a/b\n".repeat(10_000),
+            many_keys.join("\n"),
+        ] {
+            assert!(pack(output.as_bytes(), &BTreeMap::new()).unwrap_err().contains("KEY<PATH"));
+        }
+    }
+}

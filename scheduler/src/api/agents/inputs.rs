@@ -1,0 +1,151 @@
+//! Streams the outputs of upstream tasks to the agent that is about to start an attempt (`docs/adr/0111`).
+//!
+//! The agent names only the attempt, so it gets exactly the blobs that the task's spec refers to. Pages are split into
+//! lines, and files are passed on unread.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Read;
+use std::time::Duration;
+
+use berth_proto::agent::input_part::Part;
+use berth_proto::agent::{InputFile, InputPart};
+use berth_state::State;
+use berth_state::assignment::Inputs;
+use berth_state::outputs::{LoadedValues, Segments};
+use berth_types::assignment::{FileSource, VALUES_FILE};
+use berth_types::blob::Digest;
+use berth_types::encoding::stored;
+use berth_types::id::{AttemptHandle, TenantHandle};
+use berth_types::model::OutputPage;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use crate::blobs::BlobStore;
+
+/// The number of parts that may be queued for an agent. The sender then waits for up to [`SEND_TIMEOUT`].
+pub(super) const QUEUE_MAX: usize = 2;
+const SEND_TIMEOUT: Duration = Duration::from_secs(60);
+const PART_BYTES: usize = 64 << 10;
+
+pub(super) struct InputSender {
+    pub(super) blobs: BlobStore,
+    pub(super) tenant: TenantHandle,
+    pub(super) parts: mpsc::Sender<Result<InputPart, Status>>,
+}
+
+impl InputSender {
+    pub(super) async fn run(self, state: &State, attempt: AttemptHandle) {
+        let inputs = Inputs { state, attempt, format_date: berth_calendar::format_date };
+        if let Err(status) = self.send_all(inputs).await {
+            // The agent may have disconnected.
+            let _ = self.parts.send_timeout(Err(status), SEND_TIMEOUT).await;
+        }
+    }
+
+    async fn send_all(&self, inputs: Inputs<'_>) -> Result<(), Status> {
+        let mut loaded = LoadedValues::new();
+        for at in inputs.values_to_load().map_err(refuse)? {
+            let page = self.read_page(at.page).await?;
+            let value = page.split_terminator('\n').nth(at.line).ok_or_else(|| invalid_page(at.page))?;
+            loaded.insert(at, value.to_owned());
+        }
+        let launch = inputs.launch(&loaded).map_err(refuse)?;
+        for (position, file) in (0..).zip(&launch.files) {
+            let FileSource::Output { directory } = file.source else { continue };
+            let segments = inputs.values(&file.path, &loaded).map_err(refuse)?;
+            self.send_values(position, segments, directory).await?;
+        }
+        let level = inputs.state.tables().header.feature_level;
+        self.send(Part::Launch(stored::write(&launch, level).into())).await
+    }
+
+    /// Sends a directory with the values and their files, or else the contents of the only value.
+    async fn send_values(
+        &self,
+        position: u32,
+        segments: Segments<'_>,
+        directory: bool,
+    ) -> Result<(), Status> {
+        let name = if directory { VALUES_FILE.to_owned() } else { String::new() };
+        self.send(Part::File(InputFile { position, name })).await?;
+        let (mut text, mut files) = (String::new(), BTreeSet::new());
+        for segment in segments {
+            let mut add = |text: &mut String, value: &str| {
+                let file = segment.outputs.file(value);
+                files.extend(file);
+                if directory {
+                    text.extend([value, "\n"]);
+                } else if file.is_none() {
+                    text.push_str(value);
+                }
+            };
+            for value in segment.inline {
+                add(&mut text, value);
+            }
+            for page in segment.pages {
+                let page = self.read_page(page.digest).await?;
+                for value in page.split_terminator('\n') {
+                    add(&mut text, value);
+                }
+                self.send(Part::Data(std::mem::take(&mut text).into())).await?;
+            }
+            if text.len() >= PART_BYTES {
+                self.send(Part::Data(std::mem::take(&mut text).into())).await?;
+            }
+            tokio::task::coop::consume_budget().await;
+        }
+        self.send(Part::Data(text.into())).await?;
+        for digest in files {
+            if directory {
+                self.send(Part::File(InputFile { position, name: digest.to_string() })).await?;
+            }
+            self.send_blob(digest).await?;
+        }
+        Ok(())
+    }
+
+    async fn send_blob(&self, digest: Digest) -> Result<(), Status> {
+        let file = self.blobs.open((self.tenant, digest)).await?;
+        loop {
+            let data = read(&file, PART_BYTES).await?;
+            if data.is_empty() {
+                return Ok(());
+            }
+            self.send(Part::Data(data.into())).await?;
+        }
+    }
+
+    async fn read_page(&self, digest: Digest) -> Result<String, Status> {
+        let file = self.blobs.open((self.tenant, digest)).await?;
+        let bytes = read(&file, OutputPage::BYTES_MAX + 1).await?;
+        String::from_utf8(bytes)
+            .ok()
+            .filter(|page| page.len() <= OutputPage::BYTES_MAX)
+            .ok_or_else(|| invalid_page(digest))
+    }
+
+    async fn send(&self, part: Part) -> Result<(), Status> {
+        let sent = self.parts.send_timeout(Ok(InputPart { part: Some(part) }), SEND_TIMEOUT).await;
+        sent.map_err(|_| Status::cancelled("the agent is not reading"))
+    }
+}
+
+/// Reads the next `limit` bytes, or the rest of the file.
+async fn read(file: &File, limit: usize) -> Result<Vec<u8>, Status> {
+    let mut file = file.try_clone()?.take(limit as u64);
+    let read = tokio::task::spawn_blocking(move || {
+        let mut bytes = Vec::with_capacity(limit);
+        file.read_to_end(&mut bytes).map(|_| bytes)
+    });
+    Ok(read.await.map_err(|_| Status::unavailable("the server is stopping"))??)
+}
+
+/// Returns the status that fails the attempt.
+fn refuse(cause: impl std::fmt::Display) -> Status {
+    Status::failed_precondition(cause.to_string())
+}
+
+fn invalid_page(digest: Digest) -> Status {
+    refuse(format_args!("blob {digest} is not a page of values; rerun the upstream task"))
+}
