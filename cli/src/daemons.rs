@@ -262,7 +262,7 @@ async fn serve_metrics(
 }
 
 /// The hostname up to the first dot, with characters that are invalid in a node name replaced by `-`.
-fn host_name() -> Result<String, Failure> {
+pub(crate) fn host_name() -> Result<String, Failure> {
     let name = fs::read_to_string("/proc/sys/kernel/hostname")?;
     let first = name.trim().split('.').next().unwrap_or_default();
     let sanitize = |c: char| if c.is_ascii_alphanumeric() || c == '-' || c == '_' { c } else { '-' };

@@ -1,15 +1,22 @@
-//! Reads specs from files and stdin.
+//! Loads specs from YAML, JSON and Python files and from stdin, together with the directories to upload.
 
+mod python;
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use berth_client::{Upload, Violation, too_large, with_spec_dir};
 use berth_spec::limits::TEXT_BYTES_MAX;
 use berth_spec::{Code, Diagnostic, Parsed, Report, Severity};
 
+use self::python::Python;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
-use crate::session::contexts::default_tenant;
+use crate::output::Output;
+use crate::session::contexts::{default_tenant, split_qualified};
 
 /// The file name that means stdin.
 pub(crate) const STDIN: &str = "-";
@@ -23,67 +30,204 @@ pub(crate) fn is_file(argument: &str) -> bool {
         || argument.ends_with(".yaml")
         || argument.ends_with(".yml")
         || argument.ends_with(".json")
+        || is_python(argument)
         || argument.starts_with(['.', '/'])
         || Path::new(argument).is_file()
 }
 
-/// A spec's location and target tenant.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct SpecSource<'a> {
-    /// Path of the spec file, or `-` for stdin.
-    pub(crate) file: &'a str,
-    /// The directory uploaded with the spec, which `${spec.dir}` then refers to.
-    pub(crate) upload: Option<&'a Path>,
-    /// The tenant from the command line or the environment.
-    pub(crate) tenant: Option<&'a str>,
+pub(crate) fn is_python(file: &str) -> bool {
+    file.ends_with(".py")
 }
 
-/// Reads a spec. The result includes warnings.
-pub(crate) fn read(source: SpecSource<'_>) -> Result<Parsed, Failure> {
-    let SpecSource { file, upload, tenant } = source;
-    let read_error = |error: io::Error| cannot_read(file, &error);
-    let mut text = Vec::new();
-    let (name, dir) = if file == STDIN {
-        io::stdin().take(READ_MAX).read_to_end(&mut text).map_err(read_error)?;
-        ("<stdin>", std::env::current_dir().map_err(read_error)?)
-    } else {
-        let opened = std::fs::File::open(file).map_err(read_error)?;
-        let length = opened.metadata().map_err(read_error)?.len();
-        if length >= READ_MAX {
-            return Err(Failure::spec(berth_spec::too_long(file, Some(length))));
-        }
-        // Limit the read itself, because the file may grow while being read, or be a pipe with no known
-        // length.
-        opened.take(READ_MAX).read_to_end(&mut text).map_err(read_error)?;
-        let path = Path::new(file).canonicalize().map_err(read_error)?;
-        (file, path.parent().map(Path::to_owned).unwrap_or_default())
-    };
-    if text.len() > TEXT_BYTES_MAX {
-        return Err(Failure::spec(berth_spec::too_long(name, None)));
+/// Returns the root of the Git work tree that contains an absolute path.
+pub(crate) fn work_tree(path: &Path) -> Option<&Path> {
+    path.ancestors().find(|dir| dir.join(".git").exists())
+}
+
+/// A job that a file defines.
+#[derive(Debug)]
+pub(crate) struct Spec {
+    pub(crate) file: String,
+    pub(crate) parsed: Parsed,
+    /// The files to upload before the spec is submitted.
+    pub(crate) upload: Option<Arc<Upload>>,
+}
+
+/// The directory to upload with a spec.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub(crate) struct UploadArgs {
+    /// Upload a directory with the spec (by default, the spec file's directory); tasks find it at ${spec.dir}
+    /// on any node. Python projects are always uploaded. Put this flag after the spec file argument
+    #[arg(long = "upload", value_name = "DIR", num_args = 0..=1)]
+    dir: Option<Option<PathBuf>>,
+}
+
+impl UploadArgs {
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.dir.is_some()
     }
-    let dir = match upload {
-        Some(upload_dir) => {
-            let upload_dir = upload_dir
-                .canonicalize()
-                .map_err(|error| cannot_read(&upload_dir.display().to_string(), &error))?;
-            Path::new(Upload::MOUNT_PATH).join(dir.strip_prefix(&upload_dir).unwrap_or(Path::new("")))
+
+    fn explicit_dir(&self) -> Result<Option<PathBuf>, Failure> {
+        self.dir.as_ref().and_then(Option::as_deref).map(canonicalize).transpose()
+    }
+}
+
+/// Loads the spec files of one command. Files of the same project share its environment and its upload.
+#[derive(Debug)]
+pub(crate) struct Loader {
+    output: Output,
+    /// The tenant from the command line or the environment.
+    tenant: Option<String>,
+    upload: UploadArgs,
+    python: Python,
+    directories: BTreeMap<PathBuf, Arc<Upload>>,
+}
+
+impl Loader {
+    pub(crate) fn new(output: Output, tenant: Option<String>, upload: UploadArgs) -> Loader {
+        Loader { output, tenant, upload, python: Python::default(), directories: BTreeMap::new() }
+    }
+
+    /// Returns true if a file that was found in a directory is meant to define jobs. It does not execute the file.
+    pub(crate) fn is_job_file(&mut self, file: &str) -> Result<bool, Failure> {
+        if is_python(file) {
+            self.python.defines_jobs(file)
+        } else {
+            Ok(berth_spec::is_spec(&read_text(file)?))
         }
-        None => dir,
-    };
-    let text = with_spec_dir(text, &dir)?;
-    let mut parsed = parse(&text, name)?;
-    match tenant {
-        Some(tenant) if !parsed.has_field("tenant") => tenant.clone_into(&mut parsed.job.tenant),
-        Some(tenant) if tenant != parsed.job.tenant => {
-            let message =
-                format!("{name} specifies tenant {}, but tenant {tenant} was requested", parsed.job.tenant);
+    }
+
+    /// Loads all jobs of a file. The results include warnings.
+    pub(crate) fn load(&mut self, file: &str) -> Result<Vec<Spec>, Failure> {
+        if is_python(file) { self.load_python(file) } else { Ok(vec![self.load_text(file)?]) }
+    }
+
+    /// Loads the job with this name, or the file's only job.
+    pub(crate) fn load_one(&mut self, file: &str, name: Option<&str>) -> Result<Spec, Failure> {
+        let mut specs = self.load(file)?;
+        if specs.is_empty() {
+            return Err(no_jobs(file));
+        }
+        if let Some(name) = name {
+            select(&mut specs, &[name.to_owned()])?;
+        }
+        if specs.len() > 1 {
+            let message = format!("`{file}` defines several jobs: {}", list_names(&specs));
+            return Err(Failure::usage(message).help("choose one with --job NAME or --job TENANT/NAME"));
+        }
+        Ok(specs.remove(0))
+    }
+
+    fn load_text(&mut self, file: &str) -> Result<Spec, Failure> {
+        let text = read_text(file)?;
+        let (name, dir) = if file == STDIN {
+            ("<stdin>", std::env::current_dir()?)
+        } else {
+            (file, canonicalize(Path::new(file))?.parent().map(Path::to_owned).unwrap_or_default())
+        };
+        if text.len() > TEXT_BYTES_MAX {
+            let length = fs::metadata(file).ok().filter(fs::Metadata::is_file).map(|metadata| metadata.len());
+            return Err(Failure::spec(berth_spec::too_long(name, length)));
+        }
+        if !self.upload.is_enabled() {
+            let parsed = parse(&with_spec_dir(text.clone(), &dir)?, name)?;
+            if !parsed.job.needs_upload() {
+                return self.finish(file, parsed, None);
+            }
+        }
+        let root = self.upload.explicit_dir()?.unwrap_or_else(|| dir.clone());
+        let mounted = Path::new(Upload::MOUNT_PATH).join(dir.strip_prefix(&root).unwrap_or(Path::new("")));
+        let parsed = parse(&with_spec_dir(text, &mounted)?, name)?;
+        let upload = self.read_directory(&root)?;
+        self.finish(file, parsed, Some(upload))
+    }
+
+    fn load_python(&mut self, file: &str) -> Result<Vec<Spec>, Failure> {
+        let export = self.python.export(file)?;
+        if !export.printed.is_empty() {
+            self.output.info(&export.printed);
+        }
+        if self.upload.explicit_dir()?.is_some_and(|dir| dir != export.root) {
+            let message = format!("`{file}` is uploaded with its project, {}", export.root.display());
+            return Err(
+                Failure::usage(message).help("remove --upload; the nearest pyproject.toml marks the project")
+            );
+        }
+        let mut upload = self.read_directory(&export.root)?;
+        for (path, text) in export.extra_files {
+            Arc::make_mut(&mut upload).add_file(&path, text.into_bytes())?;
+        }
+        let specs = export.jobs.iter().map(|job| {
+            let name = format!("<spec of {} in {file}>", job["name"].as_str().unwrap_or("a job"));
+            let text = with_spec_dir(format!("{job:#}").into_bytes(), Path::new(Upload::MOUNT_PATH))?;
+            self.finish(file, parse(&text, &name)?, Some(Arc::clone(&upload)))
+        });
+        specs.collect()
+    }
+
+    fn read_directory(&mut self, dir: &Path) -> Result<Arc<Upload>, Failure> {
+        if !self.directories.contains_key(dir) {
+            self.directories.insert(dir.to_owned(), Arc::new(Upload::read(dir)?));
+        }
+        Ok(Arc::clone(&self.directories[dir]))
+    }
+
+    /// Sets a spec's tenant and upload.
+    fn finish(&self, file: &str, mut parsed: Parsed, upload: Option<Arc<Upload>>) -> Result<Spec, Failure> {
+        if !parsed.has_field("tenant") {
+            self.tenant.as_deref().unwrap_or(default_tenant()).clone_into(&mut parsed.job.tenant);
+        } else if let Some(tenant) = self.tenant.as_ref().filter(|tenant| **tenant != parsed.job.tenant) {
+            let (name, specified) = (parsed.source.name(), &parsed.job.tenant);
+            let message = format!("{name} specifies tenant {specified}, but tenant {tenant} was requested");
             return Err(Failure::usage(message)
                 .help("remove --tenant and BERTH_TENANT, or remove `tenant` from the spec"));
         }
-        None if !parsed.has_field("tenant") => default_tenant().clone_into(&mut parsed.job.tenant),
-        Some(_) | None => {}
+        if let Some(upload) = &upload {
+            parsed.job.upload = Some(upload.name(&parsed.job.tenant));
+        }
+        Ok(Spec { file: file.to_owned(), parsed, upload })
     }
-    Ok(parsed)
+}
+
+/// Keeps the jobs that `--job` names, each as `NAME` or `TENANT/NAME`. Fails if a name matches no job.
+pub(crate) fn select(specs: &mut Vec<Spec>, names: &[String]) -> Result<(), Failure> {
+    let matches = |spec: &Spec, name: &str| {
+        let job = &spec.parsed.job;
+        split_qualified(name, &job.tenant) == (job.tenant.as_str(), job.name.as_str())
+    };
+    if let Some(name) = names.iter().find(|name| !specs.iter().any(|spec| matches(spec, name))) {
+        let message = format!("no job is named `{name}`; the jobs are: {}", list_names(specs));
+        return Err(Failure::new(Exit::NotFound, None, message));
+    }
+    specs.retain(|spec| names.iter().any(|name| matches(spec, name)));
+    Ok(())
+}
+
+fn list_names(specs: &[Spec]) -> String {
+    specs.iter().map(|spec| spec.parsed.job.name.as_str()).collect::<Vec<_>>().join(", ")
+}
+
+/// The error for a file or directory that was expected to define a job.
+pub(crate) fn no_jobs(path: &str) -> Failure {
+    Failure::new(Exit::NotFound, None, format!("`{path}` defines no jobs")).help(
+        "a job is a YAML file with `apiVersion: berth/v1`, or a top-level `@berth.job` in a Python file",
+    )
+}
+
+/// Reads a file or stdin, up to [`READ_MAX`].
+fn read_text(file: &str) -> Result<Vec<u8>, Failure> {
+    let mut text = Vec::new();
+    let read = if file == STDIN {
+        io::stdin().take(READ_MAX).read_to_end(&mut text)
+    } else {
+        File::open(file).and_then(|opened| opened.take(READ_MAX).read_to_end(&mut text))
+    };
+    read.map_err(|error| cannot_read(file, &error))?;
+    Ok(text)
+}
+
+fn canonicalize(path: &Path) -> Result<PathBuf, Failure> {
+    path.canonicalize().map_err(|error| cannot_read(&path.display().to_string(), &error))
 }
 
 /// The error for an unreadable input file.
@@ -161,7 +305,8 @@ tasks:
     fn oversized_file_error_reports_actual_size() {
         let file = tempfile::Builder::new().suffix(".yaml").tempfile().unwrap();
         file.as_file().set_len(40 << 20).unwrap();
-        let text = read(SpecSource { file: file.path().to_str().unwrap(), upload: None, tenant: None })
+        let text = Loader::new(Output { format: Default::default() }, None, UploadArgs::default())
+            .load(file.path().to_str().unwrap())
             .unwrap_err()
             .render(false);
         assert!(text.contains("E105") && text.contains("41,943,040 bytes"), "{text}");
@@ -183,7 +328,7 @@ tasks:
 
     #[test]
     fn distinguishes_file_arguments_from_job_names() {
-        for file in ["-", "a.yaml", "./a", "/a", "x/y.yml", "a.json"] {
+        for file in ["-", "a.yaml", "./a", "/a", "x/y.yml", "a.json", "a.py"] {
             assert!(is_file(file), "{file}");
         }
         for job in ["nightly", "acme/nightly"] {

@@ -1,4 +1,4 @@
-use berth_client::api::{JobView, RunView};
+use berth_client::api::{JobVersionView, JobView, RunView};
 use berth_proto::convert::job_spec::schedule_from_proto;
 use jiff::tz::TimeZone;
 
@@ -25,6 +25,14 @@ pub(crate) fn list(jobs: &[JobView], now_ms: u64) -> String {
             or_dash(label_list(job)),
         ];
         table.row(cells.into_iter().take(columns));
+    }
+    table.render()
+}
+
+pub(crate) fn versions(versions: &[JobVersionView]) -> String {
+    let mut table = Table::new(["VERSION", "APPLIED", "BY", "NOTE"]).right([0]);
+    for JobVersionView { version, applied_ms, by, note } in versions {
+        table.row([version.to_string(), units::timestamp(*applied_ms), by.clone(), note.clone()]);
     }
     table.render()
 }
@@ -56,6 +64,10 @@ pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String 
         ("owner", job.owner.clone()),
         ("labels", label_list(job)),
         ("version", job.version.to_string()),
+        (
+            "source",
+            job.source.iter().map(|source| format!("{}/{}", source.repository, source.path)).collect(),
+        ),
         ("kind", labels::job_kind(job.kind()).to_owned()),
         ("state", long_state(job, now_ms)),
         ("priority", job.priority.to_string()),

@@ -38,7 +38,7 @@ mod write;
 
 pub use crate::diagnostic::wording::{escape, nearest};
 pub use crate::diagnostic::{Diagnostic, Related, Report};
-pub use crate::parse::{Parsed, parse, too_long};
+pub use crate::parse::{Parsed, is_spec, parse, too_long};
 pub use crate::schema::explain::{NoSuchField, explain, field_paths};
 pub use crate::schema::{json_schema, reference};
 pub use crate::shape::job::TODO;

@@ -70,6 +70,19 @@ pub fn parse(text: &[u8], name: &str) -> Result<Parsed, Report> {
     }
 }
 
+/// Returns true if a document is meant to be a job spec, valid or not, and false if it has another purpose.
+pub fn is_spec(text: &[u8]) -> bool {
+    const API_GROUP: &str = "berth/";
+    let declares_job = |root: &Arc<Node>| {
+        let version = root.get("apiVersion").and_then(|node| node.scalar());
+        version.is_some_and(|version| version.text.starts_with(API_GROUP))
+    };
+    match source::decode(text, "").map(|source| yaml::read(&source)) {
+        Ok(documents) if documents.problems.is_empty() => documents.roots.iter().any(declares_job),
+        _ => String::from_utf8_lossy(text).contains(job::API_VERSION),
+    }
+}
+
 /// Returns the report that [`parse`] would produce for a document larger than
 /// [`crate::limits::TEXT_BYTES_MAX`], for callers that stop reading early. `bytes` is the document size, if
 /// known.

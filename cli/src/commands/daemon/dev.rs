@@ -15,8 +15,9 @@ use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, future};
 
 use crate::commands::daemon::server::SHUTDOWN_TIMEOUT;
-use crate::commands::jobs::job::{JobOrFile, Started, UploadArgs, print_result, start};
+use crate::commands::jobs::job::{Started, Target, print_result, start};
 use crate::commands::runs::logs::Printer;
+use crate::config;
 use crate::daemons::web_ui;
 use crate::daemons::{self, StartedAgent, StartedServer, TaskLifetime};
 use crate::failure::Failure;
@@ -25,8 +26,7 @@ use crate::output::run_progress::{self, WaitOutcome};
 use crate::output::{info, warn};
 use crate::session::Session;
 use crate::session::local_socket;
-use crate::spec_file::SpecSource;
-use crate::{config, spec_file};
+use crate::spec_file::{Loader, Spec, UploadArgs};
 
 /// Timeout for the node to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -38,9 +38,12 @@ const OUTPUTS_MAX: usize = 10;
 
 #[derive(Debug, Args)]
 pub(crate) struct Dev {
-    /// Run this spec, show its progress, print its output and exit
+    /// Run the job in this YAML or Python file, show its progress, print its output and exit
     #[arg(long, value_name = "FILE")]
     run: Option<String>,
+    /// Job to run, if the file defines several
+    #[arg(long, value_name = "NAME", requires = "run")]
+    job: Option<String>,
     /// Address to listen on [default: 127.0.0.1:7070, or any free port with --run]
     #[arg(long, value_name = "IP:PORT")]
     listen: Option<SocketAddr>,
@@ -64,10 +67,10 @@ pub(crate) struct Dev {
 impl Dev {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         // Parse the spec first, so that errors are reported before anything starts.
-        let tenant = match &self.run {
-            Some(file) => Some(spec_file::read(SpecSource { file, upload: None, tenant: None })?.job.tenant),
-            None => None,
+        let load = |file| {
+            Loader::new(session.output, None, UploadArgs::default()).load_one(file, self.job.as_deref())
         };
+        let spec = self.run.as_deref().map(load).transpose()?.map(Box::new);
         let log = telemetry::Config { filter: self.log.clone(), ..telemetry::Config::default() };
         telemetry::init(&log).map_err(|error| Failure::new(Exit::Usage, None, error.to_string()))?;
         let dir = tempfile::Builder::new().prefix("berth-dev-").tempdir()?;
@@ -76,7 +79,7 @@ impl Dev {
         let cgroup = daemons::unique_cgroup_name();
         shutdown::on_signals(&tasks)?;
         let result = tokio::select! {
-            result = Box::pin(self.run_cluster(session, dir.path(), &cgroup, tenant, &tasks, &agents)) => result,
+            result = Box::pin(self.run_cluster(session, dir.path(), &cgroup, spec, &tasks, &agents)) => result,
             () = tasks.stopping() => Err(self.shutdown_result(&tasks)),
         };
         // Shut down the agent first: its tasks must have exited before their directory is removed.
@@ -97,7 +100,7 @@ impl Dev {
         session: &Session,
         dir: &Path,
         cgroup: &str,
-        tenant: Option<String>,
+        spec: Option<Box<Spec>>,
         tasks: &Tasks,
         agents: &Tasks,
     ) -> Result<Exit, Failure> {
@@ -134,13 +137,13 @@ impl Dev {
         }
         let client = Client::connect(Config::new([socket]))?;
         wait_until_ready(&client, &agent.name).await?;
-        let name = tenant.unwrap_or_else(|| "default".to_owned());
+        let name = spec.as_ref().map_or("default", |spec| &spec.parsed.job.tenant).to_owned();
         if client.tenant(&name).await.is_err() {
             client.apply_tenant(TenantSpec { name, weight: 1, ..TenantSpec::default() }).await?;
         }
         client.set_stop_after(DISCONNECT_TIMEOUT).await?;
-        match &self.run {
-            Some(file) => Box::pin(run_once(session, &client, file)).await,
+        match spec {
+            Some(spec) => Box::pin(run_once(session, &client, spec)).await,
             None => {
                 let login_methods =
                     LoginMethods { by_link: Some(client.clone()), by_token: Some(client), by_sso: false };
@@ -234,10 +237,9 @@ async fn wait_until_ready(client: &Client, node: &str) -> Result<(), Failure> {
     }
 }
 
-async fn run_once(session: &Session, client: &Client, file: &str) -> Result<Exit, Failure> {
-    let what = JobOrFile { target: file.to_owned(), tenant: None };
+async fn run_once(session: &Session, client: &Client, spec: Box<Spec>) -> Result<Exit, Failure> {
     let Started { run, warnings, .. } =
-        start(session, client, &what, &UploadArgs::default(), |submit| submit, None).await?;
+        start(session, client, Target::File(spec), |submit| submit, None).await?;
     match run_progress::follow(client, &run, None, session.output.is_json()).await? {
         WaitOutcome::Ended(view) => {
             if !session.output.is_json() {

@@ -10,14 +10,14 @@ use futures_util::TryStreamExt;
 use serde_json::{Value, json};
 
 use crate::commands::data::{cp, one_off_job};
-use crate::commands::jobs::job::{JobOrFile, registered_spec, split_qualified};
+use crate::commands::jobs::job::{JobOrFile, Target, registered_spec};
 use crate::commands::runs::run::RunArg;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::output::table::Table;
 use crate::output::units;
 use crate::session::Session;
-use crate::spec_file::{self, SpecSource};
+use crate::spec_file::UploadArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Transfer {
@@ -53,14 +53,14 @@ impl Transfer {
             Transfer::Generations { location } => generations(session, &location),
             Transfer::Plan { what } => {
                 let client = session.client()?;
-                let spec = if spec_file::is_file(&what.target) {
-                    let source =
-                        SpecSource { file: &what.target, upload: None, tenant: what.tenant.as_deref() };
-                    spec_file::read(source)?.job
-                } else {
-                    let tenant = what.tenant.as_deref().unwrap_or(crate::session::contexts::default_tenant());
-                    let (tenant, name) = split_qualified(&what.target, tenant);
-                    fetch_spec(&client, tenant, name).await?
+                let spec = match what.load(session, UploadArgs::default()).await? {
+                    Target::File(spec) => {
+                        if let Some(upload) = &spec.upload {
+                            client.upload(&spec.parsed.job.tenant, upload).await?;
+                        }
+                        spec.parsed.job
+                    }
+                    Target::Registered { tenant, name } => fetch_spec(&client, tenant, name).await?,
                 };
                 let spec = read_only_transfers(session, spec, "plan", |_| None)?;
                 Box::pin(one_off_job::run_once(session, &client, spec, |submit| submit, None)).await

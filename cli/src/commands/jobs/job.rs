@@ -1,19 +1,21 @@
 //! `berth job validate | example | apply | run | list | show | history | backfill | pause |
-//! resume | stop | delete`
+//! resume | stop | delete | versions | diff | rollback`
 
 mod apply;
 mod backfill;
+mod checkout;
 mod control;
 mod example;
 mod files;
+mod prune;
 mod run;
 mod specs;
 mod validate;
+mod versions;
 
 pub(crate) use crate::commands::runs::run::print_result;
 pub(crate) use crate::session::contexts::split_qualified;
-pub(crate) use files::UploadArgs;
-pub(crate) use run::{JobOrFile, Started, start};
+pub(crate) use run::{JobOrFile, Started, Target, start};
 
 use berth_client::api::JobView;
 use berth_client::{IdempotencyKey, JobSpec};
@@ -61,7 +63,19 @@ pub(crate) enum Job {
         /// Print the registered spec
         #[arg(long)]
         spec: bool,
+        /// With --spec, print this version instead of the current one
+        #[arg(long, value_name = "VERSION", requires = "spec")]
+        at: Option<u64>,
     },
+    /// List a job's current and earlier versions
+    Versions {
+        #[command(flatten)]
+        job: JobArg,
+    },
+    /// Compare two versions of a job
+    Diff(versions::Diff),
+    /// Register an earlier version of a job again, with its uploaded files
+    Rollback(versions::Rollback),
     /// Show the outcome of each scheduled time of a job
     History(control::History),
     /// Run a job for past scheduled times, or a downstream job for those of its upstream jobs
@@ -123,7 +137,13 @@ impl Job {
                 let json = || json!({ "jobs": json::render_all(&jobs) });
                 session.output.data(|| view::list(&jobs, units::now_ms()), json)
             }
-            Job::Show { job, spec } => Box::pin(show(session, &job, spec)).await,
+            Job::Show { job, at: Some(version), .. } => {
+                Box::pin(versions::show_spec(session, &job, version)).await
+            }
+            Job::Show { job, spec, at: None } => Box::pin(show(session, &job, spec)).await,
+            Job::Versions { job } => Box::pin(versions::list(session, &job)).await,
+            Job::Diff(diff) => Box::pin(versions::diff(session, diff)).await,
+            Job::Rollback(rollback) => Box::pin(versions::rollback(session, rollback)).await,
             Job::History(history) => Box::pin(control::history(session, history)).await,
             Job::Backfill(backfill) => Box::pin(backfill::run(session, backfill)).await,
             Job::Pause(pause) => Box::pin(control::pause(session, pause)).await,

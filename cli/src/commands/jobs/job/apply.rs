@@ -1,17 +1,21 @@
 //! `berth job apply`
 
-use berth_client::{Client, Error, IdempotencyKey, Validation};
-use berth_spec::Change;
+use std::path::Path;
+
+use berth_client::{Client, Error, IdempotencyKey, Submit, Validation};
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Value, json};
 
-use super::files::{SpecFiles, UploadArgs};
-use super::registered_spec;
-use super::specs::{self, Spec};
+use super::checkout::Checkout;
+use super::files::SpecFiles;
+use super::prune::{self, Orphan};
+use super::{registered_spec, versions};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;
 use crate::session::Session;
+use crate::spec_file::{Spec, UploadArgs};
 use crate::view;
 
 #[derive(Debug, Args)]
@@ -19,9 +23,15 @@ pub(crate) struct Apply {
     #[command(flatten)]
     specs: SpecFiles,
     /// Show the diff and what a run would start and preempt right now, without applying anything; exits with
-    /// code 10 if the job would change
+    /// code 10 if a job would change
     #[arg(long)]
     plan: bool,
+    /// Delete the jobs that were applied from these directories and that they no longer define
+    #[arg(long, conflicts_with_all = ["jobs", "key"])]
+    prune: bool,
+    /// Name by which --prune recognizes the directory [default: its Git remote and path]
+    #[arg(long, value_name = "NAME", value_parser = NonEmptyStringValueParser::new())]
+    source: Option<String>,
     /// Idempotency key, to safely retry a request whose outcome is unknown (error E504)
     #[arg(long = "idempotency-key", value_name = "KEY", conflicts_with = "plan")]
     key: Option<IdempotencyKey>,
@@ -32,39 +42,87 @@ pub(crate) struct Apply {
 impl Apply {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
-        let files = self.specs.find()?;
-        if self.key.is_some() && files.len() > 1 {
-            return Err(Failure::usage("--idempotency-key can only be used with a single file"));
+        let checkouts = self.identify()?;
+        let mut batch = self.specs.load(session.output, self.upload.clone(), self.prune)?;
+        if self.key.is_some() && batch.count() > 1 {
+            return Err(Failure::usage("--idempotency-key can only be used with a single job"));
         }
-        let sources = (files.as_slice(), self.specs.tenant.as_deref(), &self.upload);
-        let checked = specs::read_and_validate(session, &client, sources).await?;
-        let (mut documents, mut names, mut exit) = (Vec::new(), Vec::new(), Exit::Ok);
-        for (spec, validation) in checked {
+        let skipped = std::mem::take(&mut batch.skipped);
+        // This fails unless every file has loaded, so a broken file never causes its jobs to be pruned.
+        let (specs, validations): (Vec<_>, Vec<_>) =
+            batch.validate(session, &client).await?.into_iter().unzip();
+        let mut orphans = Vec::new();
+        if self.prune {
+            orphans =
+                Box::pin(prune::find(&client, &checkouts, &specs, self.specs.tenant.as_deref())).await?;
+        }
+        let has_changes = !orphans.is_empty() || validations.iter().any(|validation| validation.changes);
+        let (mut jobs, mut names) = (Vec::new(), Vec::new());
+        for (spec, validation) in specs.into_iter().zip(&validations) {
             let name = format!("{}/{}", spec.parsed.job.tenant, spec.parsed.job.name);
             let result = if self.plan {
-                Box::pin(plan(&client, &spec, &validation)).await
+                Box::pin(plan(&client, &spec, validation)).await
             } else {
-                Box::pin(apply(session, &client, spec, &validation, self.key)).await
+                Box::pin(apply(session, &client, spec, validation, &checkouts, self.key)).await
             };
             let (text, json) = result.map_err(|failure| match names.as_slice() {
                 [] => failure,
                 names => failure.note(format!("already processed: {}", names.join(", "))),
             })?;
-            if self.plan && validation.changes {
-                exit = Exit::PlanHasChanges;
-            }
+            print_text(session, &text)?;
             names.push(name);
-            documents.push(json);
-            if !session.output.is_json() {
-                session.output.raw(text.as_bytes())?;
+            jobs.push(json);
+        }
+        let (pruned, failures) = self.prune(session, &client, &orphans).await?;
+        let json = if self.specs.is_one_job() {
+            jobs.remove(0)
+        } else {
+            json!({ "jobs": jobs, "pruned": pruned, "skipped": skipped })
+        };
+        session.output.data(String::new, || json)?;
+        if !failures.is_empty() {
+            let message = format!("cannot prune {} of {} jobs", failures.len(), orphans.len());
+            return Err(Failure::several(failures, orphans.len(), message));
+        }
+        Ok(if self.plan && has_changes { Exit::PlanHasChanges } else { Exit::Ok })
+    }
+
+    /// Identifies the directories among the arguments.
+    fn identify(&self) -> Result<Vec<Checkout>, Failure> {
+        let dirs: Vec<&Path> = self.specs.paths.iter().map(Path::new).filter(|path| path.is_dir()).collect();
+        if self.source.is_some() && dirs.len() != 1 {
+            return Err(Failure::usage("--source requires exactly one directory"));
+        }
+        if self.prune && dirs.is_empty() {
+            return Err(Failure::usage("--prune requires a directory that exists"));
+        }
+        dirs.into_iter().map(|dir| Checkout::identify(dir, self.source.as_deref())).collect()
+    }
+
+    /// Deletes as many orphans as possible, or only describes them. Returns the JSON output and the failures.
+    async fn prune(
+        &self,
+        session: &Session,
+        client: &Client,
+        orphans: &[Orphan],
+    ) -> Result<(Vec<Value>, Vec<Failure>), Failure> {
+        let (mut pruned, mut failures) = (Vec::new(), Vec::new());
+        for orphan in orphans {
+            let result = if self.plan { Ok(orphan.plan()) } else { orphan.delete(client).await };
+            match result {
+                Ok((text, json)) => {
+                    print_text(session, &text)?;
+                    pruned.push(json);
+                }
+                Err(failure) => failures.push(failure),
             }
         }
-        if session.output.is_json() {
-            let is_one = self.specs.is_one_file();
-            session.output.data(String::new, || specs::document(documents, is_one, "jobs"))?;
-        }
-        Ok(exit)
+        Ok((pruned, failures))
     }
+}
+
+fn print_text(session: &Session, text: &str) -> Result<(), Failure> {
+    if session.output.is_json() { Ok(()) } else { session.output.raw(text.as_bytes()) }
 }
 
 /// Registers a job. Returns the output as text and as JSON.
@@ -73,10 +131,18 @@ async fn apply(
     client: &Client,
     spec: Spec,
     validation: &Validation,
+    checkouts: &[Checkout],
     key: Option<IdempotencyKey>,
 ) -> Result<(String, Value), Failure> {
     let (tenant, name) = (spec.parsed.job.tenant.clone(), spec.parsed.job.name.clone());
-    let (submitted, warnings) = spec.submit(session, client, validation, |submit| submit.key(key)).await?;
+    let origin = checkouts.iter().find_map(|checkout| Some((checkout.source_of(&spec)?, &checkout.commit)));
+    let configure = |submit: Submit| match origin {
+        Some((source, Some(commit))) => submit.source(source).note(format!("commit {commit}")),
+        Some((source, None)) => submit.source(source),
+        None => submit,
+    };
+    let (submitted, warnings) =
+        spec.submit(session, client, validation, |submit| configure(submit.key(key))).await?;
     let outcome = if submitted.changed { "registered" } else { "unchanged" };
     let json = json!({
         "tenant": tenant,
@@ -97,7 +163,8 @@ async fn plan(client: &Client, spec: &Spec, validation: &Validation) -> Result<(
         Err(Error::NotFound { .. }) => None,
         Err(error) => return Err(error.into()),
     };
-    let changes = registered.as_ref().map(|before| berth_spec::changes(before, spec)).unwrap_or_default();
+    let (lines, changes) =
+        registered.as_ref().map(|before| versions::compare(before, spec)).unwrap_or_default();
     let outcome = match (validation.changes, &registered) {
         (false, _) => "unchanged",
         (true, None) => "would be created",
@@ -105,13 +172,12 @@ async fn plan(client: &Client, spec: &Spec, validation: &Validation) -> Result<(
         (true, Some(_)) => "would change",
     };
     let run = client.plan(spec).await?;
-    let lines: String = changes.iter().map(|change| format!("  {}\n", change.line())).collect();
     let json = json!({
         "tenant": spec.tenant,
         "job": spec.name,
         "changes": validation.changes,
         "registered": registered.is_some(),
-        "differences": changes.iter().map(Change::to_json).collect::<Vec<Value>>(),
+        "differences": changes,
         "run": json::render(&run),
     });
     Ok((format!("{}/{}: {outcome}\n{lines}{}", spec.tenant, spec.name, view::why::plan(&run)), json))

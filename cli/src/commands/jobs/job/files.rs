@@ -1,112 +1,116 @@
-//! Arguments that select spec files and the directory to upload with them.
+//! Arguments that select spec files, and the search of directories for them.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use berth_types::name::pluralize;
 use clap::{Args, ValueHint};
 
+use super::specs::Batch;
 use crate::failure::Failure;
-use crate::failure::exit::Exit;
-use crate::spec_file::cannot_read;
+use crate::output::Output;
+use crate::spec_file::{self, Loader, UploadArgs, cannot_read};
+
+/// Maximum number of skipped files that the note names. JSON output lists all of them.
+const SKIPPED_SHOWN: usize = 20;
 
 #[derive(Debug, Args)]
 pub(crate) struct SpecFiles {
-    /// Spec files, or directories to search recursively for non-hidden *.yaml and *.yml files; - reads from
+    /// YAML or Python files, or directories to search recursively for files that define jobs; - reads YAML from
     /// stdin
     #[arg(value_name = "FILE|DIR", required = true, value_hint = ValueHint::AnyPath)]
-    paths: Vec<String>,
+    pub(super) paths: Vec<String>,
+    /// Only use the job with this name (repeatable)
+    #[arg(long = "job", value_name = "NAME")]
+    jobs: Vec<String>,
     /// Tenant for specs that do not set one [default: default]
     #[arg(long, env = "BERTH_TENANT")]
-    pub(crate) tenant: Option<String>,
+    pub(super) tenant: Option<String>,
 }
 
 impl SpecFiles {
-    /// Expands directories into their spec files, sorted by name.
-    pub(crate) fn find(&self) -> Result<Vec<String>, Failure> {
-        let mut files = Vec::new();
-        for name in &self.paths {
-            let count_before = files.len();
-            if Path::new(name).is_dir() {
-                collect_specs(Path::new(name), &mut files)?;
-                if files.len() == count_before {
-                    let message = format!("no *.yaml or *.yml files found in `{name}`");
-                    return Err(Failure::new(Exit::NotFound, None, message));
+    /// Loads the selected jobs, and prints a note about skipped files. An argument that has no jobs is an error,
+    /// unless `allow_empty` is set.
+    pub(super) fn load(
+        &self,
+        output: Output,
+        upload: UploadArgs,
+        allow_empty: bool,
+    ) -> Result<Batch, Failure> {
+        let (mut loader, mut batch) = (Loader::new(output, self.tenant.clone(), upload), Batch::default());
+        for path in &self.paths {
+            let (is_dir, count_before) = (Path::new(path).is_dir(), batch.count());
+            let files = if is_dir { find_candidates(Path::new(path))? } else { vec![path.clone()] };
+            for file in files {
+                let is_job_file = if is_dir { loader.is_job_file(&file) } else { Ok(true) };
+                match is_job_file.and_then(|is_job_file| is_job_file.then(|| loader.load(&file)).transpose())
+                {
+                    Ok(Some(specs)) if !specs.is_empty() => batch.specs.extend(specs),
+                    Ok(_) => batch.skipped.push(file),
+                    Err(failure) => batch.failures.push(failure),
                 }
-            } else {
-                files.push(name.clone());
+            }
+            if batch.count() == count_before && !allow_empty {
+                return Err(spec_file::no_jobs(path));
             }
         }
-        Ok(files)
+        if !batch.skipped.is_empty() {
+            let count = batch.skipped.len();
+            let shown = berth_spec::escape(&batch.skipped[..count.min(SKIPPED_SHOWN)].join(", "));
+            let more = if count > SKIPPED_SHOWN { ", ..." } else { "" };
+            output.info(&format!("note: skipped {} without jobs: {shown}{more}", pluralize(count, "file")));
+        }
+        // A name that matches nothing may belong to a file that failed to load.
+        if !self.jobs.is_empty() && batch.failures.is_empty() {
+            spec_file::select(&mut batch.specs, &self.jobs)?;
+        }
+        batch.sorted()
     }
 
-    /// Returns true if exactly one file was given. JSON output is then a single object instead of a list.
-    pub(crate) fn is_one_file(&self) -> bool {
-        matches!(self.paths.as_slice(), [only] if !Path::new(only).is_dir())
+    /// Returns true if the arguments name exactly one job. JSON output is then a single object instead of a list.
+    pub(super) fn is_one_job(&self) -> bool {
+        matches!(self.paths.as_slice(), [only] if !Path::new(only).is_dir() && !spec_file::is_python(only))
     }
 }
 
-fn collect_specs(dir: &Path, files: &mut Vec<String>) -> Result<(), Failure> {
+/// Returns the YAML and Python files below a directory, sorted by name, except hidden files and installed packages.
+fn find_candidates(dir: &Path) -> Result<Vec<String>, Failure> {
     let read_error = |error| cannot_read(&dir.display().to_string(), &error);
     let entries = fs::read_dir(dir).and_then(Iterator::collect::<Result<Vec<_>, _>>).map_err(read_error)?;
-    let mut paths: Vec<PathBuf> = entries.iter().map(fs::DirEntry::path).collect();
-    paths.sort();
+    let paths: BTreeSet<PathBuf> = entries.iter().map(fs::DirEntry::path).collect();
+    let mut files = Vec::new();
     for path in paths {
-        let is_hidden = path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."));
-        let is_yaml = path.extension().is_some_and(|extension| extension == "yaml" || extension == "yml");
-        if is_hidden {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        if name.starts_with('.') || name == "node_modules" || path.join("pyvenv.cfg").exists() {
             continue;
         }
-        // Skip symlinks to directories, which could form a cycle.
+        let is_candidate = [".yaml", ".yml", ".py"].iter().any(|extension| name.ends_with(extension));
+        // A symlink to a directory could form a cycle. A dangling one is kept, so that it fails to load.
         if path.is_dir() && !path.is_symlink() {
-            collect_specs(&path, files)?;
-        } else if is_yaml && path.is_file() {
+            files.extend(find_candidates(&path)?);
+        } else if is_candidate && (path.is_file() || !path.exists()) {
             files.push(path.display().to_string());
         }
     }
-    Ok(())
-}
-
-/// The directory to upload with a spec.
-#[derive(Debug, Args, Default)]
-pub(crate) struct UploadArgs {
-    /// Upload a directory with the spec (by default, the spec file's directory); tasks find it at ${spec.dir}
-    /// on any node. Put this flag after the spec file argument
-    #[arg(long = "upload", value_name = "DIR", num_args = 0..=1)]
-    dir: Option<Option<PathBuf>>,
-}
-
-impl UploadArgs {
-    pub(crate) fn is_enabled(&self) -> bool {
-        self.dir.is_some()
-    }
-
-    pub(super) fn resolve_dir(&self, file: &str) -> Option<PathBuf> {
-        let parent = || Path::new(file).parent().filter(|dir| !dir.as_os_str().is_empty());
-        let default_dir = || parent().unwrap_or(Path::new(".")).to_owned();
-        self.dir.as_ref().map(|dir| dir.clone().unwrap_or_else(default_dir))
-    }
+    Ok(files)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn found(dir: &Path) -> Vec<String> {
-        let files = SpecFiles { paths: vec![dir.display().to_string()], tenant: None }.find().unwrap();
-        files.iter().map(|file| file.strip_prefix(&dir.display().to_string()).unwrap().to_owned()).collect()
-    }
-
     #[test]
-    fn finds_non_hidden_specs_in_directory() {
+    fn finds_candidates_outside_hidden_files_and_virtualenvs() {
         let home = tempfile::tempdir().unwrap();
         let dir = home.path();
-        let empty = SpecFiles { paths: vec![dir.display().to_string()], tenant: None };
-        assert_eq!(empty.find().unwrap_err().exit(), Exit::NotFound);
-        for name in ["b.yaml", "a/c.yml", "a/notes.txt", ".git/x.yaml", ".hidden.yaml"] {
+        for name in ["b.py", "a/c.yml", "a/notes.txt", ".git/x.yaml", ".x.yaml", "env/pyvenv.cfg", "env/x.py"]
+        {
             fs::create_dir_all(dir.join(name).parent().unwrap()).unwrap();
             fs::write(dir.join(name), "").unwrap();
         }
         std::os::unix::fs::symlink(dir, dir.join("a/up")).unwrap();
-        assert_eq!(found(dir), ["/a/c.yml", "/b.yaml"]);
+        let expected = ["a/c.yml", "b.py"].map(|name| dir.join(name).display().to_string());
+        assert_eq!(find_candidates(dir).unwrap(), expected);
     }
 }

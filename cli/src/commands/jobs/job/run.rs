@@ -12,8 +12,7 @@ use clap::{Args, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::{Value, json};
 
-use super::files::UploadArgs;
-use super::specs;
+use super::specs::Batch;
 use crate::args::completion;
 use crate::args::duration::DurationArg;
 use crate::args::timestamp::PastTimestampArg;
@@ -21,10 +20,11 @@ use crate::commands::jobs::calendar;
 use crate::commands::runs::run::{report_waiting, wait};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
+use crate::failure::largest_node;
 use crate::output::labels::short_id;
 use crate::session::Session;
 use crate::session::contexts::{default_tenant, split_qualified};
-use crate::spec_file;
+use crate::spec_file::{self, Loader, Spec, UploadArgs};
 
 #[derive(Debug, Args)]
 pub(crate) struct Run {
@@ -60,17 +60,53 @@ pub(crate) struct Run {
 /// A spec to register and run, or a registered job.
 #[derive(Debug, Args)]
 pub(crate) struct JobOrFile {
-    /// Spec file (- for stdin), or a registered job (NAME or TENANT/NAME)
+    /// YAML or Python file (- for stdin), or a registered job (NAME or TENANT/NAME)
     #[arg(value_name = "FILE|JOB", value_hint = ValueHint::FilePath, add = ArgValueCandidates::new(completion::jobs))]
-    pub(crate) target: String,
+    target: String,
+    /// Job to use, if the file defines several
+    #[arg(long, value_name = "NAME")]
+    job: Option<String>,
     /// Tenant for a spec or job name that does not specify one [default: default]
     #[arg(long, env = "BERTH_TENANT")]
-    pub(crate) tenant: Option<String>,
+    tenant: Option<String>,
+}
+
+/// What a [`JobOrFile`] refers to.
+#[derive(Debug)]
+pub(crate) enum Target<'a> {
+    File(Box<Spec>),
+    Registered { tenant: &'a str, name: &'a str },
+}
+
+impl JobOrFile {
+    pub(crate) async fn load(&self, session: &Session, upload: UploadArgs) -> Result<Target<'_>, Failure> {
+        if spec_file::is_file(&self.target) {
+            let mut loader = Loader::new(session.output, self.tenant.clone(), upload);
+            let mut loaded = loader.load_one(&self.target, self.job.as_deref()).map(Box::new);
+            if let Err(failure) = &mut loaded {
+                largest_node::annotate(session, std::slice::from_mut(failure)).await;
+            }
+            return loaded.map(Target::File);
+        }
+        if upload.is_enabled() {
+            return Err(Failure::usage(
+                "--upload requires a spec file; a registered job reuses the directory that was uploaded with it",
+            ));
+        }
+        if self.job.is_some() {
+            return Err(Failure::usage(format!("--job requires a file, and `{}` is not one", self.target)));
+        }
+        let (tenant, name) =
+            split_qualified(&self.target, self.tenant.as_deref().unwrap_or(default_tenant()));
+        Ok(Target::Registered { tenant, name })
+    }
 }
 
 impl Run {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
+        let target = self.target.load(session, self.upload).await?;
+        let lacks_upload = matches!(&target, Target::File(spec) if spec.upload.is_none());
         let (has_date, has_params) = (self.as_of.is_some(), !self.params.is_empty());
         let configure = |submit| {
             let submit =
@@ -83,7 +119,7 @@ impl Run {
             if self.no_downstream { submit.no_downstream() } else { submit }
         };
         let Started { submitted, run, mut warnings } =
-            start(session, &client, &self.target, &self.upload, configure, self.key).await?;
+            start(session, &client, target, configure, self.key).await?;
         if submitted.changed && submitted.version > 1 {
             let version = submitted.version;
             session.output.info(&format!(
@@ -119,7 +155,7 @@ impl Run {
         let exit = Box::pin(wait(session, &client, &run, timeout, &warnings)).await?;
         let uses_spec_dir =
             || std::fs::read_to_string(&self.target.target).is_ok_and(|text| text.contains("${spec.dir}"));
-        if exit == Exit::RunFailed && !self.upload.is_enabled() && uses_spec_dir() {
+        if exit == Exit::RunFailed && lacks_upload && uses_spec_dir() {
             session.output.info("if a task could not find its files in ${spec.dir}, rerun with --upload");
         }
         Ok(exit)
@@ -181,24 +217,19 @@ pub(crate) struct Started {
 pub(crate) async fn start(
     session: &Session,
     client: &Client,
-    target: &JobOrFile,
-    upload: &UploadArgs,
+    target: Target<'_>,
     configure: impl FnOnce(Submit) -> Submit,
     key: Option<IdempotencyKey>,
 ) -> Result<Started, Failure> {
-    let (submitted, warnings) = if spec_file::is_file(&target.target) {
-        let sources = (std::slice::from_ref(&target.target), target.tenant.as_deref(), upload);
-        let (spec, validation) = specs::read_and_validate(session, client, sources).await?.remove(0);
-        spec.submit(session, client, &validation, |spec| configure(spec.start().key(key))).await?
-    } else if upload.is_enabled() {
-        return Err(Failure::usage(
-            "--upload requires a spec file; a registered job reuses the directory that was uploaded with \
-            it",
-        ));
-    } else {
-        let (tenant, name) =
-            split_qualified(&target.target, target.tenant.as_deref().unwrap_or(default_tenant()));
-        (client.submit(configure(Submit::job(tenant, name).start().key(key))).await?, Vec::new())
+    let (submitted, warnings) = match target {
+        Target::File(spec) => {
+            let batch = Batch { specs: vec![*spec], ..Batch::default() };
+            let (spec, validation) = batch.sorted()?.validate(session, client).await?.remove(0);
+            spec.submit(session, client, &validation, |spec| configure(spec.start().key(key))).await?
+        }
+        Target::Registered { tenant, name } => {
+            (client.submit(configure(Submit::job(tenant, name).start().key(key))).await?, Vec::new())
+        }
     };
     let run = submitted.run.clone().ok_or(Error::Malformed { what: "the run ID" })?;
     Ok(Started { submitted, run, warnings })

@@ -1,42 +1,20 @@
-//! Reads spec files, validates them against the cluster, and sorts them in dependency order for submission.
+//! Sorts loaded specs in dependency order, validates them against the cluster, and submits them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 
-use berth_client::{Client, Error, JobSpec, Submit, Submitted, Upload, Validation};
+use berth_client::{Client, Error, JobSpec, Submit, Submitted, Validation};
 use berth_spec::{Diagnostic, Parsed};
 use berth_types::job_spec::UpstreamJobs;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::files::UploadArgs;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::failure::largest_node;
 use crate::output::color;
 use crate::session::Session;
-use crate::spec_file;
-
-/// A parsed spec file.
-#[derive(Debug)]
-pub(crate) struct Spec {
-    pub(crate) file: String,
-    pub(crate) parsed: Parsed,
-    /// The directory to upload with the spec.
-    upload_dir: Option<PathBuf>,
-}
+use crate::spec_file::{self, Spec};
 
 impl Spec {
-    /// Reads a spec. `tenant` is the value of `--tenant`.
-    pub(crate) fn read(file: &str, tenant: Option<&str>, upload: &UploadArgs) -> Result<Spec, Failure> {
-        let upload_dir = upload.resolve_dir(file);
-        let mut parsed =
-            spec_file::read(spec_file::SpecSource { file, upload: upload_dir.as_deref(), tenant })?;
-        if let Some(upload_dir) = &upload_dir {
-            parsed.job.upload = Some(Upload::read(upload_dir)?.name(&parsed.job.tenant));
-        }
-        Ok(Spec { file: file.to_owned(), parsed, upload_dir })
-    }
-
     /// Validates the spec against the cluster. Upstream jobs in the same `batch` do not have to be registered
     /// yet.
     pub(crate) async fn check(&self, client: &Client, batch: &JobNames) -> Result<Validation, Error> {
@@ -58,8 +36,8 @@ impl Spec {
         configure: impl FnOnce(Submit) -> Submit,
     ) -> Result<(Submitted, Vec<Value>), Failure> {
         let job = &self.parsed.job;
-        if let Some(upload_dir) = &self.upload_dir {
-            client.upload(&job.tenant, &Upload::read(upload_dir)?).await?;
+        if let Some(upload) = &self.upload {
+            client.upload(&job.tenant, upload).await?;
         }
         match client.submit(configure(Submit::spec(job.clone()))).await {
             Ok(submitted) => {
@@ -97,88 +75,88 @@ fn without_batch_dependencies(spec: &JobSpec, batch: &JobNames) -> Option<JobSpe
     })
 }
 
-/// The spec files, the value of `--tenant`, and the upload option.
-pub(crate) type SpecSources<'a> = (&'a [String], Option<&'a str>, &'a UploadArgs);
-
-/// Reads the spec files. Returns the valid specs, sorted with upstream jobs first, and a failure for each
-/// invalid one.
-pub(crate) fn read(sources: SpecSources<'_>) -> Result<(Vec<Spec>, Vec<Failure>), Failure> {
-    let (files, tenant, upload) = sources;
-    let (mut specs, mut failures) = (Vec::new(), Vec::new());
-    for file in files {
-        match Spec::read(file, tenant, upload) {
-            Ok(spec) => specs.push(spec),
-            Err(failure) => failures.push(failure),
-        }
-    }
-    Ok((sort_by_dependencies(specs)?, failures))
+/// The result of loading a command's files.
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    pub(super) specs: Vec<Spec>,
+    /// One failure for each file that could not be loaded.
+    pub(super) failures: Vec<Failure>,
+    /// The files that define no jobs.
+    pub(super) skipped: Vec<String>,
 }
 
-/// Reads the files and validates them against the cluster. If any is invalid, returns all failures combined.
-pub(crate) async fn read_and_validate(
-    session: &Session,
-    client: &Client,
-    sources: SpecSources<'_>,
-) -> Result<Vec<(Spec, Validation)>, Failure> {
-    let (specs, mut failures) = read(sources)?;
-    largest_node::annotate(session, &mut failures).await;
-    let (batch, mut results) = (names(&specs), Vec::new());
-    for spec in specs {
-        match spec.check(client, &batch).await {
-            Ok(validation) if validation.violations.iter().all(|violation| violation.warning) => {
-                results.push((spec, validation));
-            }
-            Ok(validation) => {
-                failures.push(Failure::rejected_spec(spec_file::report(spec.parsed, &validation.violations)));
-            }
-            Err(error @ Error::Invalid { .. }) => failures.push(to_spec_failure(spec.parsed, error)),
-            Err(error) => return Err(error.into()),
-        }
+impl Batch {
+    /// Returns the number of specs, valid or not.
+    pub(super) fn count(&self) -> usize {
+        self.specs.len() + self.failures.len()
     }
-    if failures.is_empty() {
-        Ok(results)
-    } else {
-        let (invalid, total) = (failures.len(), sources.0.len());
-        let message = format!("{invalid} of {total} specs are invalid; none were applied");
+
+    /// Puts upstream jobs first. Fails if a job is defined twice.
+    pub(super) fn sorted(self) -> Result<Batch, Failure> {
+        let mut files: BTreeMap<(&str, &str), &str> = BTreeMap::new();
+        for Spec { file, parsed, .. } in &self.specs {
+            let (tenant, name) = (&parsed.job.tenant, &parsed.job.name);
+            if let Some(other) = files.insert((tenant, name), file) {
+                let message = format!("`{other}` and `{file}` both define job {tenant}/{name}");
+                return Err(Failure::new(Exit::InvalidSpec, None, message));
+            }
+        }
+        Ok(Batch { specs: sort_by_dependencies(self.specs, |spec| &spec.parsed.job)?, ..self })
+    }
+
+    /// Validates the specs against the cluster. If any is invalid or failed to load, returns all failures combined.
+    pub(super) async fn validate(
+        self,
+        session: &Session,
+        client: &Client,
+    ) -> Result<Vec<(Spec, Validation)>, Failure> {
+        let total = self.count();
+        let Batch { specs, mut failures, .. } = self;
+        largest_node::annotate(session, &mut failures).await;
+        let (batch, mut results) = (names(&specs), Vec::new());
+        for spec in specs {
+            match spec.check(client, &batch).await {
+                Ok(validation) if validation.violations.iter().all(|violation| violation.warning) => {
+                    results.push((spec, validation));
+                }
+                Ok(validation) => {
+                    failures
+                        .push(Failure::rejected_spec(spec_file::report(spec.parsed, &validation.violations)));
+                }
+                Err(error @ Error::Invalid { .. }) => failures.push(to_spec_failure(spec.parsed, error)),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        if failures.is_empty() {
+            return Ok(results);
+        }
+        let message = format!("{} of {total} specs are invalid; none were applied", failures.len());
         Err(Failure::several(failures, total, message))
     }
 }
 
+/// Returns true if `job` lists `upstream` in its `after`.
+pub(super) fn is_upstream(upstream: &JobSpec, job: &JobSpec) -> bool {
+    upstream.tenant == job.tenant
+        && job.after.as_ref().is_some_and(|after| after.jobs.contains(&upstream.name))
+}
+
 /// Stable topological sort: each job comes after its upstream jobs.
-fn sort_by_dependencies(specs: Vec<Spec>) -> Result<Vec<Spec>, Failure> {
-    let mut files: BTreeMap<(&str, &str), &str> = BTreeMap::new();
-    for Spec { file, parsed, .. } in &specs {
-        let (tenant, name) = (&parsed.job.tenant, &parsed.job.name);
-        if let Some(other) = files.insert((tenant, name), file) {
-            let message = format!("`{other}` and `{file}` both define job {tenant}/{name}");
-            return Err(Failure::new(Exit::InvalidSpec, None, message));
-        }
-    }
-    let mut remaining: Vec<Option<Spec>> = specs.into_iter().map(Some).collect();
+pub(super) fn sort_by_dependencies<T>(
+    mut remaining: Vec<T>,
+    job: fn(&T) -> &JobSpec,
+) -> Result<Vec<T>, Failure> {
     let mut sorted = Vec::new();
-    while sorted.len() < remaining.len() {
-        let jobs = || remaining.iter().flatten().map(|spec| &spec.parsed.job);
-        let has_pending_upstream = |job: &JobSpec| {
-            let after = job.after.as_ref();
-            jobs().any(|first| {
-                first.tenant == job.tenant && after.is_some_and(|after| after.jobs.contains(&first.name))
-            })
-        };
-        let is_next =
-            |spec: &Option<Spec>| spec.as_ref().is_some_and(|spec| !has_pending_upstream(&spec.parsed.job));
-        let Some(next) = remaining.iter().position(is_next) else {
+    while !remaining.is_empty() {
+        let jobs = || remaining.iter().map(job);
+        let Some(next) = jobs().position(|next| !jobs().any(|other| is_upstream(other, next))) else {
             let names: Vec<&str> = jobs().map(|job| job.name.as_str()).collect();
             let message = format!("dependency cycle between jobs: {}", names.join(", "));
             return Err(Failure::new(Exit::InvalidSpec, None, message));
         };
-        sorted.extend(remaining[next].take());
+        sorted.push(remaining.remove(next));
     }
     Ok(sorted)
-}
-
-/// The JSON output: the single result if one file was given, or else a list under the key `name`.
-pub(crate) fn document(mut results: Vec<Value>, is_one_file: bool, name: &str) -> Value {
-    if is_one_file && results.len() == 1 { results.remove(0) } else { json!({ name: results }) }
 }
 
 /// Converts a server error to a spec failure. Field violations are shown at their positions in the source.
@@ -193,29 +171,26 @@ fn to_spec_failure(parsed: Parsed, error: Error) -> Failure {
 
 #[cfg(test)]
 mod tests {
-    use std::fs;
-    use std::path::Path;
-
     use super::*;
 
-    fn write(dir: &Path, name: &str, after: &str) {
+    fn spec(name: &str, after: &str) -> Spec {
         let text = format!(
             "apiVersion: berth/v1\nkind: Job\nname: {name}\ntenant: acme\n{after}tasks:\n  - name: work\n    \
              exec: {{ command: [\"true\"] }}\n    resources: {{ cpu: 100m, memory: 16Mi }}\n"
         );
-        fs::write(dir.join(format!("{name}.yaml")), text).unwrap();
+        Spec {
+            file: name.to_owned(),
+            parsed: berth_spec::parse(text.as_bytes(), name).unwrap(),
+            upload: None,
+        }
     }
 
     #[test]
     fn sorts_upstream_jobs_first() {
-        let home = tempfile::tempdir().unwrap();
-        let sorted = |total: [(&str, &str); 3]| {
-            let read = |(name, after): (&str, &str)| {
-                write(home.path(), name, after);
-                let file = home.path().join(format!("{name}.yaml")).display().to_string();
-                Spec::read(&file, None, &UploadArgs::default()).unwrap()
-            };
-            sort_by_dependencies(total.map(read).into())
+        let sorted = |jobs: [(&str, &str); 3]| {
+            sort_by_dependencies(Vec::from(jobs.map(|(name, after)| spec(name, after))), |spec| {
+                &spec.parsed.job
+            })
         };
         let specs =
             sorted([("a", "after: { jobs: [c] }\n"), ("b", ""), ("c", "after: { jobs: [b, other] }\n")]);

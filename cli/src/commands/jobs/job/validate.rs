@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use berth_client::{Client, Error, Validation};
 use clap::Args;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::files::{SpecFiles, UploadArgs};
-use super::specs::{self, JobNames, Spec};
+use super::files::SpecFiles;
+use super::specs::{self, Batch, JobNames};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::failure::largest_node;
 use crate::output::color;
 use crate::session::Session;
-use crate::spec_file;
+use crate::spec_file::{self, Spec, UploadArgs};
 
 /// How long to wait for the cluster to respond before falling back to offline validation.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -37,9 +37,9 @@ enum Validator {
 
 impl Validate {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
-        let files = self.specs.find()?;
-        let sources = (files.as_slice(), self.specs.tenant.as_deref(), &UploadArgs::default());
-        let (specs, mut failures) = specs::read(sources)?;
+        let batch = self.specs.load(session.output, UploadArgs::default(), false)?;
+        let total = batch.count();
+        let Batch { specs, mut failures, skipped } = batch;
         let mut validator = Validator::Offline(None);
         if !self.offline {
             validator = Validator::Cluster(session.client_with_timeout(TIMEOUT)?);
@@ -53,13 +53,13 @@ impl Validate {
             }
         }
         if session.output.is_json() {
-            return print_json(session, valid, failures, self.specs.is_one_file());
+            return print_json(session, valid, failures, &skipped, self.specs.is_one_job());
         }
         if failures.is_empty() {
             return Ok(Exit::Ok);
         }
-        let message = format!("{} of {} specs are invalid", failures.len(), files.len());
-        Err(Failure::several(failures, files.len(), message))
+        let message = format!("{} of {total} specs are invalid", failures.len());
+        Err(Failure::several(failures, total, message))
     }
 }
 
@@ -71,6 +71,7 @@ impl Validator {
         let Validation { violations, changes } =
             validation.unwrap_or(Validation { violations: Vec::new(), changes: false });
         let Spec { file, parsed, .. } = spec;
+        let file = if spec_file::is_python(&file) { format!("{file} ({})", parsed.job.name) } else { file };
         let report = spec_file::report(parsed, &violations);
         if report.has_errors() {
             return Err(Failure::spec(report));
@@ -124,7 +125,8 @@ fn print_json(
     session: &Session,
     mut results: Vec<Value>,
     mut failures: Vec<Failure>,
-    is_one_file: bool,
+    skipped: &[String],
+    is_one_job: bool,
 ) -> Result<Exit, Failure> {
     if let Some(other) = failures.iter().position(|failure| failure.exit() != Exit::InvalidSpec) {
         return Err(failures.swap_remove(other));
@@ -134,6 +136,7 @@ fn print_json(
         json["valid"] = false.into();
         json
     }));
-    session.output.data(String::new, || specs::document(results, is_one_file, "specs"))?;
+    let json = if is_one_job { results.remove(0) } else { json!({ "specs": results, "skipped": skipped }) };
+    session.output.data(String::new, || json)?;
     Ok(if failures.is_empty() { Exit::Ok } else { Exit::InvalidSpec })
 }

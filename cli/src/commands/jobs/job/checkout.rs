@@ -1,0 +1,111 @@
+//! Names a directory in a way that is the same in every checkout of its repository (ADR 114).
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use berth_client::api::JobSource;
+
+use crate::daemons::host_name;
+use crate::failure::Failure;
+use crate::spec_file::{Spec, cannot_read, work_tree};
+
+/// A local directory and its place in a repository.
+#[derive(Debug)]
+pub(super) struct Checkout {
+    /// The directory as the user named it.
+    dir: PathBuf,
+    pub(super) repository: String,
+    /// The directory's path within the repository.
+    prefix: PathBuf,
+    /// The commit that is checked out, followed by `-dirty` if tracked files were modified.
+    pub(super) commit: Option<String>,
+}
+
+impl Checkout {
+    /// Identifies a directory. With a `name`, the directory counts as the root of a repository of that name.
+    pub(super) fn identify(dir: &Path, name: Option<&str>) -> Result<Checkout, Failure> {
+        let absolute = dir.canonicalize().map_err(|error| cannot_read(&dir.display().to_string(), &error))?;
+        let tree = work_tree(&absolute);
+        let (repository, root) = match (name, tree) {
+            (Some(name), _) => (name.to_owned(), absolute.as_path()),
+            (None, Some(tree)) => (normalize(&origin(tree)?, &host_name()?), tree),
+            (None, None) => (format!("{}:", host_name()?), Path::new("/")),
+        };
+        let prefix = absolute.strip_prefix(root).unwrap_or(&absolute).to_owned();
+        let describe = ["describe", "--always", "--dirty", "--exclude=*", "--abbrev=12"];
+        let commit = tree.and_then(|tree| git(tree, &describe).ok());
+        Ok(Checkout { dir: dir.to_owned(), repository, prefix, commit })
+    }
+
+    /// Returns the source of a spec, if its file is in this directory.
+    pub(super) fn source_of(&self, spec: &Spec) -> Option<JobSource> {
+        let path = self.prefix.join(Path::new(&spec.file).strip_prefix(&self.dir).ok()?);
+        Some(JobSource {
+            repository: self.repository.clone(),
+            path: path.display().to_string(),
+            sets_tenant: spec.parsed.has_field("tenant"),
+        })
+    }
+
+    /// Returns the local path of a source, if it is in this directory. The file need not exist.
+    pub(super) fn file_of(&self, source: &JobSource) -> Option<PathBuf> {
+        let relative = Path::new(&source.path).strip_prefix(&self.prefix).ok()?;
+        (source.repository == self.repository).then(|| self.dir.join(relative))
+    }
+}
+
+/// Returns the URL of the remote `origin`, or else the work tree's path, which is the `origin` of its clones.
+fn origin(tree: &Path) -> Result<String, Failure> {
+    let path = tree.display().to_string();
+    git(tree, &["config", "--local", "--default", &path, "--get", "remote.origin.url"])
+}
+
+/// Reduces the forms of a URL in git-clone(1) to `HOST/PATH`, without credentials, and a path to `LOCAL_HOST:PATH`.
+fn normalize(url: &str, local_host: &str) -> String {
+    let url = url.trim_end_matches("/.").trim_end_matches('/').trim_end_matches(".git").trim_end_matches('/');
+    let url = url.strip_prefix("file://").unwrap_or(url);
+    let remote = match url.split_once("://") {
+        Some((_, rest)) => Some(rest.split_once('/').unwrap_or((rest, ""))),
+        None => url.split_once(':').filter(|(authority, _)| !authority.contains('/')),
+    };
+    let Some((authority, path)) = remote else { return format!("{local_host}:{url}") };
+    let host = authority.rsplit_once('@').map_or(authority, |(_, host)| host);
+    let with_port = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
+    let host = with_port.map_or(host, |(host, _)| host);
+    format!("{}/{}", host.to_lowercase(), path.trim_start_matches('/'))
+}
+
+fn git(tree: &Path, arguments: &[&str]) -> Result<String, Failure> {
+    let mut command = Command::new("git");
+    // Git sets GIT_DIR for its hooks, and it would override the directory.
+    command.current_dir(tree).env_remove("GIT_DIR").args(arguments).stdin(Stdio::null());
+    let cause = match command.output() {
+        Ok(output) if output.status.success() => {
+            return Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned());
+        }
+        Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+        Err(error) => format!("cannot start git: {error}"),
+    };
+    Err(Failure::other(format!("cannot identify the repository at {}: {cause}", tree.display()))
+        .help("check that `git status` works there, or name the directory with --source"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_urls_of_a_repository_have_one_name() {
+        for url in [
+            "https://git.example.com/data/flows",
+            "https://ci:s3cret@Git.Example.com:8443/data/flows.git/",
+            "git@git.example.com:data/flows.git",
+            "ssh://git@git.example.com:2222/data/flows.git",
+        ] {
+            assert_eq!(normalize(url, "here"), "git.example.com/data/flows", "{url}");
+        }
+        for path in ["/srv/a:b", "/srv/a:b/.git", "/srv/a:b/.", "file:///srv/a:b.git"] {
+            assert_eq!(normalize(path, "here"), "here:/srv/a:b", "{path}");
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! `berth job apply --prune`: deletes the jobs that a directory no longer defines.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use berth_client::{Client, Error, JobSpec};
+use berth_types::name::pluralize;
+use serde_json::{Value, json};
+
+use super::checkout::Checkout;
+use super::registered_spec;
+use super::specs;
+use crate::failure::Failure;
+use crate::failure::exit::Exit;
+use crate::session::contexts::default_tenant;
+use crate::spec_file::Spec;
+
+/// A registered job that was applied from a directory, and that is not among the directory's specs now.
+#[derive(Debug)]
+pub(super) struct Orphan {
+    spec: JobSpec,
+    file: PathBuf,
+    /// Why the job cannot be deleted.
+    obstacle: Option<String>,
+}
+
+/// Finds the orphans of directories, downstream jobs first. `tenant` is the value of `--tenant`.
+pub(super) async fn find(
+    client: &Client,
+    checkouts: &[Checkout],
+    current: &[Spec],
+    tenant: Option<&str>,
+) -> Result<Vec<Orphan>, Failure> {
+    let (defined, mut gone) = (specs::names(current), BTreeMap::new());
+    for checkout in checkouts {
+        for job in client.jobs_from(&checkout.repository).collect().await? {
+            let Some(source) = job.source else { continue };
+            // One directory can be applied to several tenants, which must not prune each other's jobs.
+            let is_target = match tenant {
+                Some(tenant) => job.tenant == tenant,
+                None => source.sets_tenant || job.tenant == default_tenant(),
+            };
+            let key = (job.tenant, job.name);
+            if is_target && !defined.contains(&key) {
+                gone.extend(checkout.file_of(&source).map(|file| (key, file)));
+            }
+        }
+    }
+    let mut orphans = Vec::new();
+    for ((tenant, name), file) in gone {
+        let job = client.job(&tenant, &name, 0).await?;
+        let spec = registered_spec(&job)?.ok_or(Error::Malformed { what: "the spec" })?;
+        let dependent = current.iter().find(|other| specs::is_upstream(&spec, &other.parsed.job));
+        let obstacle = if file.exists() && !current.iter().any(|other| Path::new(&other.file) == file) {
+            Some(format!(
+                "`{}` exists but was skipped; fix or remove it, or run `berth job delete {tenant}/{name}`",
+                file.display()
+            ))
+        } else if let Some(dependent) = dependent {
+            Some(format!("`{}` lists it in `after`", dependent.file))
+        } else if job.active_runs > 0 {
+            let runs = pluralize(job.active_runs, "active run");
+            Some(format!("it has {runs}; apply again later, or after `berth job stop {tenant}/{name}`"))
+        } else {
+            None
+        };
+        orphans.push(Orphan { spec, file, obstacle });
+    }
+    let mut orphans = specs::sort_by_dependencies(orphans, |orphan| &orphan.spec)?;
+    orphans.reverse();
+    Ok(orphans)
+}
+
+impl Orphan {
+    /// Describes what [`Orphan::delete`] would do, as text and as JSON.
+    pub(super) fn plan(&self) -> (String, Value) {
+        match &self.obstacle {
+            Some(obstacle) => self.describe(&format!("cannot be pruned: {obstacle}")),
+            None => self.describe(&format!("would be deleted (was in {})", self.file.display())),
+        }
+    }
+
+    /// Deletes the job. Returns the output as text and as JSON.
+    pub(super) async fn delete(&self, client: &Client) -> Result<(String, Value), Failure> {
+        let JobSpec { tenant, name, .. } = &self.spec;
+        if let Some(obstacle) = &self.obstacle {
+            return Err(Failure::new(
+                Exit::QuotaOrConflict,
+                None,
+                format!("cannot prune {tenant}/{name}: {obstacle}"),
+            ));
+        }
+        client.delete_job(tenant, name).await?;
+        Ok(self.describe(&format!("deleted (was in {})", self.file.display())))
+    }
+
+    fn describe(&self, outcome: &str) -> (String, Value) {
+        let JobSpec { tenant, name, .. } = &self.spec;
+        let file = self.file.display().to_string();
+        let json = json!({ "tenant": tenant, "job": name, "file": file, "obstacle": self.obstacle });
+        (format!("{tenant}/{name}: {}\n", berth_spec::escape(outcome)), json)
+    }
+}

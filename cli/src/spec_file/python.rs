@@ -1,0 +1,147 @@
+//! Evaluates Python job files with the SDK's `berth._export`, whose sources are embedded in the binary (ADR 114).
+
+mod environment;
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use self::environment::Environments;
+use super::cannot_read;
+use crate::failure::Failure;
+use crate::failure::exit::Exit;
+
+/// The path and text of each source file of the SDK.
+const SDK: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/python_sdk.rs"));
+const DEFINES_JOBS: &str = include_str!("python/defines_jobs.py");
+/// A line that marks a job file in which no job is visible, because another module creates them.
+const MARKER: &str = "# berth: jobs";
+
+/// What a Python file defines.
+#[derive(Debug, Deserialize)]
+pub(super) struct Export {
+    /// The project's directory.
+    pub(super) root: PathBuf,
+    /// Files to add to the upload of `root`, by path.
+    pub(super) extra_files: BTreeMap<String, String>,
+    pub(super) jobs: Vec<Value>,
+    /// What the file printed while it was imported.
+    #[serde(skip)]
+    pub(super) printed: String,
+}
+
+/// Inspects and evaluates Python files.
+#[derive(Debug, Default)]
+pub(super) struct Python {
+    environments: Environments,
+}
+
+impl Python {
+    /// Returns true if importing a file may define a job. It does not execute the file.
+    pub(super) fn defines_jobs(&mut self, file: &str) -> Result<bool, Failure> {
+        let text = fs::read(file).map_err(|error| cannot_read(file, &error))?;
+        let text = String::from_utf8_lossy(&text);
+        if text.lines().any(|line| line.trim_end() == MARKER) {
+            return Ok(true);
+        }
+        if is_test(file) || !text.lines().any(|line| line.contains("import") && line.contains("berth")) {
+            return Ok(false);
+        }
+        let inspect =
+            |python: PathBuf| run(Command::new(python).args(["-I", "-c", DEFINES_JOBS, file]), file);
+        // Parsing needs no dependencies, but it may need the project's version of Python.
+        let output = inspect(environment::existing_interpreter(file)?)
+            .or_else(|_| inspect(self.environments.interpreter(file)?))?;
+        Ok(output.stdout.trim_ascii().ends_with(b"True"))
+    }
+
+    /// Imports a file and returns its jobs.
+    pub(super) fn export(&mut self, file: &str) -> Result<Export, Failure> {
+        let mut command = Command::new(self.environments.interpreter(file)?);
+        let dir = tempfile::Builder::new().prefix("berth-python-").tempdir()?;
+        for (path, text) in SDK {
+            let path = dir.path().join(path);
+            let written =
+                path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&path, text));
+            written.map_err(|error| Failure::cannot_write(&path, &error))?;
+        }
+        let result = dir.path().join("export.json");
+        command.args(["-m", "berth._export", file]).arg(&result);
+        // Tasks cannot import from the caller's PYTHONPATH or working directory, so neither may the file.
+        command.env("PYTHONPATH", dir.path()).env("PYTHONSAFEPATH", "1");
+        // A file that iterates over a set must yield the same spec each time.
+        command.env("PYTHONHASHSEED", "0");
+        let printed = printed(&run(&mut command, file)?);
+        let json = fs::read(&result).map_err(|_| cannot_load(file, "it exited while it was imported"))?;
+        let export = serde_json::from_slice(&json).map_err(|error| cannot_load(file, &error.to_string()))?;
+        Ok(Export { printed, ..export })
+    }
+}
+
+/// Returns true for the files that pytest collects by default. Their jobs are not meant for a cluster.
+fn is_test(file: &str) -> bool {
+    let name = Path::new(file).file_name().unwrap_or_default().to_string_lossy();
+    name.starts_with("test_") || name.ends_with("_test.py") || name == "conftest.py"
+}
+
+/// Runs a program that loading `file` requires. If it fails, the error includes its output.
+fn run(command: &mut Command, file: &str) -> Result<Output, Failure> {
+    let program = command.get_program().display().to_string();
+    let output = command.stdin(Stdio::null()).output().map_err(|error| {
+        Failure::other(format!("cannot load `{file}`: cannot start {program}: {error}"))
+            .help("install Python, or set BERTH_PYTHON to an interpreter")
+    })?;
+    if output.status.success() {
+        return Ok(output);
+    }
+    let printed = printed(&output);
+    let failure = cannot_load(file, &format!("{program} failed ({})\n{printed}", output.status));
+    if printed.contains("ModuleNotFoundError") {
+        return Err(failure.help(
+            "declare the package in pyproject.toml, requirements.txt or the file's PEP 723 metadata; then install \
+             it for this interpreter, or let uv do so by running berth without a virtualenv",
+        ));
+    }
+    Err(failure)
+}
+
+fn printed(output: &Output) -> String {
+    String::from_utf8_lossy(&[&*output.stdout, &*output.stderr].concat()).trim_end().to_owned()
+}
+
+fn cannot_load(file: &str, cause: &str) -> Failure {
+    Failure::new(Exit::InvalidSpec, None, format!("cannot load `{file}`: {cause}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_jobs_without_executing_the_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let inspect = |name: &str, text: &str| {
+            let file = dir.path().join(name);
+            fs::write(&file, format!("{text}\nraise SystemExit(1)\n")).unwrap();
+            Python::default().defines_jobs(file.to_str().unwrap())
+        };
+        for (expected, text) in [
+            (true, "import berth as b\n@b.job(name='x')\ndef f(): pass"),
+            (true, "from berth import job as dag\n@dag\ndef f(): pass"),
+            (true, "import berth\ndef make(): return berth.Job('j')\nj = make()"),
+            (true, "# berth: jobs\nfrom factory import make\nj = make()"),
+            (false, "import berth\ndef make() -> berth.Job: return berth.Job('j')"),
+            (false, "import berth\n@berth.task\ndef f(): 'Used by @berth.job.'"),
+            (false, "import berth\nif __name__ == \"__main__\": berth.Job('j')"),
+            (false, "print 'Python 2'"),
+        ] {
+            assert_eq!(inspect("a.py", text).unwrap(), expected, "{text}");
+        }
+        assert!(!inspect("test_a.py", "import berth\nj = berth.Job('j')").unwrap());
+        assert!(inspect("a.py", "import berth\ndef (").unwrap_err().render(false).contains("line 2"));
+    }
+}

@@ -1,0 +1,97 @@
+//! Chooses the interpreter for a job file: `BERTH_PYTHON`, the active virtualenv, the project's `.venv`, a temporary
+//! virtualenv that uv builds from the declared dependencies, or `python3`, whichever is available first.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::{env, fs};
+
+use tempfile::TempDir;
+
+use super::run;
+use crate::failure::Failure;
+use crate::spec_file::{cannot_read, work_tree};
+
+const SYSTEM_PYTHON: &str = "python3";
+const VENV_PYTHON: &str = "bin/python";
+const PYPROJECT: &str = "pyproject.toml";
+
+/// The virtualenvs built so far, by the file that declares their dependencies.
+#[derive(Debug, Default)]
+pub(super) struct Environments(BTreeMap<PathBuf, TempDir>);
+
+impl Environments {
+    /// Returns an interpreter that has the dependencies of `file`, as far as that is possible.
+    pub(super) fn interpreter(&mut self, file: &str) -> Result<PathBuf, Failure> {
+        let path = resolve(file)?;
+        if let Some(python) = configured_interpreter(&path) {
+            return Ok(python);
+        }
+        let text = fs::read(&path).map_err(|error| cannot_read(file, &error))?;
+        let has_metadata = String::from_utf8_lossy(&text).lines().any(|line| line == "# /// script");
+        let declaration = if has_metadata { Some(path) } else { project_file(&path) };
+        let Some(declaration) = declaration.filter(|_| has_uv()) else { return Ok(SYSTEM_PYTHON.into()) };
+        let venv = match self.0.entry(declaration) {
+            Entry::Occupied(built) => built.into_mut(),
+            Entry::Vacant(missing) => {
+                let venv = build(missing.key(), file)?;
+                missing.insert(venv)
+            }
+        };
+        Ok(venv.path().join(VENV_PYTHON))
+    }
+}
+
+/// Returns an interpreter for `file` without building a virtualenv.
+pub(super) fn existing_interpreter(file: &str) -> Result<PathBuf, Failure> {
+    Ok(configured_interpreter(&resolve(file)?).unwrap_or_else(|| SYSTEM_PYTHON.into()))
+}
+
+fn resolve(file: &str) -> Result<PathBuf, Failure> {
+    fs::canonicalize(file).map_err(|error| cannot_read(file, &error))
+}
+
+fn configured_interpreter(file: &Path) -> Option<PathBuf> {
+    let variable = |name: &str| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    let in_project =
+        || project_dirs(file).map(|dir| dir.join(".venv").join(VENV_PYTHON)).find(|python| python.exists());
+    variable("BERTH_PYTHON").or_else(|| Some(variable("VIRTUAL_ENV")?.join(VENV_PYTHON))).or_else(in_project)
+}
+
+/// Returns the file's directory, and its ancestors within the Git work tree, as the SDK's `find_root` does.
+fn project_dirs(file: &Path) -> impl Iterator<Item = &Path> {
+    let top = work_tree(file).or(file.parent()).unwrap_or(file);
+    file.ancestors().skip(1).take_while(move |dir| dir.starts_with(top))
+}
+
+fn project_file(file: &Path) -> Option<PathBuf> {
+    project_dirs(file)
+        .flat_map(|dir| [dir.join(PYPROJECT), dir.join("requirements.txt")])
+        .find(|path| path.is_file())
+}
+
+fn has_uv() -> bool {
+    env::var_os("PATH").is_some_and(|path| env::split_paths(&path).any(|dir| dir.join("uv").is_file()))
+}
+
+/// Builds a virtualenv. It writes nothing to the project, which is about to be uploaded.
+fn build(declaration: &Path, file: &str) -> Result<TempDir, Failure> {
+    let venv = tempfile::Builder::new().prefix("berth-venv-").tempdir()?;
+    let project = declaration.parent().unwrap_or(declaration);
+    let uv = |arguments: &[&str]| {
+        let mut command = Command::new("uv");
+        command.args(arguments).current_dir(project);
+        command.env("VIRTUAL_ENV", venv.path()).env("UV_PROJECT_ENVIRONMENT", venv.path());
+        command
+    };
+    if declaration.extension().is_some_and(|extension| extension == "py") {
+        run(uv(&["sync", "--active", "--script"]).arg(declaration), file)?;
+    } else if declaration.ends_with(PYPROJECT) && project.join("uv.lock").is_file() {
+        run(&mut uv(&["sync", "--frozen", "--no-default-groups", "--no-install-project"]), file)?;
+    } else {
+        run(uv(&["venv", "--allow-existing"]).arg(venv.path()), file)?;
+        run(uv(&["pip", "install", "--python"]).arg(venv.path()).arg("-r").arg(declaration), file)?;
+    }
+    Ok(venv)
+}
