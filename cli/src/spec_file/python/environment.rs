@@ -16,6 +16,8 @@ use crate::spec_file::{cannot_read, work_tree};
 const SYSTEM_PYTHON: &str = "python3";
 const VENV_PYTHON: &str = "bin/python";
 const PYPROJECT: &str = "pyproject.toml";
+/// The SDK is embedded, so a dependency on it is never fetched from an index.
+const SDK_PACKAGE: &str = "berth";
 
 /// The virtualenvs built so far, by the file that declares their dependencies.
 #[derive(Debug, Default)]
@@ -65,10 +67,17 @@ fn project_dirs(file: &Path) -> impl Iterator<Item = &Path> {
     file.ancestors().skip(1).take_while(move |dir| dir.starts_with(top))
 }
 
+/// Returns the file that declares the dependencies of the project that contains `file`.
 fn project_file(file: &Path) -> Option<PathBuf> {
-    project_dirs(file)
-        .flat_map(|dir| [dir.join(PYPROJECT), dir.join("requirements.txt")])
-        .find(|path| path.is_file())
+    let mut candidates = project_dirs(file).map(|dir| [dir.join(PYPROJECT), dir.join("requirements.txt")]);
+    let in_root = candidates.find(|paths| paths.iter().any(|path| path.is_file()))?;
+    in_root.into_iter().find(|path| path.is_file() && !only_configures_tools(path))
+}
+
+fn only_configures_tools(path: &Path) -> bool {
+    let table = || toml::from_str::<toml::Table>(&fs::read_to_string(path).ok()?).ok();
+    path.ends_with(PYPROJECT)
+        && table().is_some_and(|table| !table.contains_key("project") && !table.contains_key("build-system"))
 }
 
 fn has_uv() -> bool {
@@ -85,13 +94,21 @@ fn build(declaration: &Path, file: &str) -> Result<TempDir, Failure> {
         command.env("VIRTUAL_ENV", venv.path()).env("UV_PROJECT_ENVIRONMENT", venv.path());
         command
     };
-    if declaration.extension().is_some_and(|extension| extension == "py") {
-        run(uv(&["sync", "--active", "--script"]).arg(declaration), file)?;
-    } else if declaration.ends_with(PYPROJECT) && project.join("uv.lock").is_file() {
-        run(&mut uv(&["sync", "--frozen", "--no-default-groups", "--no-install-project"]), file)?;
-    } else {
-        run(uv(&["venv", "--allow-existing"]).arg(venv.path()), file)?;
-        run(uv(&["pip", "install", "--python"]).arg(venv.path()).arg("-r").arg(declaration), file)?;
+    if declaration.ends_with(PYPROJECT) && project.join("uv.lock").is_file() {
+        let mut sync = uv(&["sync", "--frozen", "--no-default-groups", "--no-install-project"]);
+        run(sync.args(["--no-install-package", SDK_PACKAGE]), file)?;
+        return Ok(venv);
     }
+    let mut create = uv(&["venv", "--allow-existing"]);
+    if declaration.extension().is_some_and(|extension| extension == "py") {
+        let found =
+            run(uv(&["python", "find", "--script"]).arg(declaration).env_remove("VIRTUAL_ENV"), file)?;
+        create.args(["--no-project", "--python", String::from_utf8_lossy(&found.stdout).trim()]);
+    }
+    run(create.arg(venv.path()), file)?;
+    let excludes = venv.path().join("excludes.txt");
+    fs::write(&excludes, SDK_PACKAGE)?;
+    let mut install = uv(&["pip", "install", "--python"]);
+    run(install.arg(venv.path()).arg("--excludes").arg(excludes).arg("-r").arg(declaration), file)?;
     Ok(venv)
 }

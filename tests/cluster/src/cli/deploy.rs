@@ -1,0 +1,177 @@
+//! Tests Python job files, and deploying a directory from Git: pruning, versions and rollbacks.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::Value;
+
+use crate::cli::command_line::check_output;
+use crate::harness::cluster::{Cluster, with_cluster};
+
+const FLOWS: &str = r#"
+import berth
+from words import WORD
+
+print("importing")
+
+@berth.task
+def say():
+    print("the word is", WORD)
+
+@berth.job
+def first():
+    say()
+
+@berth.job
+def second():
+    say()
+"#;
+
+fn spec(name: &str, fields: &str) -> String {
+    format!("apiVersion: berth/v1\nkind: Job\nname: {name}\n{fields}\ntasks: [{{ name: t, wait: 1h }}]\n")
+}
+
+fn write(cluster: &Cluster, file: &str, text: &str) -> Result<()> {
+    let path = cluster.path().join(file);
+    fs::create_dir_all(path.parent().context("no parent")?)?;
+    Ok(fs::write(path, text)?)
+}
+
+/// Runs `berth` and checks its exit code and output. Returns its stdout.
+fn berth(cluster: &Cluster, line: &str, exit: i32, parts: &[&str]) -> Result<Vec<u8>> {
+    let output = cluster.berth(&line.split(' ').collect::<Vec<_>>())?;
+    check_output(&output, exit, parts).with_context(|| format!("berth {line}"))?;
+    Ok(output.stdout)
+}
+
+fn git(dir: &Path, line: &str) -> Result<String> {
+    let mut command = Command::new("git");
+    command.args(["-c", "user.name=test", "-c", "user.email=test@example.com", "-c", "commit.gpgsign=false"]);
+    let output = command.args(line.split(' ')).current_dir(dir).output()?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+fn check_jobs(cluster: &Cluster, tenant: &str, expected: &[&str]) -> Result<()> {
+    let list: Value = serde_json::from_slice(&berth(cluster, "job list -o json", 0, &[])?)?;
+    let jobs = list["jobs"].as_array().context("no jobs")?.iter().filter(|job| job["tenant"] == tenant);
+    let names: Vec<_> = jobs.filter_map(|job| job["name"].as_str()).collect();
+    ensure!(names == expected, "expected {expected:?}, got {names:?}");
+    Ok(())
+}
+
+#[test]
+fn another_checkout_prunes_only_the_jobs_that_are_gone() {
+    with_cluster(1, async |cluster| {
+        let (one, two) = (cluster.path().join("one"), cluster.path().join("two"));
+        for (name, fields) in [("a", ""), ("b", "after: { jobs: [a] }"), ("busy", ""), ("moved", "")] {
+            write(cluster, &format!("one/jobs/{name}.yaml"), &spec(name, fields))?;
+        }
+        write(cluster, "one/jobs/dbt_project.yml", "name: {{ broken")?;
+        write(cluster, "one/jobs-old/other.yaml", &spec("other", ""))?;
+        for line in
+            ["init", "add .", "commit -m jobs", "remote add origin git@example.com:a/b.git", "clone . ../two"]
+        {
+            git(&one, line)?;
+        }
+        git(&two, "remote set-url origin https://ci:token@example.com/a/b")?;
+        write(cluster, "manual.yaml", &spec("manual", ""))?;
+        berth(
+            cluster,
+            "job apply one manual.yaml",
+            0,
+            &["skipped 1 file without jobs: one/jobs/dbt_project.yml"],
+        )?;
+        berth(cluster, "tenant apply staging", 0, &[])?;
+        berth(cluster, "job apply one/jobs --tenant staging --prune", 0, &[])?;
+        berth(cluster, "job show a", 0, &["example.com/a/b/jobs/a.yaml"])?;
+        berth(cluster, "job versions a", 0, &[&git(&one, "rev-parse HEAD")?[..12]])?;
+        berth(cluster, "job apply two/jobs --prune --plan", 0, &[])?;
+
+        write(cluster, "two/jobs/b.yaml", &spec("b", "").replace("apiVersion", "apiVerison"))?;
+        berth(cluster, "job apply two/jobs --prune", 6, &["b.yaml` exists but was skipped"])?;
+        git(&two, "rm -f jobs/a.yaml jobs/b.yaml jobs/busy.yaml")?;
+        git(&two, "mv jobs/moved.yaml jobs/renamed.yaml")?;
+        write(cluster, "two/jobs/broken.yaml", &spec("broken", "labels: ["))?;
+        berth(cluster, "job apply two/jobs --prune", 3, &["none were applied"])?;
+        fs::remove_file(two.join("jobs/broken.yaml"))?;
+        berth(cluster, "job run one/jobs/busy.yaml", 0, &[])?;
+        berth(
+            cluster,
+            "job apply two/jobs --prune --plan",
+            10,
+            &["default/a: would be deleted", "1 active run"],
+        )?;
+        berth(cluster, "job apply two/jobs", 0, &["default/moved: unchanged, version 1"])?;
+        check_jobs(cluster, "default", &["a", "b", "busy", "manual", "moved", "other"])?;
+
+        berth(
+            cluster,
+            "job apply two/jobs --prune",
+            6,
+            &["default/a: deleted", "cannot prune default/busy"],
+        )?;
+        check_jobs(cluster, "default", &["busy", "manual", "moved", "other"])?;
+        check_jobs(cluster, "staging", &["a", "b", "busy", "moved"])
+    });
+}
+
+#[test]
+fn rollback_and_prune_reach_the_instances_of_a_template() {
+    with_cluster(1, async |cluster| {
+        berth(cluster, "tenant apply customers", 0, &[])?;
+        berth(cluster, "tenant apply acme --parent customers", 0, &[])?;
+        for owner in ["alice", "bob"] {
+            let fields = format!("tenant: customers\nfor_each_tenant: true\nowner: {owner}");
+            write(cluster, &format!("{owner}/sync.yaml"), &spec("sync", &fields))?;
+            berth(cluster, &format!("job apply {owner} --source release --plan"), 10, &[])?;
+            berth(cluster, &format!("job apply {owner} --source release"), 0, &[])?;
+        }
+        berth(cluster, "job diff customers/sync", 0, &["version 1 -> 2", "~ owner", "alice", "bob"])?;
+        berth(cluster, "job show customers/sync --spec --at 1", 0, &["alice"])?;
+        berth(cluster, "job rollback customers/sync 7", 4, &["retained versions are 1, 2"])?;
+        berth(cluster, "job rollback customers/sync 1", 0, &["restored version 1 as version 3"])?;
+        berth(cluster, "job versions customers/sync", 0, &["rollback to version 1"])?;
+        berth(cluster, "job show acme/sync", 0, &["alice"])?;
+
+        fs::remove_file(cluster.path().join("alice/sync.yaml"))?;
+        berth(cluster, "job apply alice --source release --prune", 0, &["customers/sync: deleted"])?;
+        check_jobs(cluster, "acme", &[])
+    });
+}
+
+#[test]
+fn python_project_is_deployed_and_rolled_back_with_its_files() {
+    with_cluster(1, async |cluster| {
+        cluster.add_agent("a", "2")?;
+        cluster.wait_for_node("a").await?;
+        for dir in ["one", "two"] {
+            write(cluster, &format!("{dir}/flows.py"), FLOWS)?;
+            write(cluster, &format!("{dir}/words.py"), "WORD = 'old'")?;
+            write(cluster, &format!("{dir}/script.py"), "import berth\nraise SystemExit('executed')")?;
+        }
+        let applied: Value = serde_json::from_slice(&berth(cluster, "job apply one -o json", 0, &[])?)?;
+        ensure!(applied["skipped"] == serde_json::json!(["one/script.py", "one/words.py"]), "{applied}");
+        berth(cluster, "job apply two --plan", 0, &["default/second: unchanged"])?;
+        berth(cluster, "job run one/flows.py", 2, &["first, second", "--job"])?;
+        let mut validate = cluster.command();
+        validate.args(["job", "validate", "one/flows.py"]).env("BERTH_PYTHON", "/missing/python");
+        check_output(&validate.output()?, 1, &["cannot start /missing/python"])?;
+
+        write(cluster, "one/words.py", "\nWORD = 1 / 0")?;
+        berth(cluster, "job apply one --prune", 3, &["words.py\", line 2", "ZeroDivisionError"])?;
+        check_jobs(cluster, "default", &["first", "second"])?;
+
+        write(cluster, "one/words.py", "WORD = 'brand new'")?;
+        write(cluster, "one/flows.py", &FLOWS.replace("second", "third"))?;
+        berth(cluster, "job apply one --prune", 0, &["default/second: deleted"])?;
+        berth(cluster, "job run one/flows.py --job first --wait", 0, &[])?;
+        berth(cluster, "logs first", 0, &["the word is brand new"])?;
+        berth(cluster, "job rollback first 1", 0, &[])?;
+        berth(cluster, "job run first --wait", 0, &[])?;
+        berth(cluster, "logs first", 0, &["the word is old"])?;
+        berth(cluster, "dev --run one/flows.py --job third", 0, &["the word is brand new"]).map(drop)
+    });
+}
