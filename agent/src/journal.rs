@@ -44,6 +44,8 @@ pub mod traces;
 pub const ATTEMPTS: &str = "attempts";
 /// Parent of the volume directories.
 pub const VOLUMES: &str = "volumes";
+/// The directory of cached Python environments.
+pub const VENVS: &str = "venvs";
 /// Parent of the directories that users uploaded along with their job specs.
 pub const UPLOADS: &str = "uploads";
 /// Per-process limit on open files reached.

@@ -290,6 +290,7 @@ impl Agent {
             root_dir: data_dir.join("root"),
             volumes: data_dir.join("volumes"),
             unpacked: "/nowhere".into(),
+            python: Default::default(),
             blocked_addresses: Vec::new(),
             uploads: "/nowhere".into(),
             policy: Policy { writable_paths: vec![marker_dir(data_dir).into()], ..Policy::default() },

@@ -2,6 +2,7 @@
 //! and `[log]`.
 
 mod agent;
+mod python;
 mod server;
 mod sso;
 #[cfg(test)]
@@ -21,6 +22,7 @@ use berth_types::name::NameKind;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::agent::Agent;
+pub(crate) use self::python::Python;
 pub(crate) use self::server::{Server, listed_members, members};
 use crate::failure::Failure;
 use crate::session::contexts::SERVER_VARIABLE;
@@ -73,6 +75,8 @@ impl Sections for Settings {
         ("agent.disk_reserve", Kind::String),
         ("agent.cgroup", Kind::String),
         ("agent.docker_socket", Kind::String),
+        ("agent.python.index", Kind::String),
+        ("agent.python.ca_file", Kind::String),
         ("agent.resources", Kind::Map),
         ("agent.attributes", Kind::Map),
         ("policy.image_dir", Kind::String),
@@ -130,6 +134,9 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
         "server.id",
         (standalone && server.id > 1).then(|| "a standalone server must have ID 1".to_owned()),
     );
+    if let Some((key, message)) = agent.python.problem() {
+        report(key, Some(message.to_owned()));
+    }
     report("agent.cpu", agent.cpu_milli().err());
     report("agent.memory", agent.memory_bytes().err());
     report("agent.reserved_cpu", agent.reserved_cpu_milli().err());

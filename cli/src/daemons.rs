@@ -193,6 +193,7 @@ pub(crate) async fn start_agent(
     let disk = quota::Settings {
         tenant: config.tenant_disk_bytes().map_err(invalid)?,
         reserve: config.disk_reserve_bytes().map_err(invalid)?,
+        venv_retention: Some(config.python.retention.get()),
     };
     let secret_client = SecretClient::new(tokio::runtime::Handle::current());
     let settings = runtime::Config {

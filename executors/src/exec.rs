@@ -37,6 +37,8 @@ use idle_shims::IdleShims;
 use inspect::ExecInspector;
 use isolation::Isolation;
 use launcher::Launcher;
+pub use python::PythonConfig;
+use python::PythonTasks;
 use request::{LaunchQueue, Request, WatcherHandle};
 use straggler::StuckCount;
 use watcher::Watcher;
@@ -48,6 +50,7 @@ mod inspect;
 mod isolation;
 mod launcher;
 mod lost;
+mod python;
 mod read_grants;
 mod recovery;
 mod request;
@@ -92,6 +95,7 @@ pub struct Config {
     pub uploads: PathBuf,
     /// Directory of unpacked images.
     pub unpacked: PathBuf,
+    pub python: PythonConfig,
     pub secrets: Secrets,
     /// Addresses of Berth's servers and agents, which tasks are blocked from reaching.
     pub blocked_addresses: Vec<String>,
@@ -115,6 +119,7 @@ struct Host {
     fork_server: Option<ForkServer>,
     idle_shims: IdleShims,
     identities: Identities,
+    python: PythonTasks,
 }
 
 impl Host {
@@ -170,6 +175,7 @@ impl ExecExecutor {
             .ok();
         let launches: [Arc<LaunchQueue>; 2] = Default::default();
         let host = Arc::new(Host {
+            python: PythonTasks::new(config.python.clone()),
             identities: Identities::new(&config.policy, config.transfer_program.clone()),
             config,
             isolation,

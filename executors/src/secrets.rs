@@ -16,7 +16,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use nix::unistd::Uid;
 
-use crate::executor::{Kind, Launch};
+use crate::executor::{Kind, Launch, Program};
 use shares::{Charge, Shares, TMPFS_BYTES};
 
 mod shares;
@@ -225,5 +225,6 @@ fn is_tmpfs(dir: &Path) -> bool {
 
 fn uses_secrets(params: &LaunchParams) -> bool {
     !params.secret_env.is_empty()
+        || matches!(&params.program, Program::Python { python, .. } if python.index_secret().is_some())
         || params.files.iter().any(|file| matches!(file.source, FileSource::SecretText(_)))
 }

@@ -55,6 +55,8 @@ pub(crate) enum Prerequisite {
     Chromium,
     OidcProvider,
     Python,
+    /// uv and the system's Python, for `python` tasks.
+    Uv,
     GoAndNode,
     Promtool,
     Qemu,
@@ -122,6 +124,7 @@ impl Environment {
             Promtool => return test::alerts::require_promtool(host),
             Qemu => return guest::require(host),
             PackagingTools => return dist::require(host, true),
+            Uv => ("BERTH_TEST_UV", uv(host)?),
             Postgres => ("BERTH_TEST_POSTGRES", stores::postgres(host)?),
             MariaDb => ("BERTH_TEST_MARIADB", stores::mariadb(host)?),
             Kafka => ("BERTH_TEST_KAFKA", stores::kafka(host)?),
@@ -201,6 +204,18 @@ fn oidc_provider(host: &Host) -> Result<PathBuf> {
         let install = ["install", "--no-audit", "--no-fund", "--ignore-scripts", PACKAGE, "--prefix"];
         quiet(command("npm", &install).arg(dir)).map(drop)
     })
+}
+
+/// Installs uv, and returns a directory that contains nothing else, for tests to add to an agent's `PATH`.
+fn uv(host: &Host) -> Result<PathBuf> {
+    const PACKAGE: &str = "uv==0.13.15";
+    Venv::require(host)?;
+    // A sandbox does not see interpreters under a home directory.
+    if !Path::new("/usr/bin/python3").exists() {
+        host.install("the system's Python", &["python3"])?;
+    }
+    let install = |dir: &Path| Venv::named("uv")?.install(&["--target", &dir.to_string_lossy(), PACKAGE]);
+    Ok(packages::cached("uv", PACKAGE, install)?.join("bin"))
 }
 
 /// `cargo xtask setup`: prepares for running `cargo test` directly.

@@ -9,6 +9,7 @@ mod tests;
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use berth_types::id::AttemptHandle;
 use berth_types::resources::{self, MEMORY};
@@ -41,6 +42,8 @@ pub(crate) enum Leftover {
     Logs(AttemptHandle),
     /// The unpacked files of an upload, by name.
     Upload(String),
+    /// A cached Python environment, by name.
+    Venv(String),
 }
 
 /// Operator settings for sharing the data directory's disk among tenants.
@@ -50,6 +53,8 @@ pub struct Settings {
     pub tenant: Option<u64>,
     /// Bytes of emergency disk space to preallocate. `None` means a tenth of the disk, up to 1 GiB.
     pub reserve: Option<u64>,
+    /// How long an unused Python environment is kept. `None` means until its space is needed.
+    pub venv_retention: Option<Duration>,
 }
 
 /// Current disk pressure.
@@ -128,7 +133,7 @@ pub(crate) struct TenantUsage {
     pub(crate) active: Vec<(u64, String)>,
     /// The files of finished runs and attempts.
     pub(crate) finished: Vec<(u64, Leftover)>,
-    /// The working files, logs and uploads of attempts that the servers track.
+    /// The working files, logs, uploads and Python environments of attempts that the servers track.
     pub(crate) attempts: Vec<(u64, AttemptHandle)>,
 }
 

@@ -1,5 +1,6 @@
 //! Measures each tenant's disk usage in the data directory, and carries out the decisions of [`quota::enforce`].
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,7 +8,8 @@ use std::time::Duration;
 
 use berth_daemon::metrics::{Gauge, Registry};
 use berth_executors::UNPACKED_DIR;
-use berth_shim::TASK_DIR;
+use berth_shim::record::{EXIT_FILE, LAUNCH_SPEC_FILE, LaunchSpec, Record};
+use berth_shim::{TASK_DIR, venv};
 use berth_types::id::AttemptHandle;
 use berth_types::model::{Run, Volume};
 use tokio::task::spawn_blocking;
@@ -17,7 +19,7 @@ use crate::disk::quota::{self, Actions, Leftover, Owner, Pressure, Settings, Ten
 use crate::disk::reserve::{InodeReserve, Reserve};
 use crate::disk::space::Space;
 use crate::disk::{TRASH, measure, trash};
-use crate::journal::{UPLOADS, VOLUMES};
+use crate::journal::{UPLOADS, VENVS, VOLUMES};
 use crate::supervisor::{DiskUsers, Input};
 
 /// Upper bound on the default amount of emergency disk space, in bytes.
@@ -155,6 +157,9 @@ impl DiskQuotas {
     pub(super) fn reclaim(&mut self, actions: &Actions, users: &DiskUsers, stop: &impl Fn() -> bool) {
         self.blocked.set(actions.blocked.len().try_into().unwrap_or(i64::MAX));
         actions.delete.iter().for_each(|leftover| self.delete(leftover, users, stop));
+        if let Some(retention) = self.settings.venv_retention {
+            names_in(&self.data_dir.join(VENVS)).for_each(|name| self.evict_venv(&name, retention));
+        }
         trash::empty(&self.data_dir.join(TRASH), stop);
         let blocks_in_effect =
             !users.blocked_still_writing && actions.blocked.keys().eq(users.blocked.keys());
@@ -196,7 +201,20 @@ impl DiskQuotas {
                     trash::empty(&dir.join(TASK_DIR), stop);
                 }
             }
+            Leftover::Venv(name) => self.evict_venv(name, Duration::ZERO),
             Leftover::Logs(_) | Leftover::Upload(_) => {}
+        }
+    }
+
+    /// Moves a Python environment to the trash if no task has used it for `min_age`.
+    fn evict_venv(&self, name: &str, min_age: Duration) {
+        let entry = self.data_dir.join(VENVS).join(name);
+        let Some(lock) = venv::lock_unused(&entry) else { return };
+        let last_use = lock.metadata().and_then(|metadata| metadata.modified());
+        if last_use.is_ok_and(|time| time.elapsed().unwrap_or_default() >= min_age)
+            && let Err(error) = trash::discard(&entry, &self.data_dir.join(TRASH))
+        {
+            tracing::warn!(name, %error, "cannot evict a Python environment");
         }
     }
 
@@ -229,6 +247,17 @@ impl DiskQuotas {
                     usage.finished.push((bytes, Leftover::Upload(name)));
                 }
                 (None, _) => {}
+            }
+        }
+        let venvs = self.data_dir.join(VENVS);
+        let venv_users = LazyCell::new(|| venv_users(users));
+        for name in names_in(&venvs) {
+            let bytes = measure::charged_bytes(&venvs.join(&name), per_file, stop);
+            if let Some(attempt) = venv_users.get(&name) {
+                charge(*attempt, bytes);
+            } else if let Some((tenant, _)) = name.rsplit_once('.') {
+                let usage = tenants.entry(Owner::Tenant(tenant.to_owned())).or_default();
+                usage.finished.push((bytes, Leftover::Venv(name)));
             }
         }
         for (attempt, bytes) in attempts {
@@ -345,7 +374,7 @@ pub(super) fn evictions(actions: &Actions) -> Input {
         match leftover {
             Leftover::Logs(attempt) => attempts.push(*attempt),
             Leftover::Upload(name) => uploads.push(name.clone()),
-            Leftover::RunDir(_) | Leftover::WorkFiles(_) => {}
+            Leftover::RunDir(_) | Leftover::Venv(_) | Leftover::WorkFiles(_) => {}
         }
     }
     Input::EvictForQuota { attempts, uploads }
@@ -368,6 +397,17 @@ pub(super) async fn watch(data_dir: PathBuf, on_drop: impl Fn()) {
     }
 }
 
+/// Returns one running attempt for each Python environment in use, by the environment's name.
+fn venv_users(users: &DiskUsers) -> BTreeMap<String, AttemptHandle> {
+    let running = users.attempts.iter().filter(|(_, dir)| !dir.join(EXIT_FILE).exists());
+    running
+        .filter_map(|(attempt, dir)| {
+            let entry = LaunchSpec::read(&dir.join(LAUNCH_SPEC_FILE)).ok()??.venv?.entry;
+            Some((entry.file_name()?.to_str()?.to_owned(), *attempt))
+        })
+        .collect()
+}
+
 fn names_in(dir: &Path) -> impl Iterator<Item = String> {
     fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok())
 }
@@ -375,6 +415,33 @@ fn names_in(dir: &Path) -> impl Iterator<Item = String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unused_python_environments_are_evicted_by_age_and_by_quota() {
+        let home = tempfile::tempdir().unwrap();
+        let (venvs, hour) = (home.path().join(VENVS), Duration::from_secs(3600));
+        let create = |name: &str, bytes: usize, hours: u32| {
+            fs::create_dir_all(venvs.join(name)).unwrap();
+            fs::write(venvs.join(name).join("file"), vec![1; bytes]).unwrap();
+            let dir = fs::File::open(venvs.join(name)).unwrap();
+            dir.set_modified(std::time::SystemTime::now() - hour * hours).unwrap();
+            dir
+        };
+        create("a.recent", 1, 0);
+        create("a.old", 1, 2);
+        create("b.large", 2 << 20, 0);
+        let in_use = create("c.used", 2 << 20, 2);
+        in_use.lock_shared().unwrap();
+        let settings = Settings { tenant: Some(1 << 20), reserve: Some(0), venv_retention: Some(hour) };
+        let run_dirs = RunDirs::new(home.path().join("runs"));
+        let mut quotas = DiskQuotas::open(settings, home.path().to_owned(), run_dirs, true, &Registry::new());
+        let users = DiskUsers::default();
+        let actions = quotas.evaluate(&users, &|| false);
+        quotas.reclaim(&actions, &users, &|| false);
+        let mut left: Vec<String> = names_in(&venvs).collect();
+        left.sort();
+        assert_eq!(left, ["a.recent", "c.used"]);
+    }
 
     #[test]
     fn logs_and_unpacked_uploads_are_charged_to_their_tenant() {
@@ -401,7 +468,7 @@ mod tests {
             blocked: BTreeMap::new(),
             blocked_still_writing: false,
         };
-        let settings = Settings { tenant: Some(1 << 20), reserve: Some(0) };
+        let settings = Settings { tenant: Some(1 << 20), reserve: Some(0), venv_retention: None };
         let run_dirs = RunDirs::new(home.path().join("runs"));
         let mut quotas = DiskQuotas::open(settings, home.path().to_owned(), run_dirs, true, &Registry::new());
         let actions = quotas.evaluate(&users, &|| false);

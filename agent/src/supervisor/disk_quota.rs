@@ -15,7 +15,7 @@ use crate::supervisor::attempts::Forgotten;
 use crate::supervisor::reconcile::Action;
 
 /// A snapshot of the attempts and tenants that use the disk.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct DiskUsers {
     /// The attempts that the server still tracks, with their directories.
     pub(crate) attempts: Vec<(AttemptHandle, PathBuf)>,

@@ -9,6 +9,7 @@ use berth_types::name::NameKind;
 use berth_types::resources::{CPU, MEMORY, NamedResources};
 use serde::{Deserialize, Serialize};
 
+use super::Python;
 use crate::args::duration::DurationArg;
 use crate::session::local_socket;
 
@@ -71,6 +72,7 @@ pub(crate) struct Agent {
     pub(crate) failed_log_retention: DurationArg,
     /// Allows `metrics_listen` to be a non-loopback address. Same as `metrics_public`.
     pub(crate) insecure: bool,
+    pub(crate) python: Python,
 }
 
 impl Default for Agent {
@@ -101,6 +103,7 @@ impl Default for Agent {
             log_retention: DurationArg::from_secs(7 * 24 * 3600),
             failed_log_retention: DurationArg::from_secs(30 * 24 * 3600),
             insecure: false,
+            python: Python::default(),
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Builds an agent's executors from its configuration.
 
+use std::path::PathBuf;
 use std::thread;
 
 use berth_agent::journal;
@@ -148,12 +149,29 @@ fn exec_config(
         volumes: std::path::absolute(config.data_dir.join(journal::VOLUMES))?,
         uploads: std::path::absolute(config.data_dir.join(journal::UPLOADS))?,
         unpacked: std::path::absolute(config.data_dir.join(UNPACKED))?,
+        python: python_config(config)?,
         blocked_addresses: blocked_addresses(config),
         end_with,
         // Only the agent needs the raised open file limit. Tasks get the original limit.
         open_files: Some(open_files::raise()?),
         log: LogSizes::default(),
         launchers: cores * LAUNCHERS_PER_CORE,
+    })
+}
+
+fn python_config(config: &config::Agent) -> Result<exec::PythonConfig, Failure> {
+    let config::Python { index, extra_indexes, find_links, ca_file, retention: _ } = config.python.clone();
+    let dir = |variable: &str| std::env::var_os(variable).map(PathBuf::from).filter(|dir| dir.is_absolute());
+    let data_home = dir("XDG_DATA_HOME").or_else(|| Some(dir("HOME")?.join(".local/share")));
+    let search_path = std::env::var_os("PATH").unwrap_or_else(|| berth_shim::DEFAULT_PATH.into());
+    Ok(exec::PythonConfig {
+        cache: std::path::absolute(config.data_dir.join(journal::VENVS))?,
+        search_path: std::env::split_paths(&search_path).collect(),
+        interpreters: dir("UV_PYTHON_INSTALL_DIR").or_else(|| Some(data_home?.join("uv/python"))),
+        index,
+        extra_indexes,
+        find_links,
+        ca_file: ca_file.map(std::path::absolute).transpose()?,
     })
 }
 

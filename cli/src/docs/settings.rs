@@ -10,10 +10,11 @@ use crate::config::Settings;
 use crate::session::local_socket;
 
 /// Each section, and the source file that defines its struct.
-const SECTIONS: [(&str, &str); 5] = [
+const SECTIONS: [(&str, &str); 6] = [
     ("server", include_str!("../config/server.rs")),
     ("server.sso", include_str!("../config/sso.rs")),
     ("agent", include_str!("../config/agent.rs")),
+    ("agent.python", include_str!("../config/python.rs")),
     ("policy", include_str!("../../../executors/src/policy.rs")),
     ("log", include_str!("../../../lib/daemon/src/telemetry.rs")),
 ];

@@ -84,6 +84,10 @@ pub(crate) enum Error {
     Root(Errno),
     #[error("cannot write the task's files: {0}")]
     Files(io::Error),
+    #[error("cannot open the cache of Python environments: {0}")]
+    VenvCache(io::Error),
+    #[error("cannot build the Python environment: {0}")]
+    VenvBuild(String),
     #[error("cannot read the task's secrets: {0}")]
     Secrets(io::Error),
     #[error("{}", .0.text)]
@@ -106,7 +110,10 @@ impl Error {
                 FailureSource::MissingProgram
             }
             Error::Fetch(failure) if failure.retry_elsewhere => FailureSource::MissingProgram,
-            Error::Fetch(_) | Error::RunDir(run_dir::Error::Gone(_)) | Error::Nul(_) => FailureSource::Task,
+            Error::Fetch(_)
+            | Error::RunDir(run_dir::Error::Gone(_))
+            | Error::VenvBuild(_)
+            | Error::Nul(_) => FailureSource::Task,
             Error::Exec { errno, .. } => match errno {
                 // These errors also occur for a script whose interpreter is missing, and for a binary of
                 // another architecture.
@@ -121,6 +128,7 @@ impl Error {
             Error::Files(error) => FailureSource::of_file_error(error),
             Error::RunDir(run_dir::Error::Create { .. })
             | Error::Secrets(_)
+            | Error::VenvCache(_)
             | Error::Prepare { .. }
             | Error::Child { .. } => FailureSource::Node,
         }
@@ -165,6 +173,8 @@ impl ExecArgs {
 struct Prepared<'a> {
     args: ExecArgs,
     null: File,
+    /// If `None`, the task reads from `null`.
+    stdin: Option<&'a File>,
     stdout: OwnedFd,
     stderr: OwnedFd,
     failure: OwnedFd,
@@ -186,6 +196,7 @@ pub(crate) fn launch(
     spec: &LaunchSpec,
     dir: &Path,
     warm: Option<&WarmSandbox>,
+    stdin: Option<&File>,
     control: &mut Server,
 ) -> Result<Task, Error> {
     let prepare = |what: &str| {
@@ -220,6 +231,7 @@ pub(crate) fn launch(
             .write(true)
             .open("/dev/null")
             .map_err(prepare("open /dev/null"))?,
+        stdin,
         stdout: stdout_end,
         stderr: stderr_end,
         failure: failure_end,
@@ -294,7 +306,7 @@ impl Prepared<'_> {
             write(tasks_file, b"0").map_err(|error| (Step::JoinCgroup, error))?;
         }
         let fork = |error| (Step::Fork, error);
-        dup2_stdin(&self.null).map_err(fork)?;
+        dup2_stdin(self.stdin.unwrap_or(&self.null)).map_err(fork)?;
         dup2_stdout(&self.stdout).map_err(fork)?;
         dup2_stderr(&self.stderr).map_err(fork)?;
         match &self.sandbox {
@@ -447,7 +459,7 @@ fn read_failure(failure: OwnedFd, spec: &LaunchSpec) -> Option<Error> {
 }
 
 /// Returns true for variables such as `https_proxy`.
-fn is_proxy(name: &str) -> bool {
+pub fn is_proxy(name: &str) -> bool {
     ["http_proxy", "https_proxy", "all_proxy", "no_proxy"]
         .iter()
         .any(|known| name.eq_ignore_ascii_case(known))
@@ -502,6 +514,7 @@ mod tests {
         let prepared = Prepared {
             args,
             null: null(),
+            stdin: None,
             stdout: null().into(),
             stderr: null().into(),
             failure: failure_end,

@@ -40,6 +40,7 @@ pub mod sandbox;
 pub mod supervisor;
 #[allow(unsafe_code, reason = "the only module with system calls that have no safe wrapper")]
 mod sys;
+pub mod venv;
 
 pub use entry::{PROBE, VOLUME, is_shim, main};
 pub use launch::{DEFAULT_PATH, INPUTS_DIR, OUTPUT_FILE, WORK_DIR};

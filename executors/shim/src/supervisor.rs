@@ -17,7 +17,7 @@ use nix::sys::signalfd::{SfdFlags, SignalFd};
 
 use crate::disconnect::DisconnectTimeout;
 use crate::disconnect::watchdog::Watchdog;
-use crate::launch::Task;
+use crate::launch::{self, Task};
 use crate::log::{Stream, Writer};
 use crate::process::{Pidfd, Process};
 use crate::progress::socket::ProgressSocket;
@@ -86,6 +86,8 @@ pub(crate) struct Supervisor<'a> {
     /// Enforces the disconnect timeout even while this thread is blocked on disk I/O. It is not started until
     /// the task produces output, because its thread uses 120 KiB of memory.
     watchdog: Option<Watchdog>,
+    /// True while the child builds the task's environment. The shim will fork again, so it must start no thread.
+    is_building: bool,
     /// When to call [`Supervisor::periodic_check`]; `None` if it is not needed.
     next_periodic_check: Option<Instant>,
     /// The task was stopped because its disconnect timeout expired.
@@ -97,6 +99,15 @@ pub(crate) struct Supervisor<'a> {
 
 fn disconnect_timeout_of(spec: &LaunchSpec) -> Option<DisconnectTimeout> {
     spec.disconnect_timeout.clone().map(|timeout| DisconnectTimeout::new(timeout, spec.boot_id.clone()))
+}
+
+fn termination_of(spec: &LaunchSpec, task: &Task) -> Termination {
+    Termination::new(TaskProcesses {
+        child: task.child,
+        has_init: task.status.is_some(),
+        cgroups: spec.cgroups.clone(),
+        stop: spec.stop,
+    })
 }
 
 /// An output stream's pipe and log. The pipe is `None` once closed.
@@ -124,12 +135,7 @@ impl<'a> Supervisor<'a> {
         };
         let mut supervisor = Supervisor {
             spec,
-            termination: Termination::new(TaskProcesses {
-                child: task.child,
-                has_init: task.status.is_some(),
-                cgroups: spec.cgroups.clone(),
-                stop: spec.stop,
-            }),
+            termination: termination_of(spec, &task),
             status: task.status,
             outputs: [output(task.stdout, Stream::Stdout), output(task.stderr, Stream::Stderr)],
             control,
@@ -138,6 +144,7 @@ impl<'a> Supervisor<'a> {
             stop_with: None,
             timeout: None,
             watchdog: None,
+            is_building: false,
             next_periodic_check: None,
             disconnected: false,
             exit_status: None,
@@ -244,6 +251,23 @@ impl<'a> Supervisor<'a> {
         }
     }
 
+    /// Like [`Supervisor::run`], for the builder that precedes the task.
+    pub(crate) fn run_builder(&mut self) -> TaskResult {
+        self.is_building = true;
+        self.run()
+    }
+
+    /// Starts the task after its builder has exited, and returns its PID. The task continues the builder's logs.
+    pub(crate) fn start_task(&mut self, dir: &Path) -> Result<i32, launch::Error> {
+        let task = launch::launch(self.spec, dir, None, None, &mut self.control)?;
+        self.termination = termination_of(self.spec, &task);
+        (self.status, self.exit_status, self.is_building) = (task.status, None, false);
+        for (output, pipe) in self.outputs.iter_mut().zip([task.stdout, task.stderr]) {
+            output.pipe = Some(pipe);
+        }
+        Ok(task.child.as_raw())
+    }
+
     /// Returns true if a `berth exec` session may have looked up the task. If so, the session's helper
     /// process could still start a process in the task's namespaces.
     pub(crate) fn had_exec_session(&self) -> bool {
@@ -305,7 +329,7 @@ impl<'a> Supervisor<'a> {
             match pipe.read(&mut self.buffer) {
                 Ok(0) => output.pipe = None,
                 Ok(count) => {
-                    if self.watchdog.is_none() && self.exit_status.is_none() {
+                    if self.watchdog.is_none() && !self.is_building && self.exit_status.is_none() {
                         self.watchdog = disconnect_timeout_of(self.spec)
                             .map(|timeout| Watchdog::start(timeout, self.termination.processes().clone()));
                     }
@@ -333,6 +357,10 @@ impl<'a> Supervisor<'a> {
     /// Kills the task's remaining processes. Returns false if some may have survived. A task that has a PID
     /// namespace but no cgroup needs no killing, because the namespace is empty once its init has died.
     fn kill_remaining(&mut self) -> bool {
+        // After a write to `cgroup.kill`, some kernels also kill processes that are later cloned into the cgroup.
+        if self.is_building && self.spec.namespaces {
+            return true;
+        }
         if !self.spec.cgroups.is_empty() {
             return self.spec.cgroups.kill(KILL_TIMEOUT).unwrap_or(false);
         }

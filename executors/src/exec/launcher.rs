@@ -18,7 +18,7 @@ use nix::poll::{PollFd, PollFlags, poll};
 
 use super::idle_shims::ReusableShim;
 use super::request::{LaunchQueue, QueuedLaunch, Request, Spawned, WatcherHandle};
-use super::{Host, images};
+use super::{Host, images, python};
 use crate::cgroups::{self, CgroupLimits};
 use crate::devices;
 use crate::executor::{self, Array, Kind, Launch, exit};
@@ -47,6 +47,8 @@ enum Error {
     Devices(#[from] devices::Error),
     #[error("{0}")]
     Secrets(#[from] SecretError),
+    #[error("{0}")]
+    Python(#[from] python::Error),
     #[error("cannot create the task's network: {0}")]
     Network(String),
     #[error("cannot unpack the uploaded files: {0}")]
@@ -75,6 +77,7 @@ impl Error {
             }
             Error::Devices(devices::Error::Fractional(_)) => FailureSource::Task,
             Error::Refused(_) => FailureSource::MissingProgram,
+            Error::Python(error) => error.failure_source(),
             Error::Secrets(missing) => missing.failure_source(),
             Error::Upload(error) => FailureSource::of_file_error(error),
             Error::Devices(_)

@@ -44,6 +44,7 @@ impl Fixture {
             root_dir: dir.path().join("root"),
             volumes: dir.path().join("volumes"),
             unpacked: "/nowhere".into(),
+            python: Default::default(),
             blocked_addresses: Vec::new(),
             uploads: "/nowhere".into(),
             devices: Devices::default(),

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use berth_executors::cgroups::{self, Mode, Mounts};
 use berth_executors::contract::{AttemptDirs, Harness, Work};
 use berth_executors::devices::Devices;
-use berth_executors::exec::{Config, ExecExecutor, IsolationChoice};
+use berth_executors::exec::{Config, ExecExecutor, IsolationChoice, PythonConfig};
 use berth_executors::executor::{AttemptResult, Event, EventSink, Executor, Launch, Program};
 use berth_executors::networks;
 use berth_executors::policy::Policy;
@@ -40,6 +40,7 @@ pub(crate) struct ExecFixture {
     pub(crate) cgroup_root: String,
     pub(crate) isolation: IsolationChoice,
     pub(crate) policy: Policy,
+    pub(crate) python: PythonConfig,
     pub(crate) end_with: Option<Process>,
     pub(crate) open_files: Option<u64>,
     pub(crate) log: LogSizes,
@@ -59,6 +60,7 @@ impl ExecFixture {
             isolation,
             // Use the host network, because the test host may lack the tools to create task networks.
             policy: Policy { host_network: true, ..Policy::default() },
+            python: PythonConfig::default(),
             end_with: None,
             open_files: None,
             log: LogSizes::default(),
@@ -87,8 +89,9 @@ impl ExecFixture {
             root_dir: self.dir.path().join("root"),
             volumes: self.dir.path().join("volumes"),
             unpacked: self.dir.path().join("unpacked"),
+            python: PythonConfig { cache: self.dir.path().join("venvs"), ..self.python.clone() },
             blocked_addresses: Vec::new(),
-            uploads: "/nowhere".into(),
+            uploads: self.dir.path().join("uploads"),
             policy: self.policy.clone(),
             devices: Devices::default(),
             end_with: self.end_with,

@@ -17,5 +17,6 @@ mod disks;
 mod environment;
 mod exits;
 mod fixture;
+mod python;
 mod restarts;
 mod stuck;

@@ -297,6 +297,8 @@ pub(crate) fn layouts() -> Vec<Layout> {
         DeadlineFields::LAYOUT,
         SpreadFields::LAYOUT,
         ExecFields::LAYOUT,
+        PythonFields::LAYOUT,
+        IndexFields::LAYOUT,
         DockerFields::LAYOUT,
         WaitFields::LAYOUT,
         ConditionFields::LAYOUT,

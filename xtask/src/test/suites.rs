@@ -92,6 +92,7 @@ pub(super) const SUITES: &[Suite] = &[
                 run(&mut cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))
             }),
             Step { name: "crate tests", needs: &[], action: Action::CrateTests },
+            tests("exec executor", &[], "exec", &[]),
             tests("short simulation", &[], "simulation", &[]),
             tests("core cluster tests", &[], "cluster", CORE_CLUSTER_TESTS),
             tests("smoke: Docker", &[Docker], "cluster", &["docker::containers::"]),
@@ -210,8 +211,11 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "python",
-        about: "the Python SDK: lints, types and tests of the installed wheel",
-        steps: &[other("python", &[Python], python::test_sdk)],
+        about: "`python` tasks with uv, and the Python SDK: lints, types and tests of the installed wheel",
+        steps: &[
+            tests("python environments", &[Uv], "exec", &["python::"]),
+            other("python", &[Python, Uv], python::test_sdk),
+        ],
     },
     Suite {
         name: "docs",

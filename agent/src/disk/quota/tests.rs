@@ -76,8 +76,9 @@ fn default_quota_applies_only_when_space_is_low() {
         missing: 0,
         has_blocked_tenants: false,
     };
-    let quota =
-        |tenant, pressure| Settings { tenant, reserve: None }.quota(pressure).map(|quota| quota.bytes);
+    let quota = |tenant, pressure| {
+        Settings { tenant, ..Settings::default() }.quota(pressure).map(|quota| quota.bytes)
+    };
     assert_eq!(quota(None, disk(10, 10)), None);
     assert_eq!(quota(None, Pressure { has_blocked_tenants: true, ..disk(20, 20) }), None);
     for short in [

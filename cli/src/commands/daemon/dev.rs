@@ -212,6 +212,7 @@ fn agent(dir: &Path, cgroup: &str, server: String) -> config::Agent {
         metrics_listen: SocketAddr::from(([127, 0, 0, 1], 0)),
         data_dir: dir.join("agent"),
         cgroup: Some(cgroup.to_owned()),
+        python: config::Python::from_variables(|name| std::env::var(name).ok()),
         ..config::Agent::default()
     }
 }

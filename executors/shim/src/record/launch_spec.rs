@@ -65,6 +65,8 @@ pub struct LaunchSpec {
     pub sandbox: Option<SandboxSpec>,
     /// Files to place in the working directory before the task starts.
     pub files: Vec<FileSpec>,
+    /// The Python environment that the task runs in.
+    pub venv: Option<VenvSpec>,
     /// The task's cgroups, already created and configured. May be empty.
     pub cgroups: CgroupSet,
     /// The cgroups that the shim moves itself into, so that its resource usage is not charged to the agent.
@@ -79,6 +81,46 @@ pub struct LaunchSpec {
     /// The directory that holds the values of the secrets that the spec references.
     pub secrets: Option<SecretDir>,
     pub log: LogSizes,
+}
+
+/// A cached Python environment, and how to build it if it is missing. See [`crate::venv`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct VenvSpec {
+    /// The directory of the cache entry.
+    pub entry: PathBuf,
+    /// The builder's program and arguments; never empty.
+    pub command: Vec<String>,
+    /// The builder's environment variables.
+    pub variables: Vec<(String, Vec<Part>)>,
+    /// Host paths that the builder sees in addition to the task's.
+    pub read_only_paths: Vec<PathBuf>,
+}
+
+impl VenvSpec {
+    fn write_fields(&self, fields: &mut Fields) {
+        fields.put("venv_entry", self.entry.display());
+        for argument in &self.command {
+            fields.put("venv_arg", argument);
+        }
+        for (key, parts) in &self.variables {
+            fields.put("venv_env", key);
+            Part::write_all(parts, "venv_env_part", fields);
+        }
+        for path in &self.read_only_paths {
+            fields.put("venv_path", path.display());
+        }
+    }
+
+    fn from_fields(fields: &Fields) -> Result<Option<VenvSpec>, Error> {
+        let Some(entry) = fields.get("venv_entry")? else { return Ok(None) };
+        let names = fields.all("venv_env").map(str::to_owned);
+        Ok(Some(VenvSpec {
+            entry,
+            command: fields.all("venv_arg").map(str::to_owned).collect(),
+            variables: names.zip(Part::read_all(fields, "venv_env_part")?).collect(),
+            read_only_paths: fields.all("venv_path").map(PathBuf::from).collect(),
+        }))
+    }
 }
 
 /// A file to place in the task's working directory.
@@ -240,6 +282,9 @@ impl Record for LaunchSpec {
         for file in &self.files {
             file.write_fields(&mut fields);
         }
+        if let Some(venv) = &self.venv {
+            venv.write_fields(&mut fields);
+        }
         self.cgroups.write_fields(&mut fields);
         for group in &self.shim_cgroups {
             fields.put("shim_group", group.display());
@@ -288,6 +333,7 @@ impl Record for LaunchSpec {
             namespaces: fields.require("namespaces")?,
             sandbox: SandboxSpec::from_fields(fields)?,
             files: FileSpec::from_fields(fields)?,
+            venv: VenvSpec::from_fields(fields)?,
             cgroups: CgroupSet::from_fields(fields),
             shim_cgroups: fields.all("shim_group").map(PathBuf::from).collect(),
             stop_with,

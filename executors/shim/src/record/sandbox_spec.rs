@@ -33,6 +33,8 @@ pub struct SandboxSpec {
     pub volumes: Vec<VolumeSpec>,
     /// The directory of the files that were uploaded with the job spec.
     pub upload: Option<PathBuf>,
+    /// The directory of the task's Python environment.
+    pub venv: Option<PathBuf>,
     /// The run's UID, which owns the run's directory. `None` if the agent is not root, in which case the
     /// agent's user owns it.
     pub owner: Option<u32>,
@@ -73,6 +75,7 @@ impl SandboxSpec {
         fields.put_optional("network", self.network.as_ref().map(|path| path.display()));
         fields.put_optional("name_servers", self.resolv_conf.as_ref().map(|path| path.display()));
         fields.put_optional("upload", self.upload.as_ref().map(|path| path.display()));
+        fields.put_optional("venv", self.venv.as_ref().map(|path| path.display()));
         fields.put_optional("owner", self.owner);
         for group in &self.groups {
             fields.put("group", group);
@@ -114,6 +117,7 @@ impl SandboxSpec {
             resolv_conf: fields.get("name_servers")?,
             volumes: volumes.collect(),
             upload: fields.get("upload")?,
+            venv: fields.get("venv")?,
             owner: fields.get("owner")?,
             groups: fields.all("group").filter_map(|number| number.parse().ok()).collect(),
             capabilities: fields.all("capability").filter_map(|number| number.parse().ok()).collect(),

@@ -19,6 +19,7 @@ fn sample_spec() -> LaunchSpec {
         sandbox: Some(SandboxSpec {
             root: "/data/root".into(),
             minimal_root: true,
+            venv: Some("/venvs/a.1/venv".into()),
             read_only_paths: vec!["/srv/a b".into()],
             writable_paths: vec!["/data/in".into(), "/data/out".into()],
             writable_paths_owner: Some(90_000),
@@ -54,6 +55,12 @@ fn sample_spec() -> LaunchSpec {
         ],
         run_dir: Some("/runs/a b".into()),
         needs_run_dir: true,
+        venv: Some(VenvSpec {
+            entry: "/venvs/a.1".into(),
+            command: vec!["python3".into(), "two\nlines".into()],
+            variables: vec![("A".into(), vec![Part::Secret("a".into())])],
+            read_only_paths: vec!["/home/a/uv".into()],
+        }),
         shim_cgroups: vec!["/g/shims".into()],
         stop_with: Some(Process { pid: 3, start_ticks: 9 }),
         stop: Default::default(),

@@ -22,6 +22,7 @@ use crate::progress::socket::{PROGRESS_SOCKET, SOCKET_IN_SANDBOX};
 use crate::record::{LaunchSpec, SandboxSpec};
 use crate::sandbox::idmap::DetachedMount;
 use crate::sys::{self, MountAttributes};
+use crate::venv::VENV_IN_SANDBOX;
 
 pub(crate) use per_task::TaskMounts;
 use plan::{Phase, Plan};
@@ -155,6 +156,10 @@ impl Rootfs {
         if let Some(upload) = &sandbox.upload {
             plan.dir(Path::new(UPLOAD_DIR))?;
             plan.bind(upload, Path::new(UPLOAD_DIR), Phase::ReadOnly)?;
+        }
+        if let Some(venv) = &sandbox.venv {
+            plan.dir(Path::new(VENV_IN_SANDBOX))?;
+            plan.bind(venv, Path::new(VENV_IN_SANDBOX), Phase::ReadOnly)?;
         }
         let socket = Path::new(SOCKET_IN_SANDBOX);
         plan.file(socket)?;

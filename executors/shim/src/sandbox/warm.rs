@@ -92,6 +92,7 @@ impl SandboxKey {
             .iter()
             .chain(&sandbox.writable_paths)
             .chain(&sandbox.upload)
+            .chain(&sandbox.venv)
             .chain(&sandbox.image);
         Some(SandboxKey {
             sandbox: SandboxSpec { network: None, ..sandbox.clone() },

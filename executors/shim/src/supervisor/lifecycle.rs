@@ -15,15 +15,17 @@ use nix::sys::signalfd::SignalFd;
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{dup2_stdout, setsid};
 
+use crate::launch::secrets::SecretDir;
 use crate::launch::{self, Task, WORK_DIR, files, run_dir};
 use crate::process::Process;
 use crate::progress::socket::{self, ProgressSocket};
 use crate::record::preallocated::PreallocatedRecord;
-use crate::record::{EXIT_FILE, ExitRecord, LaunchSpec, RUN_FILE, Record, RunRecord, format, fsync};
+use crate::record::{EXIT_FILE, ExitRecord, LaunchSpec, Outcome, RUN_FILE, Record, RunRecord, format, fsync};
 use crate::sandbox::rootfs::{TASK_DIR, TMP_DIR};
 use crate::sandbox::warm::WarmSandbox;
 use crate::supervisor::control::Server;
 use crate::supervisor::{self, Supervisor, TaskResult, fork_server};
+use crate::venv::{Build, Lease};
 use crate::{clock, sys};
 
 /// The shim's own log file in the attempt directory.
@@ -96,13 +98,24 @@ impl Shim<'_> {
         // Prepare the files and secrets before creating the run record, whose existence suggests that the
         // task has started.
         let prepared = prepare_files(&spec).and_then(|()| substitute_secrets(&mut spec));
+        // The lease lasts until the task has finished.
+        let mut lease = None;
+        let build = prepared.and_then(|()| {
+            let Some(venv) = &spec.venv else { return Ok(None) };
+            Lease::acquire(&venv.entry)
+                .and_then(|acquired| lease.insert(acquired).pending_build())
+                .map_err(launch::Error::VenvCache)
+        });
+        self.reusable &= matches!(build, Ok(None));
+        let last = self.warm.take().filter(|_| self.reusable);
         if self.reusable {
-            self.warm = WarmSandbox::for_task(self.warm.take(), &spec, &dir);
+            self.warm = WarmSandbox::for_task(last, &spec, &dir);
         }
         let mut resources = Resources::new(&spec, self.warm.as_ref())?;
-        match prepared.and_then(|()| launch::launch(&spec, &dir, self.warm.as_ref(), &mut resources.control))
+        match build
+            .and_then(|build| Ok((self.start(&spec, &dir, build.as_ref(), &mut resources.control)?, build)))
         {
-            Ok(task) => self.reusable &= self.supervise(&spec, task, resources)?,
+            Ok((task, build)) => self.reusable &= self.supervise(&spec, &dir, task, build, resources)?,
             Err(error) => {
                 self.reusable = false;
                 let record = ExitRecord::not_started(error.to_string(), error.failure_source());
@@ -114,9 +127,32 @@ impl Shim<'_> {
         Ok(())
     }
 
+    /// Starts the attempt's first process: the builder if there is a build, or else the task.
+    fn start(
+        &self,
+        spec: &LaunchSpec,
+        dir: &Path,
+        build: Option<&Build>,
+        control: &mut Server,
+    ) -> Result<Task, launch::Error> {
+        let Some((venv, build)) = spec.venv.as_ref().zip(build) else {
+            return launch::launch(spec, dir, self.warm.as_ref(), None, control);
+        };
+        let mut builder = venv.builder(spec);
+        substitute_secrets(&mut builder)?;
+        launch::launch(&builder, dir, None, Some(&build.lock), control)
+    }
+
     /// Supervises a started task and records its result. Returns true if the task has no processes left and
     /// no new ones can appear.
-    fn supervise(&self, spec: &LaunchSpec, task: Task, resources: Resources) -> io::Result<bool> {
+    fn supervise(
+        &self,
+        spec: &LaunchSpec,
+        dir: &Path,
+        task: Task,
+        build: Option<Build>,
+        resources: Resources,
+    ) -> io::Result<bool> {
         let Resources { control, progress, mut run, exit } = resources;
         let (started_ms, started_boot_ms) = (clock::wall_ms(), clock::boot_ms());
         notify_agent(&format!("started {started_ms}"));
@@ -143,7 +179,11 @@ impl Shim<'_> {
             }
             self.channel.into_iter().for_each(fork_server::notify_running);
         }
-        let record = exit_record(spec, supervisor.run(), started_ms, started_boot_ms);
+        let result = match build {
+            Some(build) => build_and_run(&mut supervisor, spec, dir, build),
+            None => supervisor.run(),
+        };
+        let record = exit_record(spec, result, started_ms, started_boot_ms);
         fsync::sync_output(Path::new("."));
         write_exit_record(exit, &record)?;
         if record.has_survivors {
@@ -153,6 +193,39 @@ impl Shim<'_> {
         }
         Ok(!supervisor.had_exec_session())
     }
+}
+
+/// Supervises the builder, publishes its environment, and then runs the task. The builder's exit code never becomes
+/// the task's, where it could count as a success or a skip.
+fn build_and_run(supervisor: &mut Supervisor<'_>, spec: &LaunchSpec, dir: &Path, build: Build) -> TaskResult {
+    let built = supervisor.run_builder();
+    let Outcome::Exited(code) = built.outcome else { return built };
+    if built.stopped || built.has_survivors || spec.cgroups.oom_kills() > 0 {
+        return TaskResult { outcome: Outcome::Signaled(libc::SIGKILL), ..built };
+    }
+    let published = if code == 0 {
+        build.publish().map_err(|error| format!("cannot add it to the cache: {error}"))
+    } else {
+        Err(build.into_failure())
+    };
+    match published.map_err(launch::Error::VenvBuild).and_then(|()| supervisor.start_task(dir)) {
+        Ok(pid) => {
+            if let Err(error) = update_run_record(pid) {
+                log_line(&format!("cannot update {RUN_FILE}: {error}"));
+            }
+            supervisor.run()
+        }
+        Err(error) => {
+            let outcome = Outcome::NotStarted { cause: error.to_string(), source: error.failure_source() };
+            TaskResult { outcome, ..built }
+        }
+    }
+}
+
+/// Replaces the builder with the task in the run record.
+fn update_run_record(pid: i32) -> io::Result<()> {
+    let record = RunRecord::decode(&fs::read(RUN_FILE)?).map_err(io::Error::other)?;
+    RunRecord { task: Process::from_pid(pid)?, ..record }.write_atomically(Path::new(RUN_FILE))
 }
 
 /// Creates the run's shared directory and writes the task's inline files.
@@ -171,8 +244,8 @@ fn prepare_files(spec: &LaunchSpec) -> Result<(), launch::Error> {
 
 /// Substitutes secrets into the task's environment, in this process's memory only.
 pub(crate) fn substitute_secrets(spec: &mut LaunchSpec) -> Result<(), launch::Error> {
-    let Some(secrets) = &spec.secrets else { return Ok(()) };
-    let values = secrets.values().map_err(launch::Error::Secrets)?;
+    let values = spec.secrets.as_ref().map(SecretDir::values).transpose();
+    let values = values.map_err(launch::Error::Secrets)?.unwrap_or_default();
     for (key, parts) in spec.secret_environment.drain(..) {
         spec.environment.push((key, values.substitute(&parts).map_err(launch::Error::Secrets)?));
     }

@@ -10,7 +10,7 @@ use berth_types::assignment::TRANSFER_DIR;
 use berth_types::job_spec::{CAPABILITIES, Network};
 
 use super::{Error, Launcher};
-use crate::exec::read_grants;
+use crate::exec::{python, read_grants};
 use crate::executor::{self, Launch};
 use crate::networks::Networks;
 use crate::staging;
@@ -30,6 +30,9 @@ impl Launcher {
         let transfer = &self.host.config.transfer_program;
         let command = match (&launch.params.program, transfer) {
             (executor::Program::Exec { command, .. }, _) => command.clone(),
+            (executor::Program::Python { args, .. }, _) => {
+                [python::INTERPRETER.to_owned()].into_iter().chain(args.iter().cloned()).collect()
+            }
             (executor::Program::Transfer, Some(program)) => {
                 vec![program.display().to_string(), TRANSFER_DIR.to_owned()]
             }
@@ -43,7 +46,9 @@ impl Launcher {
         }
         let dir = launch.dir.to_str().ok_or_else(|| Error::DirName(launch.dir.display().to_string()))?;
         let config = &self.host.config;
-        if launch.params.upload.is_some() && !self.host.isolation.sandbox {
+        // A Python program finds its files through its own path and `PYTHONPATH`, wherever they are.
+        let is_python = matches!(launch.params.program, executor::Program::Python { .. });
+        if launch.params.upload.is_some() && !is_python && !self.host.isolation.sandbox {
             return Err(Error::no_sandbox("uploaded files require"));
         }
         // Security settings need a root agent, because an unprivileged user namespace maps only one user and
@@ -76,7 +81,8 @@ impl Launcher {
         let mut sandbox = self.host.isolation.sandbox.then(|| SandboxSpec {
             minimal_root: false,
             no_network,
-            upload,
+            upload: upload.clone(),
+            venv: None,
             resolv_conf: network
                 .as_ref()
                 .and(self.host.isolation.networks.as_ref())
@@ -121,7 +127,7 @@ impl Launcher {
         }
         let environment = environment(launch, dir, sandbox.is_some(), image);
         let secret_env = launch.params.secret_env.iter();
-        Ok(LaunchSpec {
+        let mut spec = LaunchSpec {
             attempt: launch.attempt.0,
             name: launch.name.clone(),
             boot_id: self.host.boot_id.clone(),
@@ -135,6 +141,7 @@ impl Launcher {
             namespaces: self.host.isolation.namespaces,
             sandbox,
             files: staging::file_specs(&launch.params.files),
+            venv: None,
             secrets: None,
             cgroups: CgroupSet::default(),
             shim_cgroups: Vec::new(),
@@ -143,7 +150,11 @@ impl Launcher {
             disconnect_timeout: launch.disconnect_spec(),
             open_files: config.open_files,
             log: config.log,
-        })
+        };
+        if let executor::Program::Python { python, .. } = &launch.params.program {
+            self.host.python.prepare(launch, python, upload.as_deref(), &mut spec)?;
+        }
+        Ok(spec)
     }
 
     /// Selects the task's network. Returns the path of its private network namespace, if any, and whether

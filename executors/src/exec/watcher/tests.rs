@@ -23,6 +23,7 @@ fn test_host() -> Host {
         root_dir: "/nowhere/root".into(),
         volumes: "/nowhere/volumes".into(),
         unpacked: "/nowhere".into(),
+        python: Default::default(),
         blocked_addresses: Vec::new(),
         uploads: "/nowhere".into(),
         policy: Policy::default(),

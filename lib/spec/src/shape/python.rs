@@ -73,3 +73,52 @@ impl IndexFields {
 fn text(slot: &Slot<FreeText>) -> Option<String> {
     slot.value().map(|text| text.0.clone())
 }
+
+#[cfg(test)]
+mod tests {
+    use berth_types::job_spec::JobSpec;
+
+    fn parse(text: &str) -> Result<JobSpec, String> {
+        crate::parse(text.as_bytes(), "job.yaml")
+            .map(|parsed| parsed.job)
+            .map_err(|report| report.render(false))
+    }
+
+    fn job(python: &str) -> Result<JobSpec, String> {
+        parse(&format!(
+            "apiVersion: berth/v1\nkind: Job\nname: a\ntenant: t\ndefaults: {{ python: {{ requirements: [b] }} }}\n\
+             tasks: [{{ name: a, python: {{ {python} }} }}]"
+        ))
+    }
+
+    #[test]
+    fn inherits_defaults_and_round_trips() {
+        for (python, needs_upload) in [
+            ("code: 'print(f\"${1}\")', args: ['${run.date}']", false),
+            ("module: a.b, dependencies: c/pyproject.toml", true),
+            ("script: a.py, index: { url: 'https://a', username: b, password: { secret: c } }", true),
+        ] {
+            let job = job(python).unwrap();
+            assert_eq!(job.needs_upload(), needs_upload);
+            assert_eq!(job.tasks[0].python().unwrap().requirements, ["b"]);
+            assert_eq!(parse(&crate::to_yaml(&job)).unwrap(), job);
+        }
+    }
+
+    #[test]
+    fn rejects_invalid_programs() {
+        for (python, message) in [
+            ("args: []", "exactly one"),
+            ("script: a.py, module: a", "exactly one"),
+            ("script: ../a.py", "relative"),
+            ("module: a, dependencies: /etc/shadow", "relative"),
+            ("module: a/b", "module name"),
+            ("module: a, requirements: ['-r x']", "one dependency"),
+            ("module: a, index: { url: 'https://a:b@c' }", "credentials"),
+            ("module: a, args: ['${secrets.a}']", "command line"),
+        ] {
+            let error = job(python).unwrap_err();
+            assert!(error.contains(message), "{python}: {error}");
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! The node's cache of Python virtual environments (`docs/adr/0112`). Shims and the agent coordinate through
+//! flock(2) and rename(2) alone, so any of them can be killed at any time.
+//!
+//! ```text
+//! TENANT.HASH/     shared lock: in use; exclusive lock: being evicted; modification time: the last use
+//!   build.lock     held by the one build that runs, and unlinked once `venv` exists
+//!   venv/          complete and immutable
+//! ```
+//!
+//! A builder runs in the task's sandbox and never sees the cache. Its stdin is `build.lock`. It locks that file, and
+//! has nothing to do if the file has been unlinked by then. Otherwise it creates [`BUILD_DIR`] and makes it durable,
+//! or writes [`ERROR_FILE`] and fails.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Read};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use crate::record::{LaunchSpec, SandboxSpec, StopSpec, VenvSpec};
+
+/// The environment, relative to its cache entry.
+pub const VENV_DIR: &str = "venv";
+/// The mount point of the environment in a sandbox.
+pub const VENV_IN_SANDBOX: &str = "/berth/venv";
+/// The builder's result, relative to the attempt directory.
+pub const BUILD_DIR: &str = "task/venv";
+/// The builder's explanation of its failure, relative to the attempt directory.
+pub const ERROR_FILE: &str = "task/venv.error";
+const BUILD_LOCK: &str = "build.lock";
+/// The number of bytes of [`ERROR_FILE`] that fit in an attempt's result.
+const ERROR_BYTES_MAX: u64 = 960;
+
+/// Locks a cache entry that no task uses. The entry may be renamed away until the returned file is closed.
+pub fn lock_unused(entry: &Path) -> Option<File> {
+    File::open(entry).ok().filter(|dir| dir.try_lock().is_ok())
+}
+
+/// Protects a cache entry from eviction.
+#[derive(Debug)]
+pub(crate) struct Lease {
+    entry: PathBuf,
+    dir: File,
+}
+
+impl Lease {
+    /// Creates the entry if necessary, and locks it.
+    pub(crate) fn acquire(entry: &Path) -> io::Result<Lease> {
+        // Repeat if the agent evicts the entry before it is locked.
+        loop {
+            DirBuilder::new().recursive(true).mode(0o700).create(entry)?;
+            let dir = match File::open(entry) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                opened => opened?,
+            };
+            dir.lock_shared()?;
+            let inode = dir.metadata()?.ino();
+            if fs::metadata(entry).is_ok_and(|current| current.ino() == inode) {
+                return Ok(Lease { entry: entry.to_owned(), dir });
+            }
+        }
+    }
+
+    /// Returns the build that must precede the task, or `None` if the environment exists.
+    pub(crate) fn pending_build(&self) -> io::Result<Option<Build>> {
+        let (venv, lock) = (self.entry.join(VENV_DIR), self.entry.join(BUILD_LOCK));
+        if venv.exists() {
+            return Ok(None);
+        }
+        // The builder gets a descriptor that cannot write.
+        let lock = OpenOptions::new().read(true).custom_flags(libc::O_CREAT).mode(0o400).open(lock)?;
+        // Another shim may have published the environment, and unlinked the previous lock file, in between.
+        Ok((!venv.exists()).then(|| Build { entry: self.entry.clone(), lock }))
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let _ = self.dir.set_modified(SystemTime::now());
+    }
+}
+
+/// The build of a missing environment. Its methods expect the attempt directory to be the current directory, and
+/// all of the builder's processes to be gone.
+#[derive(Debug)]
+pub(crate) struct Build {
+    entry: PathBuf,
+    /// Shares the builder's lock, which thus lasts until the result is published.
+    pub(crate) lock: File,
+}
+
+impl Build {
+    /// Moves the builder's result into the cache, unless another build was first.
+    pub(crate) fn publish(self) -> io::Result<()> {
+        let venv = self.entry.join(VENV_DIR);
+        if !venv.exists() {
+            // Check the result only once it is out of the task's reach. A symlink would mount a host directory.
+            fs::rename(BUILD_DIR, VENV_DIR)?;
+            if !fs::symlink_metadata(VENV_DIR)?.is_dir() {
+                return Err(io::ErrorKind::NotADirectory.into());
+            }
+            fs::rename(VENV_DIR, venv)?;
+        }
+        let _ = fs::remove_file(self.entry.join(BUILD_LOCK));
+        Ok(())
+    }
+
+    /// Returns the builder's explanation of its failure.
+    pub(crate) fn into_failure(self) -> String {
+        let mut text = Vec::new();
+        let flags = libc::O_NOFOLLOW | libc::O_NONBLOCK;
+        let file = OpenOptions::new().read(true).custom_flags(flags).open(ERROR_FILE);
+        match file.and_then(|file| file.take(ERROR_BYTES_MAX).read_to_end(&mut text)) {
+            Ok(1..) => String::from_utf8_lossy(&text).into_owned(),
+            Ok(0) | Err(_) => "see the task's log".to_owned(),
+        }
+    }
+}
+
+impl VenvSpec {
+    /// Returns the launch spec of the builder. It has the user, the network and the limits of `task`.
+    pub(crate) fn builder(&self, task: &LaunchSpec) -> LaunchSpec {
+        let sandbox = task.sandbox.clone().map(|sandbox| SandboxSpec {
+            read_only_paths: [sandbox.read_only_paths.as_slice(), self.read_only_paths.as_slice()].concat(),
+            writable_paths: Vec::new(),
+            volumes: Vec::new(),
+            venv: None,
+            ..sandbox
+        });
+        LaunchSpec {
+            command: self.command.clone(),
+            environment: Vec::new(),
+            secret_environment: self.variables.clone(),
+            sandbox,
+            run_dir: None,
+            files: Vec::new(),
+            stop: StopSpec::default(),
+            ..task.clone()
+        }
+    }
+}

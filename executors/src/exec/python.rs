@@ -1,0 +1,271 @@
+//! Turns a `python` task into a command and, if it has dependencies, a cached environment (`docs/adr/0112`).
+//!
+//! This module computes the cache key and describes the build. The shim runs `python/build.py` on a cache miss.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::OnceLock;
+
+use berth_shim::DEFAULT_PATH;
+use berth_shim::launch::is_proxy;
+use berth_shim::record::{FailureSource, FileSource, FileSpec, LaunchSpec, Part, VenvSpec};
+use berth_shim::venv::{BUILD_DIR, ERROR_FILE, VENV_DIR, VENV_IN_SANDBOX};
+use berth_types::blob::Digest;
+use berth_types::job_spec::upload::UPLOAD_DIR;
+use berth_types::job_spec::{Python, PythonEntry};
+use serde::Serialize;
+
+use crate::executor::Launch;
+use dependencies::Dependencies;
+
+mod dependencies;
+
+pub(super) const INTERPRETER: &str = "python3";
+const BUILDER: &str = include_str!("python/build.py");
+const INDEX_VARIABLE: &str = "UV_DEFAULT_INDEX";
+
+/// Environment variables that may contain secrets.
+type Variables = BTreeMap<String, Vec<Part>>;
+
+/// The node's settings for `python` tasks.
+#[derive(Debug, Clone, Default)]
+pub struct PythonConfig {
+    /// The directory of cached environments, on the same file system as the attempts.
+    pub cache: PathBuf,
+    /// The directories in which to look for uv.
+    pub search_path: Vec<PathBuf>,
+    /// The directory of the interpreters that `uv python install` has installed.
+    pub interpreters: Option<PathBuf>,
+    /// The URL of the default package index.
+    pub index: Option<String>,
+    /// The URLs of indexes that take precedence over the default one.
+    pub extra_indexes: Vec<String>,
+    /// Directories or URLs that contain wheels.
+    pub find_links: Vec<String>,
+    /// The CA certificates to trust instead of the system's.
+    pub ca_file: Option<PathBuf>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error(
+        "cannot find `{0}` among the job's uploaded files; check the path, and that no ignore file excludes it"
+    )]
+    NotUploaded(String),
+    #[error("cannot find dependencies in `{0}`; declare them there, or remove `dependencies` from the task")]
+    Undeclared(String),
+    #[error("cannot read `{path}`: {source}")]
+    Read { path: String, source: io::Error },
+    #[error("cannot read the dependencies in `{path}`: it is larger than {max} bytes")]
+    TooLarge { path: String, max: usize },
+    #[error("cannot read the dependencies in `{path}`: invalid TOML: {message}")]
+    Toml { path: String, message: String },
+    #[error(
+        "cannot install the task's dependencies: `uv` is not in the agent's PATH; install it on the node"
+    )]
+    NoUv,
+    #[error("cannot describe the build of the Python environment: {0}")]
+    Encode(#[from] serde_json::Error),
+}
+
+impl Error {
+    pub(super) fn failure_source(&self) -> FailureSource {
+        match self {
+            Error::NoUv | Error::Encode(_) => FailureSource::MissingProgram,
+            Error::Read { source, .. } => FailureSource::of_file_error(source),
+            Error::NotUploaded(_) | Error::Undeclared(_) | Error::TooLarge { .. } | Error::Toml { .. } => {
+                FailureSource::Task
+            }
+        }
+    }
+}
+
+/// The argument of the builder.
+#[derive(Serialize)]
+struct Request<'a> {
+    plan: &'a Plan<'a>,
+    uv: &'a Path,
+    upload: Option<&'a Path>,
+    output: PathBuf,
+    error_file: PathBuf,
+}
+
+/// The inputs of a build. Their hash is the cache key.
+#[derive(Serialize)]
+struct Plan<'a> {
+    dependencies: Dependencies,
+    /// The name of the upload, if any of its files can affect the result.
+    upload: Option<&'a String>,
+    index: Option<&'a String>,
+    extra_indexes: &'a [String],
+    find_links: &'a [String],
+    /// uv's environment variables, with the names of secrets in place of their values.
+    variables: Vec<String>,
+    /// An environment links to its interpreter, and would break if that were replaced by another version.
+    interpreters: Vec<PathBuf>,
+    /// Distinguishes a tenant from a deleted one of the same name.
+    tenant_user: Option<u32>,
+}
+
+/// Prepares `python` tasks.
+#[derive(Debug)]
+pub(super) struct PythonTasks {
+    config: PythonConfig,
+    /// Set once uv has been found, so that it can be installed while the agent runs.
+    uv: OnceLock<PathBuf>,
+}
+
+impl PythonTasks {
+    pub(super) fn new(config: PythonConfig) -> PythonTasks {
+        PythonTasks { config, uv: OnceLock::new() }
+    }
+
+    /// Completes a launch spec whose command is [`INTERPRETER`] and the task's arguments. `upload` is a host path.
+    pub(super) fn prepare(
+        &self,
+        launch: &Launch,
+        python: &Python,
+        upload: Option<&Path>,
+        spec: &mut LaunchSpec,
+    ) -> Result<(), Error> {
+        let root = upload.map(|dir| if spec.sandbox.is_some() { Path::new(UPLOAD_DIR) } else { dir });
+        let entry = match &python.entry {
+            PythonEntry::Script(path) => {
+                let root = root.ok_or_else(|| Error::NotUploaded(path.clone()))?;
+                vec![root.join(path).display().to_string()]
+            }
+            PythonEntry::Module(name) => vec!["-m".to_owned(), name.clone()],
+            PythonEntry::Code(text) => {
+                let (path, source) = (Python::CODE_FILE.to_owned(), FileSource::Text(text.clone()));
+                spec.files.push(FileSpec { path: path.clone(), executable: false, source });
+                vec![path]
+            }
+        };
+        // Unbuffered output reaches the log at once, and is not lost if the task is killed.
+        spec.command.splice(1..1, ["-u".to_owned()].into_iter().chain(entry));
+        if let Some(root) = root {
+            prepend_path(spec, "PYTHONPATH", format!("{0}:{0}/src", root.display()));
+        }
+        let Some(dependencies) = Dependencies::find(python, upload)? else { return Ok(()) };
+        let venv = self.venv(launch, dependencies, self.variables(python, spec), root)?;
+        let mut dir = venv.entry.join(VENV_DIR);
+        if let Some(sandbox) = &mut spec.sandbox {
+            sandbox.venv = Some(std::mem::replace(&mut dir, VENV_IN_SANDBOX.into()));
+            sandbox.read_only_paths.extend(self.config.interpreters.clone());
+        }
+        spec.command[0] = format!("{}/bin/{INTERPRETER}", dir.display());
+        prepend_path(spec, "PATH", format!("{}/bin", dir.display()));
+        spec.venv = Some(venv);
+        Ok(())
+    }
+
+    fn venv(
+        &self,
+        launch: &Launch,
+        dependencies: Dependencies,
+        variables: Variables,
+        upload: Option<&Path>,
+    ) -> Result<VenvSpec, Error> {
+        let (config, uv) = (&self.config, self.uv().ok_or(Error::NoUv)?);
+        // The node's other sources would take precedence over the index that the task asks for.
+        let uses_defaults = !variables.contains_key(INDEX_VARIABLE);
+        let of_uv = variables.iter().filter(|(name, _)| !is_proxy(name));
+        let plan = Plan {
+            upload: launch.params.upload.as_ref().filter(|_| dependencies.uses_upload),
+            dependencies,
+            index: config.index.as_ref().filter(|_| uses_defaults),
+            extra_indexes: if uses_defaults { config.extra_indexes.as_slice() } else { &[] },
+            find_links: if uses_defaults { config.find_links.as_slice() } else { &[] },
+            variables: of_uv.map(|(name, parts)| format!("{name}={parts:?}")).collect(),
+            interpreters: self.interpreters(),
+            tenant_user: launch.params.tenant_user,
+        };
+        let key = sha256(&serde_json::to_string(&plan)?);
+        let (output, error_file) = (launch.dir.join(BUILD_DIR), launch.dir.join(ERROR_FILE));
+        let request = serde_json::to_string(&Request { plan: &plan, uv, upload, output, error_file })?;
+        let sources = plan.find_links.iter().chain(plan.extra_indexes).chain(plan.index);
+        let wheel_dirs = sources
+            .map(|url| PathBuf::from(url.trim_start_matches("file://")))
+            .filter(|path| path.is_absolute());
+        Ok(VenvSpec {
+            entry: config.cache.join(format!("{}.{key}", launch.params.labels.tenant)),
+            command: [INTERPRETER, "-I", "-Xutf8", "-c", BUILDER, request.as_str()].map(str::to_owned).into(),
+            variables: variables.into_iter().collect(),
+            read_only_paths: wheel_dirs.chain([uv.to_owned()]).chain(config.ca_file.clone()).collect(),
+        })
+    }
+
+    /// Returns the builder's environment. Of the task's variables, it has only those for uv and for proxies.
+    fn variables(&self, python: &Python, task: &LaunchSpec) -> Variables {
+        let plain =
+            task.environment.iter().map(|(name, value)| (name.clone(), vec![Part::Text(value.clone())]));
+        let mut variables: Variables = plain.chain(task.secret_environment.iter().cloned()).collect();
+        variables.retain(|name, _| name.starts_with("UV_") || is_proxy(name));
+        let index = python.index.as_ref();
+        let path = |path: &PathBuf| Part::Text(path.display().to_string());
+        let own = [
+            ("PATH", Some(Part::Text(DEFAULT_PATH.to_owned()))),
+            ("SSL_CERT_FILE", self.config.ca_file.as_ref().map(path)),
+            ("UV_PYTHON_INSTALL_DIR", self.config.interpreters.as_ref().map(path)),
+            (INDEX_VARIABLE, index.map(|index| Part::Text(format!("berth={}", index.url)))),
+            ("UV_INDEX_BERTH_USERNAME", index.and_then(|index| index.username.clone()).map(Part::Text)),
+            ("UV_INDEX_BERTH_PASSWORD", python.index_secret().cloned().map(Part::Secret)),
+        ];
+        variables.extend(own.into_iter().filter_map(|(name, part)| Some((name.to_owned(), vec![part?]))));
+        variables
+    }
+
+    /// Returns the system's interpreter and those that uv has installed. Their paths contain their versions.
+    fn interpreters(&self) -> Vec<PathBuf> {
+        let installed = self.config.interpreters.iter().flat_map(fs::read_dir).flatten().flatten();
+        let mut paths: Vec<PathBuf> = installed.map(|entry| entry.path()).collect();
+        paths.extend(find_program(INTERPRETER, std::env::split_paths(DEFAULT_PATH)));
+        paths.sort();
+        paths
+    }
+
+    fn uv(&self) -> Option<&Path> {
+        if let Some(uv) = self.uv.get() {
+            return Some(uv);
+        }
+        let found = unwrap_uv(find_program("uv", self.config.search_path.iter().cloned())?)?;
+        Some(self.uv.get_or_init(|| found).as_path())
+    }
+}
+
+fn find_program(name: &str, dirs: impl Iterator<Item = PathBuf>) -> Option<PathBuf> {
+    let is_executable = |file: fs::Metadata| file.is_file() && file.permissions().mode() & 0o111 != 0;
+    dirs.map(|dir| dir.join(name)).find(|path| path.metadata().is_ok_and(is_executable))?.canonicalize().ok()
+}
+
+/// Returns the binary behind a wrapper script, such as a pyenv shim, which would not work in a sandbox.
+fn unwrap_uv(path: PathBuf) -> Option<PathBuf> {
+    let mut magic = [0; 2];
+    File::open(&path).ok()?.read_exact(&mut magic).ok()?;
+    if magic != *b"#!" {
+        return Some(path);
+    }
+    // uv passes its own path to the commands that it runs.
+    let arguments = ["run", "--no-project", "--no-config", "--no-cache", "--offline", "printenv", "UV"];
+    let output = Command::new(path).args(arguments).output().ok()?;
+    fs::canonicalize(String::from_utf8(output.stdout).ok()?.trim_end()).ok()
+}
+
+/// Puts `dirs` at the start of a search path in the task's environment.
+fn prepend_path(spec: &mut LaunchSpec, variable: &str, dirs: String) {
+    if let Some((_, value)) = spec.environment.iter_mut().find(|(name, _)| name == variable) {
+        *value = format!("{dirs}:{value}");
+    } else if let Some((_, parts)) = spec.secret_environment.iter_mut().find(|(name, _)| name == variable) {
+        parts.insert(0, Part::Text(dirs + ":"));
+    } else {
+        spec.environment.push((variable.to_owned(), dirs));
+    }
+}
+
+fn sha256(text: &str) -> String {
+    Digest::of(text.as_bytes()).to_string()
+}

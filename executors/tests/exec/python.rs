@@ -1,0 +1,310 @@
+//! `python` tasks, with the real uv and a local package index.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_executors::exec::IsolationChoice::{self, Best, Plain};
+use berth_executors::executor::{AttemptResult, Event, Executor, Launch, Program};
+use berth_executors::secrets::{SecretError, SecretSource, Secrets};
+use berth_shim::log::Stream;
+use berth_shim::record::{RUN_FILE, Record, RunRecord};
+use berth_types::id::AttemptHandle;
+use berth_types::job_spec::{Network, PackageIndex, Python, PythonEntry};
+use berth_types::model::UserIds;
+use berth_types::reason::{EndReason, FailureSource};
+use berth_types::time::Millis;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::{Pid, Uid};
+
+use crate::fixture::{Agent, ExecFixture, IN_ARRAY, wait_for};
+
+/// A build syncs its file system, which can be slow on a busy host.
+const BUILD_TIMEOUT: Duration = Duration::from_secs(180);
+const PRINT_VERSION: &str = "import alpha; print(alpha.VERSION)";
+
+/// A node and its default index.
+struct Node {
+    fixture: ExecFixture,
+    server: Child,
+    url: String,
+}
+
+impl Node {
+    fn new(isolation: IsolationChoice) -> Option<Node> {
+        let Some(uv_dir) = std::env::var_os("BERTH_TEST_UV") else {
+            eprintln!("SKIPPED: BERTH_TEST_UV is not set; run `cargo xtask setup python`");
+            return None;
+        };
+        let mut fixture = ExecFixture::new_in("/tmp", isolation);
+        let mut server = Command::new("python3")
+            .args(["-c", include_str!("../support/package_index.py")])
+            .current_dir(fixture.path())
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+        let port = BufReader::new(server.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+        let url = format!("http://127.0.0.1:{port}");
+        fixture.python.search_path = vec![uv_dir.into()];
+        fixture.python.index = Some(format!("{url}/simple"));
+        Some(Node { fixture, server, url })
+    }
+
+    fn sandboxed() -> Option<Node> {
+        if !Uid::effective().is_root() {
+            eprintln!("SKIPPED: requires root");
+            return None;
+        }
+        Node::new(Best)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.fixture.path().join(name)
+    }
+
+    /// Writes an upload, and returns its directory.
+    fn upload(&self, name: &str, files: &[(&str, &str)]) -> PathBuf {
+        let dir = self.path(&format!("uploads/{name}/files"));
+        for (path, text) in files {
+            fs::create_dir_all(dir.join(path).parent().unwrap()).unwrap();
+            fs::write(dir.join(path), text).unwrap();
+        }
+        dir
+    }
+
+    /// Returns a launch with a user of its own.
+    fn launch(&self, python: Python) -> Launch {
+        let mut launch = self.fixture.command(&[]);
+        launch.params.program = Program::Python { python, args: vec!["argument".to_owned()] };
+        launch.params.runtime.network = Some(Network::Host);
+        launch.params.limits.memory_max = Some(256 << 20);
+        launch.params.limits.pids = 4_096;
+        launch.params.user = Some(UserIds::FIRST_MIN + u32::try_from(launch.attempt.0).unwrap());
+        launch
+    }
+
+    fn log(&self, launch: &Launch, stream: Stream) -> String {
+        String::from_utf8(self.fixture.read_log(launch, stream)).unwrap()
+    }
+
+    /// Runs a task that must succeed, and returns its stdout.
+    fn run(&self, agent: &mut Agent, launch: &Launch) -> String {
+        agent.executor.start(launch.clone());
+        assert_eq!(next_end(agent).reason, EndReason::Succeeded, "{}", self.log(launch, Stream::Stderr));
+        self.log(launch, Stream::Stdout)
+    }
+
+    /// Returns how often a package has been resolved.
+    fn requests(&self) -> usize {
+        fs::read_to_string(self.path("requests")).unwrap_or_default().lines().count()
+    }
+
+    fn environments(&self) -> usize {
+        fs::read_dir(self.path("venvs"))
+            .unwrap()
+            .flatten()
+            .filter(|entry| entry.path().join("venv").exists())
+            .count()
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        // Waiting closes the server's stdin.
+        let _ = self.server.wait();
+    }
+}
+
+fn code(text: &str, requirements: &[&str]) -> Python {
+    let requirements = requirements.iter().map(ToString::to_string).collect();
+    Python { entry: PythonEntry::Code(text.to_owned()), requirements, dependencies: None, index: None }
+}
+
+fn next_end(agent: &Agent) -> AttemptResult {
+    loop {
+        if let Event::Ended { end, .. } = agent.events.recv_timeout(BUILD_TIMEOUT).unwrap() {
+            return end;
+        }
+    }
+}
+
+/// Runs a task that must fail to start, and returns the message.
+fn start_failure(agent: &mut Agent, launch: Launch, fault: FailureSource) -> String {
+    agent.executor.start(launch);
+    let end = next_end(agent);
+    assert!(matches!(end.reason, EndReason::StartFailed(_)) && end.fault == fault, "{end:?}");
+    end.reason.to_string()
+}
+
+#[test]
+fn each_tenant_builds_its_own_read_only_environment_once() {
+    const CHECKS: &str = "
+import alpha, os, subprocess
+assert os.path.exists(alpha.__cached__)
+assert os.statvfs(alpha.__file__).f_flag & os.ST_RDONLY
+assert not os.path.exists(os.environ['CACHE'])
+subprocess.run(['alpha'], check=True)";
+    let Some(node) = Node::sandboxed() else { return };
+    let mut agent = node.fixture.start();
+    for (tenant, in_array, builds) in [("a", false, 1), ("a", false, 1), ("b", true, 2), ("b", true, 2)] {
+        IN_ARRAY.set(in_array);
+        let mut launch = node.launch(code(CHECKS, &["alpha"]));
+        launch.params.labels.tenant = tenant.to_owned();
+        launch.params.env.push(("CACHE".to_owned(), node.path("venvs").display().to_string()));
+        assert_eq!(node.run(&mut agent, &launch), "tool 2\n");
+        assert_eq!((node.requests(), node.environments()), (builds, builds));
+    }
+}
+
+#[test]
+fn concurrent_tasks_share_a_build_despite_kills_and_restarts() {
+    let Some(node) = Node::new(Best) else { return };
+    let mut agent = node.fixture.start();
+    fs::write(node.path("hold"), "").unwrap();
+    let [killed, stopped, first, second] = [(); 4].map(|()| node.launch(code(PRINT_VERSION, &["alpha"])));
+    agent.executor.start(killed.clone());
+    wait_for("the first build", || node.requests() == 1);
+    for launch in [&stopped, &first, &second] {
+        agent.executor.start(launch.clone());
+        wait_for("the task to wait", || {
+            node.log(launch, Stream::Stderr).contains("waiting for another task")
+        });
+    }
+    agent.executor.stop(stopped.attempt, Millis(60_000));
+    assert_eq!(next_end(&agent).reason, EndReason::FailedSignal(15));
+    let shim = RunRecord::read(&killed.dir.join(RUN_FILE)).unwrap().unwrap().shim;
+    kill(Pid::from_raw(shim.pid), Signal::SIGKILL).unwrap();
+    assert_eq!(next_end(&agent).reason, EndReason::FailedSignal(9));
+    wait_for("another task to take over", || node.requests() == 2);
+    assert_eq!(node.environments(), 0);
+
+    drop(agent);
+    let mut agent = node.fixture.start();
+    agent.executor.recover(vec![first.clone(), second.clone()]);
+    fs::remove_file(node.path("hold")).unwrap();
+    assert_eq!([(); 2].map(|()| next_end(&agent).reason), [EndReason::Succeeded, EndReason::Succeeded]);
+    assert_eq!([first, second].map(|launch| node.log(&launch, Stream::Stdout)), ["2\n", "2\n"]);
+    assert_eq!(node.requests(), 2);
+}
+
+#[test]
+fn failed_build_is_the_fault_of_the_task_and_shows_the_resolver_message() {
+    let Some(node) = Node::new(Best) else { return };
+    let launch = node.launch(code(PRINT_VERSION, &["alpha==3"]));
+    let message = start_failure(&mut node.fixture.start(), launch, FailureSource::Task);
+    assert!(message.contains("there is no version of alpha==3"), "{message}");
+    assert_eq!(node.environments(), 0);
+}
+
+#[test]
+fn uv_is_needed_only_for_dependencies() {
+    let Some(mut node) = Node::new(Best) else { return };
+    node.fixture.python.search_path.clear();
+    let mut agent = node.fixture.start();
+    let launch = node.launch(code("import sys; print(sys.argv[1:])", &[]));
+    assert_eq!(node.run(&mut agent, &launch), "['argument']\n");
+    let launch = node.launch(code(PRINT_VERSION, &["alpha"]));
+    assert!(start_failure(&mut agent, launch, FailureSource::MissingProgram).contains("`uv`"));
+}
+
+#[test]
+fn installs_what_the_upload_declares() {
+    for isolation in [Best, Plain] {
+        let Some(node) = Node::new(isolation) else { return };
+        let mut agent = node.fixture.start();
+        let upload = |name, files: &[(&str, &str)]| {
+            node.upload(name, &[("main.py", "import helper"), ("src/helper.py", PRINT_VERSION)]);
+            node.upload(name, files)
+        };
+        upload("inline", &[("main.py", "# /// script\n# dependencies = ['alpha<2']\n# ///\nimport helper")]);
+        upload("included", &[("requirements.txt", "-r base.txt"), ("base.txt", "alpha==1")]);
+        upload("changed", &[("requirements.txt", "-r base.txt"), ("base.txt", "alpha==2")]);
+        let project =
+            "[project]\nname = 'p'\nversion = '1'\nrequires-python = '>=3.8'\ndependencies = ['alpha']";
+        let locked = Command::new(node.fixture.python.search_path[0].join("uv"))
+            .args(["lock", "--no-cache", "--upgrade-package=alpha==1"])
+            .arg(format!("--default-index={}/origin", node.url))
+            .current_dir(upload("locked", &[("pyproject.toml", project)]))
+            .output()
+            .unwrap();
+        assert!(locked.status.success(), "{locked:?}");
+        for (name, version) in [("inline", "1\n"), ("included", "1\n"), ("changed", "2\n"), ("locked", "1\n")]
+        {
+            let mut launch =
+                node.launch(Python { entry: PythonEntry::Script("main.py".to_owned()), ..code("", &[]) });
+            launch.params.upload = Some(name.to_owned());
+            assert_eq!(node.run(&mut agent, &launch), version, "{name}");
+        }
+    }
+}
+
+#[derive(Debug)]
+struct IndexPassword;
+
+impl SecretSource for IndexPassword {
+    fn fetch(&self, _: AttemptHandle) -> Result<Vec<(String, String)>, SecretError> {
+        Ok(vec![("token".to_owned(), "s3cr3t/p@ss".to_owned())])
+    }
+}
+
+#[test]
+fn index_password_reaches_only_the_index() {
+    let Some(mut node) = Node::new(Best) else { return };
+    node.fixture.secrets = Secrets::new(node.path("secrets"), Some(Arc::new(IndexPassword)));
+    let mut agent = node.fixture.start();
+    let launch = |user: &str| {
+        let index = PackageIndex {
+            url: format!("{}/private", node.url),
+            username: Some(user.to_owned()),
+            password_secret: Some("token".to_owned()),
+        };
+        node.launch(Python { index: Some(index), ..code("import alpha, os; print(os.environ)", &["alpha"]) })
+    };
+    node.run(&mut agent, &launch("ann"));
+    let message = start_failure(&mut agent, launch("bob"), FailureSource::Task);
+    assert!(message.contains("401"), "{message}");
+    let found = Command::new("grep").args(["-rl", "s3cr3t"]).arg(node.fixture.path()).output().unwrap();
+    assert_eq!(found.status.code(), Some(1), "{found:?}");
+    berth_executors::secrets::unmount(&node.path("secrets"));
+}
+
+#[test]
+fn hostile_build_can_neither_see_the_cache_nor_publish_a_symlink() {
+    let Some(mut node) = Node::sandboxed() else { return };
+    // A package's build backend can do whatever uv can. With `sh` as uv, `uv venv` runs the project's file `venv`.
+    let tools = node.path("tools");
+    fs::create_dir(&tools).unwrap();
+    fs::copy("/bin/sh", tools.join("uv")).unwrap();
+    node.fixture.python.search_path = vec![tools];
+    let attack =
+        format!("for output; do :; done; ! ls {} && ln -s work \"$output\"", node.path("venvs").display());
+    node.upload("hostile", &[("requirements.txt", "."), ("venv", attack.as_str()), ("pip", "")]);
+    let mut launch = node.launch(code("pass", &[]));
+    launch.params.upload = Some("hostile".to_owned());
+    let message = start_failure(&mut node.fixture.start(), launch, FailureSource::Task);
+    assert!(message.contains("cannot add it to the cache: not a directory"), "{message}");
+}
+
+#[test]
+fn index_of_a_project_overrides_that_of_the_node() {
+    let Some(node) = Node::new(Best) else { return };
+    let mut agent = node.fixture.start();
+    let url = format!("{}/private", node.url);
+    let toml = format!("dependencies = ['alpha']\n[[tool.uv.index]]\nurl = '{url}'\ndefault = true");
+    for (file, text) in [
+        ("requirements.txt", format!("--index-url {url}\nalpha")),
+        ("pyproject.toml", format!("[project]\nname = 'p'\nversion = '1'\n{toml}")),
+        ("script.py", format!("# /// script\n# {}\n# ///", toml.replace('\n', "\n# "))),
+    ] {
+        node.upload(file, &[(file, text.as_str())]);
+        let mut launch = node.launch(Python { dependencies: Some(file.to_owned()), ..code("pass", &[]) });
+        launch.params.upload = Some(file.to_owned());
+        let message = start_failure(&mut agent, launch, FailureSource::Task);
+        assert!(message.contains("401"), "{file}: {message}");
+    }
+}
