@@ -9,6 +9,7 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet};
 
 const GOLDEN: &str = "tests/golden/wire.txt";
+const PYTHON_DESCRIPTORS: &str = "../sdk/python/api.binpb";
 
 #[test]
 fn wire_format_is_backward_compatible() {
@@ -28,6 +29,21 @@ fn compare(path: &str, current: &BTreeSet<String>) {
     }
     let new: Vec<&String> = current.difference(&golden).collect();
     assert!(new.is_empty(), "new entries; if they are intended, run with UPDATE_GOLDEN=1: {new:#?}");
+}
+
+/// The Python SDK has a copy of the public API's descriptors, so that it builds from its own directory.
+#[test]
+fn python_sdk_has_current_descriptors() {
+    let mut set = FileDescriptorSet::decode(berth_proto::DESCRIPTORS).unwrap();
+    set.file.retain(|file| matches!(file.package(), "berth.v1" | "google.protobuf"));
+    for file in &mut set.file {
+        file.source_code_info = None;
+    }
+    if std::env::var_os("UPDATE_GOLDEN").is_some() {
+        std::fs::write(PYTHON_DESCRIPTORS, set.encode_to_vec()).unwrap();
+    }
+    let is_current = std::fs::read(PYTHON_DESCRIPTORS).unwrap() == set.encode_to_vec();
+    assert!(is_current, "{PYTHON_DESCRIPTORS} is out of date; run with UPDATE_GOLDEN=1");
 }
 
 #[test]

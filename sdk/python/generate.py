@@ -1,19 +1,20 @@
-"""Build hook that generates the `berth.v1` package from the `.proto` files."""
+"""Build hook that generates the `berth.v1` package from `api.binpb`, the compiled `.proto` files."""
 
 import shutil
-from importlib import resources
 from pathlib import Path
 
+from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from grpc_tools import protoc
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 
 class Generate(BuildHookInterface):
     def initialize(self, version, build_data):
-        protos, source = Path(self.root).parents[1] / "proto/proto", Path(self.root, "src")
+        api, source = Path(self.root, "api.binpb"), Path(self.root, "src")
         shutil.rmtree(source / "berth/v1", ignore_errors=True)
-        files = map(str, sorted(protos.glob("berth/v1/*.proto")))
-        includes = [f"-I{protos}", f"-I{resources.files('grpc_tools') / '_proto'}"]
-        if protoc.main(["protoc", *includes, f"--python_out={source}", f"--pyi_out={source}", *files]):
-            raise RuntimeError(f"cannot compile the files in {protos}")
+        files = FileDescriptorSet.FromString(api.read_bytes()).file
+        names = [file.name for file in files if file.package == "berth.v1"]
+        options = [f"--descriptor_set_in={api}", f"--python_out={source}", f"--pyi_out={source}"]
+        if protoc.main(["protoc", *options, *names]):
+            raise RuntimeError(f"cannot generate code from {api}")
         (source / "berth/v1/__init__.py").write_text('"""Generated API messages."""\n')

@@ -93,10 +93,10 @@ class Cluster:
         )
         assert process.poll() is None, log.read_text()
 
-    def berth(self, line: str) -> Any:
+    def berth(self, line: str, stdin: bytes = b"") -> Any:
         """Runs a CLI command as an operator on the first server, and returns its JSON output."""
         command = [self.program, *line.split(), "--server", self.socket, "-o", "json"]
-        return json.loads(subprocess.check_output(command, env=self._env))
+        return json.loads(subprocess.check_output(command, env=self._env, input=stdin))
 
     def leader_first(self) -> list[str]:
         """Waits until all servers are voters, and returns their addresses with the leader first."""

@@ -31,20 +31,6 @@ def test_multipart_upload_reaches_task(client: berth.Client, tmp_path: Path) -> 
     assert client.apply(spec).changed
 
 
-def test_functions_import_uploaded_modules(client: berth.Client, tmp_path: Path) -> None:
-    (tmp_path / "prices.py").write_text("ROPE = 7")
-
-    @berth.task(env={"PYTHONPATH": "${spec.dir}"})
-    def price() -> object:
-        return __import__("prices").ROPE
-
-    @berth.job(upload=tmp_path)
-    def modules() -> None:
-        price()
-
-    assert client.result(client.run(modules), "price") == 7
-
-
 def test_rejects_directory_that_cannot_be_uploaded(client: berth.Client, tmp_path: Path) -> None:
     directory = tmp_path / "directory"
     job = berth.Job("rejected", upload=directory)

@@ -11,3 +11,4 @@ pub(crate) mod group;
 pub(crate) mod large_cluster;
 pub(crate) mod launch;
 pub(crate) mod nodes;
+pub(crate) mod python;

@@ -10,6 +10,7 @@
 //!   launch     1,000 `/bin/true` jobs on a local cluster, compared with a plain spawn loop
 //!   array      an array of 5,000 `/bin/true` tasks, compared with that loop and other sandboxes; shim memory
 //!   group      a mapped group over 1,000 items, compared with the same tasks as plain arrays
+//!   python     a chain of 40 Python functions, compared with starting the interpreter 40 times
 //!   cluster    5,000 agents and 1,100,000 tasks: leader CPU time, memory, and latency under a backlog
 //!   fires      1,000 jobs scheduled every second on a local cluster
 //!   transfers  one 1 GiB file and many small files, compared with `cp`
@@ -40,7 +41,7 @@ use report::{Format, Report, Size};
 /// Runs a benchmark and adds its rows to the report.
 type Benchmark = fn(Size, &mut Report) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 13] = [
+const BENCHMARKS: [(&str, Benchmark); 14] = [
     ("state", in_process::state::run),
     ("time", in_process::schedules::run),
     ("placement", in_process::placement::run),
@@ -49,6 +50,7 @@ const BENCHMARKS: [(&str, Benchmark); 13] = [
     ("launch", end_to_end::launch::run),
     ("array", end_to_end::array::run),
     ("group", end_to_end::group::run),
+    ("python", end_to_end::python::run),
     ("cluster", end_to_end::large_cluster::run),
     ("fires", end_to_end::fires::run),
     ("transfers", components::transfers::run),

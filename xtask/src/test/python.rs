@@ -13,7 +13,7 @@ const AIRFLOW_TEST: &str = "tests/test_airflow.py";
 
 /// Runs the code blocks in the SDK guide.
 pub(super) fn test_guide(context: &Context) -> Result<()> {
-    run_tools(context, "test", &[&["pytest", "-q", GUIDE_TEST]])
+    run_tools(context, "tools", &[&["pytest", "-q", GUIDE_TEST]])
 }
 
 pub(super) fn test_sdk(context: &Context) -> Result<()> {
@@ -32,7 +32,7 @@ pub(super) fn test_airflow(context: &Context) -> Result<()> {
 
 /// Installs the wheel and a dependency group of `pyproject.toml`, then runs each command line.
 fn run_tools(context: &Context, group: &str, tools: &[&[&str]]) -> Result<()> {
-    let venv = Venv::named(group)?;
+    let venv = Venv::named(if group == "airflow" { group } else { "test" })?;
     let wheel = build_wheel(&venv)?;
     let wheel = wheel.to_string_lossy();
     // The SDK must install without a compiler. Dependency groups need pip 25.1.

@@ -1,26 +1,58 @@
-"""Berth client, and helpers for programs that run as tasks.
+"""Jobs as Python functions, helpers for tasks, and a client for the Berth cluster scheduler.
 
-    with berth.Client() as client:
-        run = client.run(berth.Spec.read("job.yaml"), {"day": "2026-01-31"})
+    @berth.task
+    def double(number: int) -> int:
+        return 2 * number
 
-Tasks need only `progress`, `output` and `params`. All other names are imported lazily.
+    @berth.job
+    def doubles(numbers: list[int]):
+        double.map(numbers)
+
+Every task imports this package, so each name is loaded on first use. `__init__.pyi` lists them.
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING
+import sys
 
-from ._task import output as output
-from ._task import params as params
-from ._task import progress as progress
+_MODULES = {
+    "_decorators": "TaskFunction GroupFunction branch group job task",
+    "_task": "Connection Skip connection output params progress secret",
+    "_authoring.blocks": "chain else_ finally_ if_ on_failure step",
+    "_authoring.placeholders": "RUN_DATE",
+    "_spec": "Job Spec",
+    "_errors": "ConfigError Conflict Denied Error Full GraphError Internal Invalid NotFound OutcomeUnknown "
+    "RunFailed SpecWarning Unavailable Violation",
+    "_client": "AsyncClient",
+    "_sync": "Client",
+    "_logs": "LogLine",
+    "_views": "Applied Calendar Run Task",
+}
+_CLIENT_MODULES = ("_client", "_sync", "_logs", "_views")
+_MODULE_OF = {name: module for module, names in _MODULES.items() for name in names.split()}
+__all__ = list(_MODULE_OF)
 
-if TYPE_CHECKING:
-    from ._public import *  # noqa: F403
-else:
 
-    def __getattr__(name):
-        if name.startswith("_") or name not in __dir__():
-            raise AttributeError(f"module 'berth' has no attribute {name!r}")
-        return getattr(import_module("berth._public"), name)
+def __getattr__(name):
+    if name not in _MODULE_OF:
+        raise AttributeError(f"module 'berth' has no attribute {name!r}")
+    if _MODULE_OF[name] in _CLIENT_MODULES:
+        _find_client(name)
+    __import__(module := f"berth.{_MODULE_OF[name]}")
+    globals()[name] = value = getattr(sys.modules[module], name)
+    return value
 
-    def __dir__():
-        return ["output", "params", "progress", *import_module("berth._public").__all__]
+
+def __dir__():
+    return __all__
+
+
+def _find_client(name):
+    """The copies of this package in uploads and in the CLI take the client from an installed SDK."""
+    from importlib.util import find_spec
+    from pkgutil import extend_path
+
+    __path__[:] = extend_path(__path__, __name__)
+    if not find_spec("berth.v1"):
+        raise ImportError(
+            f"berth.{name} requires the installed SDK, but tasks and the CLI import this module without it; "
+            "use the client under `if __name__ == '__main__':`"
+        )

@@ -2,7 +2,6 @@
 
 import asyncio
 import hashlib
-import json
 import os
 import secrets
 import warnings
@@ -11,11 +10,11 @@ from contextlib import contextmanager
 from datetime import date, datetime
 from typing import Any, Self
 
-from . import _config, _runs, _upload
-from ._errors import Error, Invalid, NotFound, OutcomeUnknown, RunFailed, SpecWarning, Unavailable
+from . import _config, _context, _results, _runs, _upload
+from ._errors import Error, GraphError, Invalid, OutcomeUnknown, RunFailed, SpecWarning, Unavailable
 from ._logs import LogLine, LogReader
-from ._passing import RESULT
 from ._pool import Pool, Reply
+from ._rejections import errors_among
 from ._spec import Job, Spec, as_text, resolved_text
 from ._views import Applied, Calendar, Run, Task
 from .v1 import calendars_pb2, jobs_pb2, runs_pb2, semaphores_pb2, tokens_pb2
@@ -196,9 +195,7 @@ class AsyncClient:
 
     async def tasks(self, run: Run | str, task: str | None = None) -> list[Task]:
         """Returns the tasks of a run, optionally only those named `task`."""
-        return [
-            Task.from_view(view) async for view in _runs.tasks(self._pool, _id(run), task, with_outputs=True)
-        ]
+        return await _results.tasks(self._pool, _id(run), task)
 
     async def outputs(self, run: Run | str, task: str) -> dict[str, list[str]]:
         """Returns a task's outputs by key. For an array, the values are in index order."""
@@ -209,15 +206,8 @@ class AsyncClient:
         return outputs
 
     async def result(self, run: Run | str, task: str) -> Any:
-        """Returns the return value of a task's function, or a list of them for `map` (empty if skipped)."""
-        step = next((step for step in (await self.get(run)).view.steps if step.name == task), None)
-        if step and step.array and step.state == runs_pb2.STEP_STATE_SKIPPED:
-            return []
-        values = (await self.outputs(run, task)).get(RESULT, [])
-        if not step or step.state != runs_pb2.STEP_STATE_SUCCEEDED or len(values) != step.size:
-            raise NotFound(f"`{task}` has no result: it did not succeed, or it is not a function task")
-        results = [json.loads(value) for value in values]
-        return results if step.array else results[0]
+        """Returns the return value of a task's function or, for `map`, a list of those that succeeded."""
+        return await _results.result(self._pool, await self.get(run), task)
 
     def logs(
         self, run: Run | str, task: str | None = None, *, follow: bool = False
@@ -328,6 +318,11 @@ class AsyncClient:
     async def _write(
         self, method: str, request: _WriteRequest, reply: type[Reply], idempotency_key: str | None
     ) -> Reply:
+        if _context.defined_jobs is not None:
+            raise GraphError(
+                "tasks and the CLI import this module, and each import would repeat this request; "
+                "move it under `if __name__ == '__main__':`"
+            )
         key = idempotency_key or secrets.token_hex(16)
         # Users choose keys such as "nightly", so scope them to avoid collisions between tenants or runs.
         scope = request.tenant if isinstance(request, _TenantRequest) else f"{method}/{request.run}"
@@ -364,12 +359,12 @@ class AsyncClient:
         )
         parsed = await self._pool.call("Jobs/Parse", text, jobs_pb2.ParseReply)
         if not parsed.HasField("spec"):
-            raise Invalid(parsed.report, violations=parsed.violations)
+            raise Invalid(parsed.report, violations=errors_among(parsed.violations))
         request = jobs_pb2.ValidateRequest(spec=parsed.spec)
         violations = (await self._pool.call("Jobs/Validate", request, jobs_pb2.ValidateReply)).violations
         report = "\n".join("; ".join(filter(None, [f"{v.path}: {v.message}", v.help])) for v in violations)
         if any(v.severity == SEVERITY_ERROR for v in violations):
-            raise Invalid(report, violations=violations)
+            raise Invalid(report, violations=errors_among(violations))
         for warning in filter(None, [parsed.report, report]):
             warnings.warn_explicit(warning, SpecWarning, spec.name, 0)
         return parsed.spec

@@ -1,10 +1,13 @@
 """Exception types."""
 
+from __future__ import annotations
+
 from collections.abc import Iterable
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
-from ._views import Run, format_reason
-from .v1 import errors_pb2 as wire
+if TYPE_CHECKING:
+    from ._views import Run
 
 
 class Error(Exception):
@@ -36,9 +39,8 @@ class Violation:
 class Invalid(Error):
     """A spec or another argument is invalid."""
 
-    def __init__(self, message: str, code: str = "", violations: Iterable[wire.FieldViolation] = ()) -> None:
-        errors = (v for v in violations if v.severity != wire.SEVERITY_WARNING)
-        self.violations = [Violation(v.path, v.code, v.message, v.help) for v in errors]
+    def __init__(self, message: str, code: str = "", violations: Iterable[Violation] = ()) -> None:
+        self.violations = list(violations)
         super().__init__(message, self.violations[0].code if self.violations else code)
 
 
@@ -88,6 +90,8 @@ class RunFailed(Error):
     """The awaited run did not succeed."""
 
     def __init__(self, run: Run) -> None:
+        from ._views import format_reason
+
         failed = (step for step in run.view.steps if step.HasField("first_failure"))
         steps = "".join(f"\n  {step.name}: {format_reason(step.first_failure)}" for step in failed)
         super().__init__(f"run {run.id} of {run.tenant}/{run.job}: {run.reason}{steps}", "E601")
@@ -95,24 +99,3 @@ class RunFailed(Error):
 
     def __reduce__(self) -> tuple[object, ...]:
         return RunFailed, (self.run,)
-
-
-_ERROR_TYPES: dict[int, type[Error]] = {
-    **{code: NotFound for name, code in wire.ErrorCode.items() if name.startswith("ERROR_CODE_UNKNOWN_")},
-    wire.ERROR_CODE_AMBIGUOUS_RUN: Invalid,
-    wire.ERROR_CODE_DENIED: Denied,
-    wire.ERROR_CODE_TOKEN: Denied,
-    wire.ERROR_CODE_NEVER_FITS: Full,
-    wire.ERROR_CODE_FULL: Full,
-    wire.ERROR_CODE_DISK_FULL: Full,
-    wire.ERROR_CODE_LOGS_UNAVAILABLE: LogsUnavailable,
-    wire.ERROR_CODE_INTERNAL: Internal,
-    wire.ERROR_CODE_UNSPECIFIED: Internal,
-}
-
-
-def from_detail(detail: wire.ErrorDetail) -> Error:
-    """Returns the exception for a definitive rejection, which any server would repeat."""
-    if detail.error == wire.ERROR_CODE_INVALID:
-        return Invalid(detail.message, detail.code, detail.violations)
-    return _ERROR_TYPES.get(detail.error, Conflict)(detail.message, detail.code)

@@ -6,7 +6,8 @@ from dataclasses import dataclass
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
-from ._errors import Error, Full, Internal, Invalid, OutcomeUnknown, Unavailable, from_detail
+from ._errors import Error, Full, Internal, Invalid, OutcomeUnknown, Unavailable
+from ._rejections import from_detail
 from .v1 import errors_pb2 as wire
 
 _BACKOFF_INITIAL_S = 0.05

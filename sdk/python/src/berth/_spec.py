@@ -1,21 +1,26 @@
 """Job specs, as text or built in Python. The servers validate them; see `docs/reference/spec.md`."""
 
+from __future__ import annotations
+
 import json
 import os
 import re
 from collections.abc import Mapping, Sequence
 from datetime import date, timedelta
 from pathlib import Path
-from typing import Any, TypedDict, Unpack
+from typing import TYPE_CHECKING, Any, TypedDict
 
-from ._deferred import Deferred
+from . import _context
 from ._errors import Invalid
-from ._upload import MOUNT_POINT
 
-Table = Mapping[str, Any]
-Duration = str | timedelta
-StrPath = str | os.PathLike[str]
+if TYPE_CHECKING:
+    from typing import Unpack
 
+    Table = Mapping[str, Any]
+    Duration = str | timedelta
+    StrPath = str | os.PathLike[str]
+
+MOUNT_POINT = "/berth/files"
 _SPEC_DIR = re.compile(r"(?<!\$)\$\{spec\.dir\}")
 
 
@@ -44,16 +49,20 @@ class JobFields(TypedDict, total=False):
     defaults: Table
 
 
-class SharedFields(TypedDict, total=False):
-    """The task fields that are also valid for function tasks."""
-
+class GroupFields(TypedDict, total=False):
     after: Sequence[object]
     when: str
-    if_: str
+    if_: object
     allow_failure: bool | int | str
+
+
+class SharedFields(GroupFields, total=False):
+    """The task fields that are also valid for function tasks."""
+
     setup: bool
     skip_exit_codes: int | Sequence[int]
     display_group: str
+    python: Table
     exec: Table
     docker: Table
     resources: Table
@@ -80,6 +89,16 @@ class SharedFields(TypedDict, total=False):
     outputs: str | Table | Sequence[str | Table]
     preconditions: str | Table | Sequence[str | Table]
     postconditions: str | Table | Sequence[str | Table]
+
+
+class FunctionFields(SharedFields, total=False):
+    requirements: Sequence[str]
+    secrets: Sequence[str]
+
+
+class FunctionJobFields(JobFields, total=False):
+    requirements: Sequence[str]
+    python: Table
 
 
 class TaskFields(SharedFields, total=False):
@@ -111,7 +130,7 @@ class Spec:
         return f"<Spec {self.name}>"
 
     @staticmethod
-    def read(path: StrPath, *, upload: StrPath | None = None) -> "Spec":
+    def read(path: StrPath, *, upload: StrPath | None = None) -> Spec:
         """Reads a file. Without `upload`, `${spec.dir}` is its directory, which must exist on the nodes."""
         text = Path(path).read_text("utf-8")
         if upload is not None:
@@ -132,6 +151,9 @@ class Job:
         self.name = name
         self.upload = None if upload is None else Path(upload).absolute()
         self._document: dict[str, Any] = {"apiVersion": "berth/v1", "kind": "Job", "name": name, **fields}
+        self._module = _context.running_module()
+        if _context.defined_jobs is not None:
+            _context.defined_jobs.append(self)
 
     def __repr__(self) -> str:
         return f"<Job {self.name}>"
@@ -142,10 +164,22 @@ class Job:
         self._document.setdefault("tasks", []).append({"name": name, **renamed})
         return name
 
+    def __call__(self, **params: object) -> Any:
+        """In a job function, adds a task that runs this job, which must be registered, and waits for it."""
+        return _context.call_job(self, params)
+
+    @property
+    def extra_files(self) -> Mapping[str, str]:
+        """The generated files that are added to the upload, by path."""
+        return {}
+
     @property
     def text(self) -> str:
         """The spec as JSON, which `berth job apply` also accepts."""
-        return json.dumps(self._document, indent=2, ensure_ascii=False, default=_to_json)
+        return json.dumps(self._spec(), indent=2, ensure_ascii=False, default=_to_json)
+
+    def _spec(self) -> dict[str, Any]:
+        return self._document
 
 
 def resolved_text(spec: Spec | Job) -> str:
@@ -155,26 +189,24 @@ def resolved_text(spec: Spec | Job) -> str:
 
 def as_text(value: object) -> str:
     """Formats a value as a spec or parameter string."""
-    match value:
-        case bool():
-            return str(value).lower()
-        case timedelta():
-            return f"{value // timedelta(milliseconds=1)}ms"
-        case date():
-            return value.isoformat()
-        case list() | tuple():
-            return json.dumps(value, ensure_ascii=False, default=_to_json)
-        case None | set() | Mapping() | bytes():
-            raise Invalid(
-                f"a parameter cannot be {type(value).__name__}; use a string, number, bool, date or list"
-            )
-        case _:
-            return str(value)
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, timedelta):
+        return f"{value // timedelta(milliseconds=1)}ms"
+    if isinstance(value, date):
+        return value.isoformat()
+    if isinstance(value, (list, tuple)):
+        return json.dumps(value, ensure_ascii=False, default=_to_json)
+    if value is None or isinstance(value, (set, Mapping, bytes)):
+        raise Invalid(
+            f"a parameter cannot be {type(value).__name__}; use a string, number, bool, date or list"
+        )
+    return str(value)
 
 
 def _to_json(value: object) -> object:
     if isinstance(value, Mapping):
         return dict(value)
-    if isinstance(value, timedelta | date | Path | Deferred):
+    if isinstance(value, (timedelta, date, Path)):
         return as_text(value)
     raise Invalid(f"a spec cannot contain {type(value).__name__}; use strings, numbers, lists and dicts")

@@ -1,4 +1,4 @@
-"""Helpers for programs that run as tasks. Self-contained, because it is copied to nodes as `berth.py`."""
+"""Helpers for programs that run as tasks."""
 
 from __future__ import annotations
 
@@ -7,12 +7,13 @@ import os
 import re
 import socket
 from collections.abc import Mapping
-from typing import Dict
+
+from . import _context
 
 _PARAM = "BERTH_PARAM_"
 
 
-class _Params(Dict[str, str]):
+class _Params(dict[str, str]):
     def __missing__(self, name: str) -> str:
         raise KeyError(f"this run has no parameter {name!r}; it has {sorted(self)}")
 
@@ -21,6 +22,57 @@ params: Mapping[str, str] = _Params(
     (name[len(_PARAM) :].lower(), value) for name, value in os.environ.items() if name.startswith(_PARAM)
 )
 """The run's parameters, as strings. In their names, `-` is replaced by `_`."""
+
+
+class Skip(BaseException):
+    """Raise this in a task function to end the task as skipped. `except Exception` does not catch it."""
+
+
+class Connection:
+    """The settings of a connection. Those that it does not set are empty, or `None` for `port`."""
+
+    def __init__(self, name: str) -> None:
+        def read(field: str) -> str:
+            return _declared(f"{_env_name(name)}_{field}", "connection", name)
+
+        self.name = name
+        self.host = read("HOST")
+        self.port = int(port) if (port := read("PORT")) else None
+        self.database = read("DATABASE")
+        self.user = read("USER")
+        self.password = read("PASSWORD")
+        self.sslmode = read("SSLMODE")
+        self.url = read("URL")
+
+    def __repr__(self) -> str:
+        return f"<Connection {self.name}>"
+
+
+def connection(name: str) -> Connection:
+    """Returns a connection that the task lists in `connections`."""
+    return Connection(name)
+
+
+def secret(name: str) -> str:
+    """Returns a secret that the task lists in `secrets`. `db/key` is read from `$SECRET_DB_KEY`."""
+    return _declared(secret_variable(name), "secret", name)
+
+
+def secret_variable(name: str) -> str:
+    return f"SECRET_{_env_name(name)}"
+
+
+def _env_name(name: str) -> str:
+    return re.sub("[^A-Z0-9]", "_", name.upper())
+
+
+def _declared(variable: str, kind: str, name: str) -> str:
+    # In a job function, a value from the author's environment would end up in the spec.
+    if variable not in os.environ or _context.recorder():
+        raise LookupError(
+            f"cannot read the {kind} `{name}`; read it inside a task function that sets {kind}s=[{name!r}]"
+        )
+    return os.environ[variable]
 
 
 def progress(

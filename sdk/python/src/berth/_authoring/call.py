@@ -1,0 +1,143 @@
+"""Encodes one call of a task function. Placeholders become references to the task's input files."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from types import FunctionType
+from typing import TYPE_CHECKING, Any
+
+from .. import _project
+from .._errors import GraphError
+from .._runtime import DIRECTORY
+from .._values import RESULT, CodecError, Encoder
+from .guard import captured
+from .placeholders import Condition, Handle, Item, Placeholder, Result, Value, Variable
+
+if TYPE_CHECKING:
+    from .graph import Node
+
+_VARIABLES = tuple(
+    f"${{{scope}." for scope in ("params", "run", "job", "task", "tasks", "window", "spec", "node")
+)
+
+
+class Call(Encoder):
+    def __init__(self, node: Node, function: Any, root: Path) -> None:
+        super().__init__()
+        self.function, self._node, self._root = function, node, root
+        self.files: dict[str, Any] = {}
+        self.message: dict[str, Any] = {}
+        """The content of the call file, except for how to find the function."""
+        self.directories: list[Path] = []
+        """Where the classes of the arguments are imported from."""
+
+    def bind(self, args: Sequence[object], kwargs: dict[str, Any]) -> None:
+        # A decorator may supply arguments, so only the outermost signature counts.
+        signature = inspect.signature(self.function, follow_wrapped=False)
+        try:
+            given = signature.bind(*args, **kwargs).arguments
+        except TypeError as error:
+            raise GraphError(f"cannot call `{self._node.name}`: {error}") from None
+        defaults = {name: p.default for name, p in signature.parameters.items() if name not in given}
+        cells = {name: cell.cell_contents for name, cell in closure_cells(self.function)}
+        self.message["args"] = self.argument(list(args))
+        self.message["kwargs"] = self.argument({**_deferred_among(defaults), **kwargs})
+        self.message["captured"] = self.argument(_deferred_among(cells))
+
+    def argument(self, value: object) -> Any:
+        try:
+            return self.encode(value)
+        except CodecError as error:
+            raise GraphError(f"cannot pass an argument to `{self._node.name}`: {error}") from None
+
+    def encode(self, value: Any) -> Any:
+        if isinstance(value, Value):
+            return self._reference(value)
+        if isinstance(value, Handle):
+            raise CodecError(f"`{value._node.name}` has no result; order it with `>>`")
+        if isinstance(value, Condition):
+            raise CodecError("a comparison works only as a condition; pass its operands")
+        if type(value) is str and is_template(value):
+            if "$${params." in value:
+                raise CodecError(f"the `$` before the parameter in {value!r} escapes it; add it in the task")
+            return self.text(value)
+        return super().encode(value)
+
+    def attach(self, content: Any) -> int:
+        raise CodecError("it is too large for a spec; return it from a task")
+
+    def module_name(self, kind: type) -> str:
+        name, directories = _project.locate(vars(sys.modules[kind.__module__]), self._root)
+        self.directories += directories
+        return name
+
+    def text(self, template: str) -> Any:
+        """Each template has its own file, so that its value needs no escaping."""
+        known = (path for path, content in self.files.items() if content == template)
+        path = next(known, f"{DIRECTORY}/{len(self.files)}.txt")
+        self.files[path] = template
+        self._node.read_template(template)
+        return {"$text": path.removeprefix(f"{DIRECTORY}/")}
+
+    def _reference(self, value: Value) -> Any:
+        is_optional = False
+        if isinstance(value, Result):
+            name = value._producer.name
+            self._node.read(value)
+            self.files[f"{DIRECTORY}/{name}"] = {"outputs": f"tasks.{name}.outputs.{RESULT}"}
+            is_optional = bool(self._node.setting("when") or value._producer.setting("allow_failure"))
+            whole: Any = {"$results": name} if value._items else {"$result": [name, is_optional]}
+        elif isinstance(value, Item) and value._values is None:
+            self.files[f"{DIRECTORY}/task.value"] = {"outputs": "task.value"}
+            whole = {"$result": ["task.value", False]}
+        elif isinstance(value, Item):
+            index = Variable("task.index", "integer")
+            whole = {"$select": self.encode([value._values, [["item", index]], "the item"])}
+        else:
+            whole = self.text(f"${{{value._name}}}")
+            whole = whole if value._kind == "text" else {"$parse": [value._kind, whole]}
+        path = self.path(value._path)
+        return {"$select": [whole, path, value._label, is_optional]} if path else whole
+
+    def path(self, path: Sequence[tuple[str, Any]]) -> list[Any]:
+        steps = [[action, self.path(key) if action == "each" else self.argument(key)] for action, key in path]
+        return [step for step in steps if step != ["each", []]]
+
+
+def is_template(text: str) -> bool:
+    return any(variable in text for variable in _VARIABLES)
+
+
+def closure_cells(function: object, seen: set[object] | None = None) -> Iterator[tuple[str, Any]]:
+    """Yields the variables that a function captures, directly or through the functions that it captures."""
+    seen = set() if seen is None else seen
+    if isinstance(function, FunctionType) and function not in seen:
+        seen.add(function)
+        for name, cell in captured(function).items():
+            yield name, cell
+            yield from ((f"{name}.{path}", inner) for path, inner in closure_cells(cell.cell_contents, seen))
+
+
+def _deferred_among(values: dict[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in values.items() if _is_deferred(value, set())}
+
+
+def _is_deferred(value: Any, seen: set[int]) -> bool:
+    """Tests whether a value contains anything that is known only at run time."""
+    if isinstance(value, Placeholder):
+        return True
+    if isinstance(value, (str, Path)):
+        return is_template(str(value))
+    if id(value) in seen:
+        return False
+    seen.add(id(value))
+    if isinstance(value, dict):
+        value = [*value, *value.values()]
+    elif fields := getattr(type(value), "__dataclass_fields__", None):
+        value = [getattr(value, name, None) for name in fields]
+    return isinstance(value, (list, tuple, set, frozenset)) and any(
+        _is_deferred(item, seen) for item in value
+    )

@@ -1,0 +1,156 @@
+"""Catches the uses of placeholders that Python offers no special method for.
+
+While a job is recorded, its function and the helpers that it names run as recompiled copies, in which the
+operands of `is`, `match`, `isinstance` and `type` are checked, and `a, b = f()` unpacks a result. pytest
+rewrites `assert` in a similar way. A function whose source is unavailable or has changed runs as it is.
+"""
+
+from __future__ import annotations
+
+import ast
+import functools
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
+
+from .._decorators import GroupFunction
+from .._project import is_installed
+from .placeholders import Placeholder, Value
+
+_swapping = threading.RLock()
+
+
+def real(value: Any) -> Any:
+    return value._reject() if isinstance(value, Placeholder) else value
+
+
+def unpack(value: Any, length: int) -> Any:
+    if not isinstance(value, Value):
+        return value
+    return [value._select("unpack", length, "")[index] for index in range(length)]
+
+
+@contextmanager
+def guarded(function: object) -> Iterator[None]:
+    originals: dict[FunctionType, CodeType] = {}
+    with _swapping:
+        try:
+            _swap(function, originals)
+            yield
+        finally:
+            for swapped, code in originals.items():
+                swapped.__code__ = code
+
+
+def captured(function: Any) -> dict[str, Any]:
+    """Returns the cells of a function's closure that have a value, by variable."""
+    cells = {}
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or ()):
+        try:
+            _ = cell.cell_contents
+        except ValueError:
+            continue
+        cells[name] = cell
+    return cells
+
+
+def _swap(function: object, originals: dict[FunctionType, CodeType]) -> None:
+    if isinstance(function, GroupFunction):
+        function = function.__wrapped__
+    if type(function) is not FunctionType or function in originals:
+        return
+    originals[function] = code = function.__code__
+    file = Path(code.co_filename)
+    if is_installed(file) or not file.is_file():
+        return
+    function.__code__ = _rewritten(code.co_filename, file.read_bytes()).get(code, code)
+    names = {name for inner in _walk(code) for name in inner.co_names}
+    values = [*map(function.__globals__.get, names), *(c.cell_contents for c in captured(function).values())]
+    members = [vars(value).get(name) for value in values if type(value) is ModuleType for name in names]
+    for value in values + members:
+        _swap(value, originals)
+
+
+def _walk(code: CodeType) -> Iterator[CodeType]:
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from _walk(constant)
+
+
+@functools.lru_cache(maxsize=64)
+def _rewritten(file: str, source: bytes) -> dict[CodeType, CodeType]:
+    """Maps the code of each function in a file to its checked form."""
+    try:
+        tree = ast.parse(source, file)
+    except (SyntaxError, ValueError):
+        return {}
+    before = list(_walk(compile(tree, file, "exec", dont_inherit=True)))
+    _Rewriter().visit(tree)
+    after = list(_walk(compile(tree, file, "exec", dont_inherit=True)))
+    return dict(zip(before, after)) if len(before) == len(after) else {}
+
+
+def _through(function: str, operand: ast.expr, *constants: int) -> ast.expr:
+    if isinstance(operand, (ast.Constant, ast.Starred)):
+        return operand
+    text = f"__import__('sys').modules[{__name__!r}].{function}({', '.join(map(str, constants))})"
+    call = ast.parse(text, mode="eval").body
+    assert isinstance(call, ast.Call)
+    for node in ast.walk(call):
+        ast.copy_location(node, operand)
+    call.args.insert(0, operand)
+    return call
+
+
+def _is_none(node: ast.AST | None) -> bool:
+    return isinstance(node, ast.Constant) and node.value is None
+
+
+class _Rewriter(ast.NodeVisitor):
+    def __init__(self) -> None:
+        self._optional: set[str] = set()
+        """Variables that hold a task or `None`, as in `if previous is not None: previous >> step`."""
+
+    def visit_FunctionDef(self, node: ast.FunctionDef) -> None:
+        outer, arguments = self._optional, node.args
+        defaults = [
+            *zip(reversed(arguments.args), reversed(arguments.defaults)),
+            *zip(arguments.kwonlyargs, arguments.kw_defaults),
+        ]
+        self._optional = {argument.arg for argument, default in defaults if _is_none(default)}
+        for inner in ast.walk(node):
+            if isinstance(inner, (ast.Assign, ast.AnnAssign)) and _is_none(inner.value):
+                targets = inner.targets if isinstance(inner, ast.Assign) else [inner.target]
+                self._optional.update(map(ast.unparse, targets))
+        self.generic_visit(node)
+        self._optional = outer
+
+    def visit_Compare(self, node: ast.Compare) -> None:
+        self.generic_visit(node)
+        if _is_none(node.comparators[0]) and ast.unparse(node.left) in self._optional:
+            return
+        if any(isinstance(operator, (ast.Is, ast.IsNot)) for operator in node.ops):
+            node.left, *node.comparators = (_through("real", side) for side in [node.left, *node.comparators])
+
+    def visit_Match(self, node: ast.Match) -> None:
+        self.generic_visit(node)
+        if isinstance(node.subject, ast.Tuple):
+            node.subject.elts = [_through("real", element) for element in node.subject.elts]
+        node.subject = _through("real", node.subject)
+
+    def visit_Call(self, node: ast.Call) -> None:
+        self.generic_visit(node)
+        if isinstance(node.func, ast.Name) and node.func.id in ("isinstance", "type", "hasattr", "callable"):
+            node.args[:1] = [_through("real", argument) for argument in node.args[:1]]
+
+    def visit_Assign(self, node: ast.Assign) -> None:
+        self.generic_visit(node)
+        target, *others = node.targets
+        if others or not isinstance(target, (ast.Tuple, ast.List)):
+            return
+        if not any(isinstance(element, ast.Starred) for element in target.elts):
+            node.value = _through("unpack", node.value, len(target.elts))

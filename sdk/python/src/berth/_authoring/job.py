@@ -1,0 +1,232 @@
+"""Runs a job function, and writes the graph of its calls as a spec."""
+
+from __future__ import annotations
+
+import inspect
+import os
+import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from datetime import date, datetime
+from pathlib import Path
+from threading import get_ident
+from typing import Any, Literal, get_args, get_origin, get_type_hints
+
+from .. import _context, _project
+from .._decorators import TaskFunction
+from .._errors import GraphError
+from .._runtime import CALL_FILE, SKIP_EXIT_CODE
+from .._spec import Job, as_text
+from .._task import secret_variable
+from .._values import to_line
+from .call import Call, closure_cells
+from .graph import Graph, Node, Reached, to_templates
+from .guard import guarded
+from .placeholders import Variable
+
+_PARAM_TYPES = {
+    str: "text",
+    int: "integer",
+    float: "float",
+    bool: "bool",
+    date: "date",
+    datetime: "timestamp",
+}
+_ITEM_TYPES = {str: "text", int: "integer", float: "float", dict: "json"}
+_CALL_BYTES_MAX = 100_000
+
+
+class FunctionJob(Job):
+    def __init__(self, function: Any, name: str, given: Mapping[str, Any]) -> None:
+        if _context.recorder():
+            raise GraphError("a job cannot be defined inside a job function; use `berth.group`")
+        fields = to_templates(given)
+        self._python = _python_settings(fields, {})
+        arguments = _declare_params(function, fields)
+        if summary := inspect.getdoc(function):
+            fields.setdefault("description", " ".join(summary.split("\n\n")[0].split()))
+        super().__init__(name, **fields)
+
+        own, running = _project.file_of(function.__globals__), _project.file_of(self._module)
+        # A test runner or a thread may define the job, and then no import would define it again.
+        self._is_replayable = running is not None and (running == own or _is_user_module(running))
+        self._file = running if self._is_replayable else own
+        self._root = (self.upload or (_project.find_root(self._file) if self._file else Path.cwd())).resolve()
+        is_replay = _context.call is not None and _context.call.get("job") == name
+        self._graph = Graph(self._root, os.environ["BERTH_TASK"] if is_replay else None)
+        _context.recorders[get_ident()] = self._graph
+        try:
+            with guarded(function), suppress(Reached):
+                function(**arguments)
+                self._graph.finish()
+        finally:
+            del _context.recorders[get_ident()]
+        nodes = self._graph.nodes.values()
+        if any(node.call or "python" in node.fields or "${spec.dir}" in str(node.fields) for node in nodes):
+            if not self._file and not self.upload:
+                raise GraphError(
+                    f"`{name}` is not defined in a file; set `upload=` to the project's directory"
+                )
+            self.upload = self._root
+
+    @property
+    def extra_files(self) -> Mapping[str, str]:
+        return _project.runtime_files() if self.upload else {}
+
+    def _spec(self) -> dict[str, Any]:
+        # Only now have the modules finished loading, so that it is known which functions they export.
+        spec = dict(self._document)
+        for node in self._graph.nodes.values():
+            if not node.scope.group:
+                spec[node.scope.section] = [*spec.get(node.scope.section, []), self._entry(node)]
+        return spec
+
+    def _entry(self, node: Node) -> dict[str, Any]:
+        entry = {"name": node.name, **node.fields}
+        for key, upstream in [("after", node.after), ("after_each", node.after_each)]:
+            if upstream:
+                entry[key] = list(dict.fromkeys([*entry.get(key, []), *(other.name for other in upstream)]))
+        if conditions := node.conditions:
+            entry["if"] = (
+                conditions[0] if len(conditions) == 1 else " && ".join(map("({})".format, conditions))
+            )
+        if node.members:
+            entry["tasks"] = [self._entry(member) for member in node.members]
+        if node.call:
+            if node.uses_run_dir:
+                node.call.text("${run.dir}")
+            entry["files"] = {
+                **entry.get("files", {}),
+                **node.call.files,
+                CALL_FILE: self._call_file(node.call),
+            }
+            entry["skip_exit_codes"] = [*_as_list(entry.get("skip_exit_codes", [])), SKIP_EXIT_CODE]
+            _add_secrets(entry)
+            self._add_program(entry, node.call.function)
+        return entry
+
+    def _call_file(self, call: Call) -> str:
+        function, message = call.function, dict(call.message)
+        module = getattr(sys.modules.get(function.__module__), "__dict__", {})
+        exported: Any = module.get(function.__name__)
+        exported = exported.__wrapped__ if isinstance(exported, TaskFunction) else exported
+        if exported is function and not message["captured"]:
+            del message["captured"]
+            message["function"] = function.__name__
+        elif self._is_replayable:
+            module = self._module
+            message.update(job=self.name, function=function.__qualname__)
+        else:
+            raise GraphError(
+                f"nodes cannot import `{function.__qualname__}`; define it or its job at the top of a module"
+            )
+        name, directories = _project.locate(module, self._root)
+        if self._file and self._file.is_relative_to(self._root):
+            directories = _project.search_path(self._file, self._root) + directories
+        path = [d.relative_to(self._root).as_posix() for d in dict.fromkeys(directories + call.directories)]
+        text = to_line({"module": name, "path": path, **message})
+        if len(text) > _CALL_BYTES_MAX:
+            raise GraphError(f"the arguments of `{function.__name__}` are too large; return them from a task")
+        # A JSON escape keeps the servers from reading a variable here.
+        return text.replace("${", "$\\u007b")
+
+    def _add_program(self, entry: dict[str, Any], function: Any) -> None:
+        arguments = [function.__name__]
+        if code := getattr(inspect.unwrap(function), "__code__", None):
+            file = Path(code.co_filename).resolve()
+            shown = file.relative_to(self._root).as_posix() if file.is_relative_to(self._root) else file.name
+            arguments.insert(0, f"{shown}:{code.co_firstlineno}")
+        if executor := next((key for key in ("docker", "exec") if key in entry), None):
+            if _python_settings(entry, {}):
+                raise GraphError(
+                    f"`{entry['name']}` sets `{executor}`, so it cannot have `requirements` or `python`"
+                )
+            interpreter = _as_list(entry[executor].get("command", "python3"))
+            command = [*interpreter, f"${{spec.dir}}/{_project.ENTRY_POINT}", *arguments]
+            entry[executor] = {**entry[executor], "command": command}
+            return
+        python = _python_settings(entry, self._python)
+        if self._file and self._file.is_relative_to(self._root) and _project.has_inline_metadata(self._file):
+            python.setdefault("dependencies", self._file.relative_to(self._root).as_posix())
+        entry["python"] = {"script": _project.ENTRY_POINT, "args": arguments, **python}
+
+
+def replayed_function(jobs: Sequence[Job], call: Mapping[str, Any], captured: Mapping[str, Any]) -> Any:
+    """Returns this task's function from a job that the node has recorded, with real values in its closure."""
+    graphs = [job._graph for job in jobs if isinstance(job, FunctionJob) and job.name == call["job"]]
+    if len(graphs) != 1:
+        raise GraphError(
+            f"importing `{call['module']}` defined {len(graphs)} jobs named `{call['job']}`; "
+            "define the job exactly once, outside `if __name__ == '__main__':`"
+        )
+    node = graphs[0].nodes.get(os.environ["BERTH_TASK"])
+    if not node or not node.call or node.call.function.__qualname__ != call["function"]:
+        raise GraphError(
+            f"the job function did not call `{call['function']}` on this node as it did when it was applied; "
+            "make it independent of the time and the host, or define the task at the top of the module"
+        )
+    cells = dict(closure_cells(node.call.function))
+    for name, value in captured.items():
+        cells[name].cell_contents = value
+    return node.call.function
+
+
+def _is_user_module(file: Path) -> bool:
+    return file.suffix == ".py" and not _project.is_installed(file)
+
+
+def _as_list(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]
+
+
+def _python_settings(fields: dict[str, Any], inherited: Mapping[str, Any]) -> dict[str, Any]:
+    """Removes `python` and `requirements` from the fields, and adds them to the inherited settings."""
+    own = fields.pop("python", {})
+    if reserved := sorted(own.keys() & {"script", "module", "code", "args"}):
+        raise GraphError(f"a function cannot set `python.{reserved[0]}`; use `berth.step`")
+    lists = [inherited.get("requirements", []), own.get("requirements", []), fields.pop("requirements", [])]
+    requirements = sorted({requirement for listed in lists for requirement in _as_list(listed)})
+    return {**inherited, **own, **({"requirements": requirements} if requirements else {})}
+
+
+def _add_secrets(entry: dict[str, Any]) -> None:
+    for name in _as_list(entry.pop("secrets", [])):
+        if (variable := secret_variable(name)) in entry.get("env", {}):
+            raise GraphError(f"`{entry['name']}` sets {variable} twice; pass the secret `{name}` in `env`")
+        entry["env"] = {**entry.get("env", {}), variable: {"secret": name}}
+
+
+def _declare_params(function: Any, fields: dict[str, Any]) -> dict[str, Variable]:
+    """Adds a function's arguments to the field `params`, and returns their placeholders."""
+    hints, placeholders = get_type_hints(function), {}
+    for name, param in inspect.signature(function).parameters.items():
+        declared, placeholders[name] = _declare_param(param, hints.get(name) or _type_of(param.default))
+        extra = fields.setdefault("params", {}).get(name, {})
+        if not isinstance(extra, Mapping) or declared.keys() & extra.keys():
+            raise GraphError(f"`params` can only add fields to the argument `{name}`")
+        fields["params"][name] = {**declared, **extra}
+    return placeholders
+
+
+def _type_of(default: object) -> Any:
+    if isinstance(default, list) and len(kinds := set(map(type, default))) == 1:
+        return list.__class_getitem__(kinds.pop())
+    return date if isinstance(default, Variable) else type(default)
+
+
+def _declare_param(param: inspect.Parameter, annotation: Any) -> tuple[dict[str, object], Variable]:
+    if param.default is None:
+        raise GraphError(f"the parameter `{param.name}` cannot be None; change or remove its default")
+    default = {} if param.default is param.empty else {"default": as_text(to_templates(param.default))}
+    origin, arguments = get_origin(annotation), get_args(annotation)
+    name = f"params.{param.name}"
+    if origin is list and arguments and (item := _ITEM_TYPES.get(get_origin(arguments[0]) or arguments[0])):
+        return {"type": "list", **default}, Variable(name, "json", item)
+    if origin is Literal and all(isinstance(option, str) for option in arguments):
+        return {"type": "choice", "options": arguments, **default}, Variable(name, "text")
+    if annotation not in _PARAM_TYPES:
+        raise GraphError(
+            f"the parameter `{param.name}` must be annotated as str, int, float, bool, date, datetime, "
+            "a Literal of strings, or a list of str, int, float or dict"
+        )
+    return {"type": _PARAM_TYPES[annotation], **default}, Variable(name, _PARAM_TYPES[annotation])

@@ -1,0 +1,42 @@
+"""What this process is doing with job definitions: recording one, exporting a file, or running a task."""
+
+from __future__ import annotations
+
+import sys
+from _thread import get_ident
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from types import FrameType
+    from typing import Any
+
+    from ._authoring.graph import Graph
+    from ._spec import Job
+
+recorders: dict[int, Graph] = {}
+"""The graph that each thread is recording."""
+defined_jobs: list[Job] | None = None
+"""Collects the jobs while the CLI or a task imports the user's module, and is otherwise `None`."""
+call: dict[str, Any] | None = None
+"""On a node, the function call that this process carries out."""
+
+
+def recorder() -> Graph | None:
+    return recorders.get(get_ident())
+
+
+def running_module() -> dict[str, Any]:
+    """Returns the globals of the innermost module whose top-level code is running."""
+    frame: FrameType | None = sys._getframe()
+    while frame and frame.f_code.co_name != "<module>":
+        frame = frame.f_back
+    return frame.f_globals if frame else {}
+
+
+def call_job(job: Any, params: dict[str, object]) -> Any:
+    if graph := recorder():
+        return graph.add_step(job.name, {"job": {"name": job.name, "params": params}})
+    # Airflow's DAG files end with such a call.
+    if not params and sys._getframe(2).f_code.co_name == "<module>":
+        return job
+    raise TypeError(f"calling `{job.name}` does not run it; use `client.run` or the `berth_run` fixture")

@@ -1,0 +1,45 @@
+from collections.abc import Callable, Iterable
+from typing import Any, Generic, ParamSpec, Self, TypeVar, Unpack, overload
+
+from ._spec import FunctionFields, FunctionJobFields, GroupFields, Job, StrPath
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+class _Decorated(Generic[P, R]):
+    __wrapped__: Callable[P, R]
+    _name: str | None
+    _fields: dict[str, Any]
+    def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R: ...
+    def map(self, values: Iterable[Any], /, **kwargs: Any) -> list[R]: ...
+
+class TaskFunction(_Decorated[P, R]):
+    def options(self, name: str | None = None, **fields: Unpack[FunctionFields]) -> Self: ...
+
+class BranchFunction(TaskFunction[P, R]): ...
+
+class GroupFunction(_Decorated[P, R]):
+    def options(self, name: str | None = None, **fields: Unpack[GroupFields]) -> Self: ...
+
+def default_name(function: Callable[..., object]) -> str: ...
+@overload
+def task(name: Callable[P, R]) -> TaskFunction[P, R]: ...
+@overload
+def task(
+    name: str | None = None, **fields: Unpack[FunctionFields]
+) -> Callable[[Callable[P, R]], TaskFunction[P, R]]: ...
+
+branch = task
+
+@overload
+def group(name: Callable[P, R]) -> GroupFunction[P, R]: ...
+@overload
+def group(
+    name: str | None = None, **fields: Unpack[GroupFields]
+) -> Callable[[Callable[P, R]], GroupFunction[P, R]]: ...
+@overload
+def job(name: Callable[..., object]) -> Job: ...
+@overload
+def job(
+    name: str | None = None, *, upload: StrPath | None = None, **fields: Unpack[FunctionJobFields]
+) -> Callable[[Callable[..., object]], Job]: ...

@@ -1,0 +1,97 @@
+"""Values that derive from a result or a variable: its parts, its items, and the tests of conditions.
+
+The servers never decode a result, so its producer writes an extra output for each use that they act on.
+"""
+
+from __future__ import annotations
+
+import operator
+import os
+from datetime import date, datetime
+
+from .._values import CodecError, from_line
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from . import Files
+
+_ITEM_BYTES_MAX = 100_000
+_PARSERS: dict[str, Any] = {
+    "integer": int,
+    "float": float,
+    "bool": lambda text: text == "true",
+    "json": lambda text: from_line(text.strip()),
+    "date": date.fromisoformat,
+    "timestamp": lambda text: datetime.fromisoformat(text.replace("Z", "+00:00")),
+}
+
+
+def parse(kind: str, text: str) -> Any:
+    return _PARSERS[kind](text)
+
+
+def select(value: Any, path: list[Any], label: str, is_optional: bool = False) -> Any:
+    """Applies the indexing, attribute access and unpacking that the job function applied to a placeholder."""
+    if value is None and is_optional:
+        return None
+    try:
+        for action, argument in path:
+            if action == "each":
+                value = [select(item, argument, label) for item in value]
+            elif action == "unpack":
+                if len(value := list(value)) != argument:
+                    raise TypeError(f"expected {argument} values, got {len(value)}")
+            else:
+                value = getattr(value, argument) if action == "attribute" else value[argument]
+    except (LookupError, AttributeError, TypeError) as error:
+        raise CodecError(f"cannot evaluate {label}: {error!r}") from None
+    return value
+
+
+def output_lines(result: Any, uses: dict[str, Any], files: Files) -> list[str]:
+    lines = []
+    for key, (use, path, label, operand) in uses.items():
+        value = select(result, path, label)
+        try:
+            lines += [key + suffix for suffix in _suffixes(use, value, operand, files) or ["="]]
+        except (TypeError, ValueError) as error:
+            raise CodecError(f"cannot use {label}: {error}") from None
+    return lines
+
+
+def _suffixes(use: str, value: Any, operand: Any, files: Files) -> list[str]:
+    if use == "items":
+        if not isinstance(value, (list, tuple, range)) and getattr(value, "ndim", None) != 1:
+            raise TypeError(f"`map` requires a list, not {type(value).__name__}")
+        stored = [files.store(item, _ITEM_BYTES_MAX) for item in value]
+        # The servers take a lone JSON list for the mistake of writing all items on one line.
+        return [f'={{"$list":{stored[0][1:]}}}'] if len(stored) == 1 and stored[0][1] == "[" else stored
+    if use == "text":
+        return [f"={_text(item)}" for item in (value if isinstance(value, (list, tuple)) else [value])]
+    if use == "file":
+        from .._values.frames import to_file
+
+        name, path = files.new_file()
+        with open(path, "wb") as file:
+            file.write(to_file(value))
+        return [f"<{name}"]
+    if use == "branch":
+        names = [] if value is None else [value] if isinstance(value, str) else list(value)
+        if unknown := [name for name in names if name not in operand]:
+            raise ValueError(f"{unknown[0]!r} is not directly downstream; return some of {list(operand)}")
+        return sorted({f"={task}" for name in names for task in operand[name]})
+    return ["=true" if (value if use == "truth" else getattr(operator, use)(value, operand)) else "=false"]
+
+
+def _text(value: Any) -> str:
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, date):
+        return value.isoformat()
+    from numbers import Number
+
+    if not isinstance(value, (str, Number, os.PathLike)) or {"\n", "\r"} & set(str(value)):
+        raise TypeError("a field requires one line of text, a number or a date; pass other values in `files`")
+    return str(value)

@@ -1,0 +1,21 @@
+"""A value as a ZIP file: `value` holds its JSON, and `0`, `1` and so on hold its attachments."""
+
+from __future__ import annotations
+
+from typing import IO, Any
+from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
+
+from . import Decoder, from_line
+
+
+def write(path: str, line: str, attachments: list[Any]) -> None:
+    # `ZipInfo` has a fixed timestamp, so equal values share one blob.
+    with ZipFile(path, "w") as archive:
+        archive.writestr(ZipInfo("value"), line, ZIP_DEFLATED, 1)
+        for number, content in enumerate(attachments):
+            archive.writestr(ZipInfo(str(number)), content)
+
+
+def read(file: str | IO[bytes]) -> Any:
+    with ZipFile(file) as archive:
+        return Decoder(archive).decode(from_line(archive.read("value").decode()))

@@ -1,0 +1,152 @@
+"""Splits a value that JSON lacks into a tag and a simpler payload, and joins them again."""
+
+from __future__ import annotations
+
+import sys
+from base64 import b64decode, b64encode
+from collections import Counter, OrderedDict
+from collections.abc import Callable
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from enum import Enum
+from fractions import Fraction
+from importlib import import_module
+from pathlib import Path, PosixPath, PurePosixPath
+from typing import Any
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+from .. import _context
+from . import CodecError, Decoder, Encoder, frames
+
+_INLINE_BYTES_MAX = 4096
+
+
+def _pairs(mapping: Any) -> list[Any]:
+    return [list(pair) for pair in mapping.items()]
+
+
+def _members(values: Any) -> list[Any]:
+    # The order of a set differs between processes, and would change the job's version.
+    return sorted(values, key=repr)
+
+
+def _clock(value: Any) -> list[Any]:
+    return [value.replace(tzinfo=None).isoformat(), value.tzinfo, value.fold]
+
+
+_TYPES: dict[type, tuple[Callable[[Any], Any], Callable[[Any], Any]]] = {
+    list: (list, list),
+    tuple: (list, tuple),
+    set: (_members, set),
+    frozenset: (_members, frozenset),
+    dict: (_pairs, dict),
+    OrderedDict: (_pairs, OrderedDict),
+    Counter: (dict, Counter),
+    range: (lambda v: [v.start, v.stop, v.step], lambda p: range(*p)),
+    slice: (lambda v: [v.start, v.stop, v.step], lambda p: slice(*p)),
+    bytes: (lambda v: b64encode(v).decode(), b64decode),
+    bytearray: (bytes, bytearray),
+    complex: (str, complex),
+    Decimal: (str, Decimal),
+    Fraction: (str, Fraction),
+    UUID: (str, UUID),
+    PosixPath: (str, Path),
+    PurePosixPath: (str, PurePosixPath),
+    date: (str, date.fromisoformat),
+    datetime: (_clock, lambda p: datetime.fromisoformat(p[0]).replace(tzinfo=p[1], fold=p[2])),
+    time: (_clock, lambda p: time.fromisoformat(p[0]).replace(tzinfo=p[1], fold=p[2])),
+    timedelta: (lambda v: [v.days, v.seconds, v.microseconds], lambda p: timedelta(*p)),
+    timezone: (lambda v: list(v.__getinitargs__()), lambda p: timezone(*p)),
+    ZoneInfo: (lambda v: v.key, ZoneInfo),
+}
+"""For each type, the functions that make its payload and restore it. Its name is the tag."""
+_JOINS = {kind.__name__: join for kind, (_, join) in _TYPES.items()}
+
+
+def split(value: Any, encoder: Encoder) -> tuple[str, Any]:
+    kind = type(value)
+    if kind is bytes and len(value) > _INLINE_BYTES_MAX:
+        return "attachment", encoder.attach(value)
+    if kind in _TYPES:
+        return kind.__name__, _TYPES[kind][0](value)
+    if parts := frames.split(value):
+        return parts
+    if not (family := _family(kind)):
+        raise CodecError(
+            f"the type {kind.__module__}.{kind.__qualname__} is not supported; "
+            "convert it, for example to a list, dict, dataclass, DataFrame or bytes"
+        )
+    if "<locals>" in kind.__qualname__:
+        raise CodecError(f"other tasks cannot import {kind.__qualname__}; define it at the top of a module")
+    return family, [encoder.module_name(kind), kind.__qualname__, _state(family, value)]
+
+
+def join(tag: str, payload: Any, decoder: Decoder) -> Any:
+    if tag == "attachment":
+        return decoder.archive.read(str(payload))
+    if tag in _JOINS:
+        return _JOINS[tag](payload)
+    if tag in frames.JOINS:
+        return frames.JOINS[tag](*payload)
+    module, name, state = payload
+    kind = _find_class(module, name)
+    if not isinstance(kind, type) or _family(kind) != tag:
+        raise CodecError(f"there is no {tag} {module}.{name}")
+    return _restore(tag, kind, state)
+
+
+def _family(kind: type) -> str | None:
+    if issubclass(kind, Enum):
+        return "enum"
+    if issubclass(kind, tuple) and hasattr(kind, "_fields"):
+        return "namedtuple"
+    # The contents of a built-in base class would be lost.
+    if hasattr(kind, "__dataclass_fields__") and not issubclass(
+        kind, (*_TYPES, str, int, float, BaseException)
+    ):
+        return "dataclass"
+    return "model" if hasattr(kind, "__pydantic_fields_set__") else None
+
+
+def _state(family: str, value: Any) -> Any:
+    if family == "enum":
+        return value.value
+    if family == "namedtuple":
+        return list(value)
+    if family == "model":
+        return value.__getstate__()
+    from dataclasses import fields
+
+    declared = {
+        field.name: getattr(value, field.name) for field in fields(value) if hasattr(value, field.name)
+    }
+    return {**declared, **getattr(value, "__dict__", {})}
+
+
+def _restore(family: str, kind: Any, state: Any) -> Any:
+    if family == "enum":
+        return kind(state)
+    if family == "namedtuple":
+        return kind._make(state)
+    # Bypass `__post_init__` and validators, which have run already and may change the values again.
+    value = object.__new__(kind)
+    if family == "model":
+        value.__setstate__(state)
+    else:
+        for name, item in state.items():
+            object.__setattr__(value, name, item)
+    return value
+
+
+def _find_class(module: str, name: str) -> Any:
+    """A client imports nothing on behalf of a result, which another user's task may have written."""
+    found: Any = import_module(module) if _context.call else sys.modules.get(module)
+    main = sys.modules["__main__"]
+    if not found and Path(getattr(main, "__file__", "")).stem == module.rpartition(".")[2]:
+        found = main
+    if not found:
+        raise CodecError(f"the value contains a {module}.{name}; import `{module}` before reading it")
+    for part in name.split("."):
+        found = getattr(found, part, None)
+    return found

@@ -1,0 +1,131 @@
+"""What job functions record and reject. These tests need no cluster."""
+
+import json
+import subprocess
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import flows
+import pytest
+from flows import same, times
+
+import berth
+
+
+def matches(value: object) -> None:
+    match value:
+        case True:
+            same()
+
+
+def is_set(value: object) -> bool:
+    return value is not False
+
+
+@pytest.mark.parametrize("source", ["parameter", "result", "part"])
+@pytest.mark.parametrize(
+    "use",
+    [
+        *(bool, list, str, repr, int, float, len, hash, Path, matches),
+        lambda x: x is True,
+        lambda x: None is x,
+        lambda x: is_set(x),
+        lambda x: isinstance(x, bool),
+        lambda x: type(x),
+        lambda x: 1 if x == 1 else 2,
+        lambda x: x in (1, 2),
+        lambda x: 1 in x,
+        lambda x: 1 / x,
+        lambda x: x.upper(),
+        lambda x: f"{x:>3}",
+    ],
+)
+def test_placeholder_is_not_a_value(use: Callable[[Any], object], source: str) -> None:
+    def job(full: bool) -> None:
+        use({"parameter": full, "result": same(), "part": same()["a"].b}[source])
+
+    with pytest.raises(berth.GraphError, match="is known only at run time"):
+        berth.job(job)
+
+
+def test_operators_order_tasks() -> None:
+    @berth.job
+    def job() -> None:
+        a, b, c, d, e, f = (same.options(name)() for name in "abcdef")
+        a >> [b, c] >> d
+        berth.chain(a, [], e << d)
+        previous = None
+        for task in [e, f]:
+            if previous is not None:
+                previous >> task
+            previous = task
+
+    after = ["".join(task.get("after", "")) for task in json.loads(job.text)["tasks"]]
+    assert after == ["", "a", "a", "bca", "d", "e"]
+
+
+def test_requirements_add_up() -> None:
+    job = berth.job(requirements=["b"])(lambda: same.options(requirements=["a"])(same()))
+    assert [task["python"]["requirements"] for task in json.loads(job.text)["tasks"]] == [["b"], ["a", "b"]]
+
+
+def test_params_extend_function_arguments() -> None:
+    def greet(who: str) -> None: ...
+
+    job = berth.job(params={"who": {"default": "ann"}})(greet)
+    assert json.loads(job.text)["params"] == {"who": {"type": "text", "default": "ann"}}
+    with pytest.raises(berth.GraphError, match="can only add"):
+        berth.job(params={"who": {"type": "date"}})(greet)
+
+
+def priced(dollars: int) -> None:
+    same(f"${dollars}")
+
+
+def optional(who: str | None = None) -> None: ...
+
+
+def leaks_item() -> None:
+    inside = []
+    berth.group(lambda item: inside.append(same(item))).map([1])
+    same(inside)
+
+
+@pytest.mark.parametrize(
+    ("function", "message"),
+    [
+        (lambda: same(berth.step("a", fake={})), "has no result"),
+        (lambda: same() >> same, "order the calls"),
+        (lambda: same(object()), "not supported"),
+        (lambda: same("x" * 200_000), "too large"),
+        (lambda: same.map("text"), "requires a list"),
+        (lambda: same.options(if_=same() > same())(), "cannot compare"),
+        (lambda: same.options(if_=same.map([1]))(), "comes from many tasks"),
+        (lambda: same.options(docker={"image": "a"}, requirements=["b"])(), "cannot have `requirements`"),
+        (lambda: berth.group(lambda item: same.map(item)).map([[1]]), "another `map`"),
+        (lambda: berth.else_().__enter__(), "must directly follow"),
+        (lambda: flows.choose("a"), "nothing to choose from"),
+        (lambda: berth.task(lambda: 1)(), "nodes cannot import"),
+        (priced, "escapes it"),
+        (optional, "cannot be None"),
+        (leaks_item, "if the mapped group returns it"),
+    ],
+)
+def test_rejects_invalid_graphs(function: Callable[..., object], message: str) -> None:
+    with pytest.raises(berth.GraphError, match=message):
+        json.loads(berth.job(function).text)
+
+
+def test_tasks_and_groups_are_plain_functions_outside_a_job() -> None:
+    assert (times(2), times.map([1, 2], number="a"), flows.right()) == (4, ["a", "aa"], "rr")
+    with pytest.raises(TypeError, match="does not run it"):
+        flows.maps()
+
+
+def test_task_helpers_import_no_heavy_modules() -> None:
+    code = "import berth, sys; berth.output(a=[1, 2]); print({'asyncio', 'grpclib'} & set(sys.modules))"
+    assert subprocess.check_output([sys.executable, "-c", code], text=True) == "a=1\na=2\nset()\n"
+    with pytest.raises(ValueError, match="line break"):
+        berth.output(a="1\nb=2")

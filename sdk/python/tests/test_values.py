@@ -1,0 +1,136 @@
+"""Every value either arrives unchanged or is rejected."""
+
+from collections import Counter, OrderedDict, defaultdict
+from dataclasses import dataclass
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from http import HTTPStatus
+from pathlib import Path
+from typing import Any, NamedTuple
+from uuid import UUID
+from zoneinfo import ZoneInfo
+
+import numpy as np
+import pandas as pd
+import polars as pl
+import pyarrow as pa
+import pydantic
+import pytest
+
+from berth._values import CodecError, Decoder, Encoder, archive, to_line
+
+
+@dataclass(slots=True)
+class Doubled:
+    value: int
+
+    def __post_init__(self) -> None:
+        self.value *= 2
+
+
+class Point(NamedTuple):
+    x: int
+
+
+class Model(pydantic.BaseModel):
+    day: date
+
+
+class Text(str):
+    pass
+
+
+def passed(value: object, directory: Path) -> Any:
+    line = to_line((encoder := Encoder()).encode(value))
+    assert line.splitlines() == [line] and not line.startswith("blob:")
+    archive.write(path := str(directory / "value"), line, encoder.attachments)
+    return archive.read(path)
+
+
+TIMES = pd.date_range("2026-03-28", periods=3, tz="Europe/Berlin", name="at")
+FRAME = pd.DataFrame(
+    {
+        "int": np.array([1, 2, 3], "uint8"),
+        "nullable": pd.array([1, None, 3], "Int64"),
+        "float": [0.1, np.nan, np.inf],
+        "complex": [1j, 2, 3],
+        "text": ["a", None, "ü"],
+        "string": pd.array(["a", None, "c"], "string[python]"),
+        "object": pd.Series(["a", "b", "c"], dtype=object),
+        "arrow": pd.array(["a", None, "c"], pd.ArrowDtype(pa.string())),
+        "mixed": [1, "1", Decimal("1.0")],
+        "nested": [[1], {"a": (1,)}, None],
+        "date": TIMES.date,
+        "time": TIMES,
+        "seconds": TIMES.tz_convert("UTC").as_unit("s"),
+        "duration": TIMES - TIMES[0],
+        "month": pd.period_range("2026-01", periods=3, freq="M"),
+        "bins": pd.cut([1, 5, 9], 2),
+        7: pd.Categorical([3, None, 1], [3, 2, 1], ordered=True),
+    }
+)
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        *("", "de", "a b ", "true", "NaN", "1", "blob:00", "a\nb", "a\u2028b", "\ud800\0", None, True),
+        [10**30, -0.0, float("nan"), float("-inf"), 1j, Decimal("1.10"), b"\xff", bytes(5000)],
+        [{"$date": "x"}, {1: (2,), (3,): {4}}, OrderedDict(a=1), Counter("aab"), range(3), frozenset()],
+        [date.max, time(1, tzinfo=UTC), timedelta(-1, 2, 3), datetime.min, UUID(int=1), Path("/a")],
+        datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Berlin")),
+        [Doubled(1), Point(1), HTTPStatus.OK, Model(day=date.min)],
+        [np.float32(0.1), np.int64(1), np.uint8(1), np.True_, np.datetime64("2026-01"), np.array(1)],
+        [np.eye(40, dtype="float32"), np.array([[1], "a"], object), np.zeros(2, [("a", "i2")])],
+        [pd.NA, pd.NaT, TIMES, TIMES[0], pd.Timedelta(1), FRAME["month"][0], FRAME["text"].unique()],
+        [FRAME["nested"], FRAME["int"].value_counts(), pd.Series([1])],
+        [pl.DataFrame({"a": [[1]], "b": [date.min]}), pl.Series("a", [1]), pa.table({"a": [1]})],
+    ],
+    ids=lambda value: type(value).__name__,
+)
+def test_value_is_unchanged(value: object, tmp_path: Path) -> None:
+    assert repr(passed(value, tmp_path)) == repr(value)
+
+
+@pytest.mark.parametrize(
+    "frame",
+    [
+        *(FRAME, FRAME[:0], FRAME[[]], FRAME[["int", "int"]], FRAME.iloc[[2, 0, 0]], pd.DataFrame()),
+        FRAME.set_index(TIMES),
+        FRAME.groupby(["date", "text"]).agg({"int": ["min", "max"]}),
+        pd.DataFrame(np.random.default_rng(1).random((10_000, 3))),
+    ],
+)
+def test_frame_is_unchanged(frame: Any, tmp_path: Path) -> None:
+    restored = passed({"frames": [frame]}, tmp_path)["frames"][0]
+    pd.testing.assert_frame_equal(
+        restored, frame, check_exact=True, check_index_type=True, check_column_type=True
+    )
+    assert repr(restored.to_numpy().tolist()) == repr(frame.to_numpy().tolist())
+    # Arrow's buffers are read-only.
+    restored.iloc[:1] = restored.iloc[:1].copy()
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        Text(),
+        defaultdict(list),
+        iter([]),
+        np.ma.array([1]),
+        pd.Series([object()]),
+        pd.Series([1], dtype="Sparse"),
+    ],
+)
+def test_rejects_what_it_would_change(value: object) -> None:
+    with pytest.raises(CodecError):
+        Encoder().encode([value])
+
+
+@pytest.mark.parametrize("name", [["os", "system"], ["subprocess", "Popen"], ["this", "s"]])
+def test_decoding_runs_no_code_that_a_result_names(
+    name: list[str], capfd: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(CodecError):
+        Decoder().decode({"$enum": [*name, "id"]})
+    assert capfd.readouterr().out == ""
