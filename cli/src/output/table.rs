@@ -93,7 +93,8 @@ impl Table {
 }
 
 /// Renders names and values in two columns, omitting empty values. The names must be ASCII.
-pub(crate) fn key_values<const N: usize>(key_values: [(&'static str, String); N]) -> String {
+pub(crate) fn key_values<'a>(key_values: impl IntoIterator<Item = (&'a str, String)>) -> String {
+    let key_values = Vec::from_iter(key_values);
     let width = key_values
         .iter()
         .filter(|(_, value)| !value.is_empty())

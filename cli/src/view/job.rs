@@ -1,4 +1,4 @@
-use berth_client::api::{JobVersionView, JobView, RunView};
+use berth_client::api::{JobInstanceView, JobVersionView, JobView, RunView};
 use berth_proto::convert::job_spec::schedule_from_proto;
 use jiff::tz::TimeZone;
 
@@ -37,6 +37,26 @@ pub(crate) fn versions(versions: &[JobVersionView]) -> String {
     table.render()
 }
 
+/// Renders one row for each tenant that a template applies to, and then why tenants are blocked.
+pub(crate) fn instances(instances: &[JobInstanceView], now_ms: u64) -> String {
+    let mut table = Table::new(["TENANT", "STATE", "VERSION", "NEXT", "ACTIVE", "LAST"]).right([2, 4]);
+    for JobInstanceView { tenant, state, template_version, job, .. } in instances {
+        let job = job.as_ref();
+        let cells = [
+            Some(tenant.clone()),
+            Some(state.clone()),
+            template_version.map(|version| version.to_string()),
+            job.and_then(|job| job.next_fire_ms).map(|at| units::relative(now_ms, at)),
+            job.map(|job| job.active_runs.to_string()),
+            job.and_then(|job| job.runs.first()).map(|run| last(run, now_ms)),
+        ];
+        table.row(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
+    }
+    let errors =
+        key_values(instances.iter().map(|instance| (instance.tenant.as_str(), instance.error.clone())));
+    if errors.is_empty() { table.render() } else { format!("{}\n{errors}", table.render()) }
+}
+
 fn label_list(job: &JobView) -> String {
     job.labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
 }
@@ -58,6 +78,11 @@ pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String 
     };
     let next =
         job.next_fire_ms.map(|at| format!("{} ({})", units::timestamp(at), units::relative(now_ms, at)));
+    let template = if job.template_tenant.is_empty() {
+        String::new()
+    } else {
+        format!("{}/{}", job.template_tenant, job.name)
+    };
     let mut text = key_values([
         ("job", format!("{}/{}", job.tenant, job.name)),
         ("description", job.description.split_whitespace().collect::<Vec<_>>().join(" ")),
@@ -70,6 +95,8 @@ pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String 
         ),
         ("kind", labels::job_kind(job.kind()).to_owned()),
         ("state", long_state(job, now_ms)),
+        ("instance of", template),
+        ("blocked", job.template_error.clone()),
         ("priority", job.priority.to_string()),
         ("schedule", schedule(job)),
         rule("count"),
@@ -155,6 +182,7 @@ fn state(job: &JobView) -> &'static str {
     match (job.enabled, &job.pause) {
         (false, _) => "stopped",
         (true, Some(_)) => "paused",
+        (true, None) if job.is_template => "template",
         (true, None) => "enabled",
     }
 }

@@ -56,6 +56,7 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
     Some(JobSpec {
         kind: fields.kind.value()?.0,
         tenant: fields.tenant.value()?.0.clone(),
+        tenancy: fields.for_each_tenant.value().map(|tenancy| tenancy.0.clone()).unwrap_or_default(),
         name: fields.name.value()?.0.clone(),
         metadata: Metadata {
             description: fields.description.value().map(|text| text.0.clone()).unwrap_or_default(),

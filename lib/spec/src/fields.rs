@@ -20,6 +20,7 @@ use crate::shape::schedule::{
     AfterShape, BusinessDaysShape, CatchUpShape, DateTime, DayPosition, DeadlineShape, Expression, Interval,
     Upstream,
 };
+use crate::shape::tenancy::{TenancyShape, TenantParams};
 use crate::shape::text::{
     DialectWord, DstWord, Flag, FreeText, JoinWord, MissedWord, Name, OccasionWord, OverlapWord, ParamType,
     RollWord, StaleWord, UponWord,
@@ -52,6 +53,9 @@ object! {
         required name: Name, aka "job", aka "id", aka "metadata";
         /// Tenant that owns the job. Runs count against its quota.
         optional tenant: Name = "default", aka "namespace", aka "project", aka "user";
+        /// Makes the job a template: it does not run itself, and each direct child of `tenant` gets an instance that
+        /// runs with the child's own quota, connections and secrets. Either `true`, or a map with values per tenant.
+        optional for_each_tenant: TenancyShape, aka "per_tenant", aka "children";
         /// What the job does. It is shown in the CLI and the web UI.
         optional description: FreeText, aka "doc", aka "doc_md", aka "summary";
         /// Person or team to contact about the job. It grants no access.
@@ -118,6 +122,17 @@ object! {
         /// cancelled. `BERTH_RUN_OUTCOME` tells them which. They do not run if the run is cancelled before
         /// any task was placed, or with `--skip-finally`.
         optional finally: TaskList, aka "always", aka "cleanup", aka "teardown", aka "after_all";
+    }
+}
+
+object! {
+    /// Which child tenants get an instance of the job, and with which values.
+    ForEachTenantFields, "for_each_tenant" {
+        /// Values that replace the defaults of the job's parameters, by tenant: `{ acme: { region: eu } }`. A child
+        /// that is not listed gets the defaults.
+        optional params: TenantParams, aka "values", aka "parameters", aka "overrides";
+        /// Child tenants that get no instance.
+        optional except: Vec<Spanned<Name>>, aka "exclude", aka "skip";
     }
 }
 

@@ -18,6 +18,7 @@ pub(crate) mod secret;
 pub(crate) mod standalone;
 pub(crate) mod task;
 pub(crate) mod template;
+pub(crate) mod tenancy;
 pub(crate) mod text;
 pub(crate) mod value;
 

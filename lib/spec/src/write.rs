@@ -4,6 +4,7 @@ mod transfer;
 mod data;
 pub(crate) mod diff;
 mod schedule;
+mod tenancy;
 
 use std::fmt::Write;
 
@@ -39,6 +40,7 @@ pub fn to_yaml(job: &JobSpec) -> String {
     line(0, &format!("kind: {kind}"));
     line(0, &format!("name: {}", double_quote(&job.name)));
     line(0, &format!("tenant: {}", double_quote(&job.tenant)));
+    job.for_each_tenant().into_iter().for_each(|children| line(0, &tenancy::to_yaml(children)));
     for (field, text) in metadata_fields(&job.metadata) {
         text.into_iter().for_each(|text| line(0, &format!("{field}: {text}")));
     }

@@ -13,8 +13,8 @@ use berth_types::job_spec::{
     Dst, FailureKind, FakeProgram, FileContent, JobKind, JobSpec, JoinPolicy, Metadata, Missed, Network,
     NotificationTrigger, Notify, OnDisconnect, Overlap, Param, ParamKind, Pattern, Port, Predicate,
     ProgramSpec, Recurrence, Remote, Retry, RuntimeOptions, Schedule, SecurityOptions, StopOptions,
-    StopScope, StopSignal, TaskFile, TaskRole, TaskSpec, Transfer, Trigger, UpstreamJobs, UpstreamResult,
-    VolumeMount, Wait,
+    StopScope, StopSignal, TaskFile, TaskRole, TaskSpec, Tenancy, Transfer, Trigger, UpstreamJobs,
+    UpstreamResult, VolumeMount, Wait,
 };
 use berth_types::time::{Millis, Timestamp};
 
@@ -91,6 +91,7 @@ fn random_job(rng: &mut Rng) -> JobSpec {
         priority: u8::try_from(rng.below(101)).unwrap(),
         schedule: rng.maybe(random_schedule),
         tasks: random_tasks(rng, u16::try_from(tasks).unwrap()),
+        tenancy: Tenancy::Own,
         depends_on_past: false,
         after: rng.maybe(|rng| {
             let join = [JoinPolicy::SameRun, JoinPolicy::Latest, JoinPolicy::Window][rng.index(3)];

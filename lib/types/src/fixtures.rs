@@ -7,7 +7,7 @@ use crate::id::{JournalId, RunId};
 use crate::job_spec::{
     Calendar, Container, ControlFlow, Count, ExecutorKind, FakeProgram, JobKind, JobSpec, Metadata,
     OnDisconnect, Overlap, Pattern, ProgramSpec, Recurrence, Retry, RuntimeOptions, Schedule, ScheduleOwner,
-    SecurityOptions, TaskSpec, Trigger,
+    SecurityOptions, TaskSpec, Tenancy, Trigger,
 };
 use crate::model::{DEFAULT_TENANT, ExecutorStatus, NodeFacts};
 use crate::time::window::{Grid, Offset, Size};
@@ -39,6 +39,7 @@ pub fn test_job(name: &str, tasks: Vec<TaskSpec>) -> JobSpec {
         tasks,
         params: Vec::new(),
         after: None,
+        tenancy: Tenancy::Own,
         depends_on_past: false,
         timeout: None,
         queue_timeout: None,

@@ -21,6 +21,7 @@ mod schedule;
 mod security;
 mod sql;
 pub mod template;
+mod tenancy;
 pub mod upload;
 
 use crate::encoding::canonical::canonical;
@@ -60,6 +61,7 @@ pub use schedule::{
 };
 pub use security::{CAPABILITIES, Permission, SECURITY_ITEMS_MAX, SecurityOptions};
 pub use sql::Sql;
+pub use tenancy::{ForEachTenant, Tenancy};
 
 /// The maximum number of tasks in a job spec.
 pub const TASKS_MAX: usize = 5_000;
@@ -90,6 +92,7 @@ canonical!(enum JobKind { 1: Job, 2: Service });
 pub struct JobSpec {
     pub kind: JobKind,
     pub tenant: String,
+    pub tenancy: Tenancy,
     /// The job's name, unique within the tenant.
     pub name: String,
     pub metadata: Metadata,
@@ -146,6 +149,7 @@ canonical!(JobSpec {
     41: events,
     45: semaphores,
     50: cleanup_timeout,
+    55: tenancy,
     60: upload,
     61: metadata,
 });
@@ -352,9 +356,9 @@ impl JobSpec {
         JobSpec { tenant: String::new(), name: String::new(), ..self.clone() }
     }
 
-    /// Returns the name of the business calendar that the schedule uses.
+    /// Returns the name of the business calendar that the schedule uses. A template uses none, but its instances do.
     pub fn calendar(&self) -> Option<&str> {
-        self.schedule.as_ref()?.when.calendar()
+        self.schedule.as_ref().filter(|_| !self.is_template())?.when.calendar()
     }
 
     /// Returns the semaphore names and permits of the job and of each of its tasks.

@@ -8,6 +8,7 @@ mod params;
 mod program;
 mod schedule;
 mod task;
+mod tenancy;
 
 use berth_types::encoding::{level, stored};
 use berth_types::job_spec::template::Template;
@@ -44,6 +45,7 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
     Ok(JobSpec {
         kind: JobKind::from_proto(spec.kind, "kind")?,
         tenant: spec.tenant,
+        tenancy: spec.for_each_tenant.map(tenancy::from_proto).unwrap_or_default(),
         name: spec.name,
         metadata: Metadata { description: spec.description, owner: spec.owner, labels: spec.labels },
         priority: narrow(spec.priority, u8::MAX.into(), "priority")?,
@@ -98,6 +100,7 @@ pub fn to_proto(spec: &JobSpec) -> v1::JobSpec {
         feature_level: level::required_for(spec).unwrap_or(0),
         kind: spec.kind.to_proto(),
         tenant: spec.tenant.clone(),
+        for_each_tenant: spec.for_each_tenant().map(tenancy::to_proto),
         name: spec.name.clone(),
         description: spec.metadata.description.clone(),
         owner: spec.metadata.owner.clone(),

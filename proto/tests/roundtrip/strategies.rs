@@ -12,7 +12,7 @@ use berth_types::job_spec::{
     Dst, ExecutorKind, FailureKind, FakeProgram, FileContent, JobKind, JobSpec, Metadata, Missed, Network,
     NotificationTrigger, Notify, OnDisconnect, Overlap, PackageIndex, Param, ParamKind, Pattern, Port,
     Predicate, ProgramSpec, Python, PythonEntry, Recurrence, Remote, Retry, RuntimeOptions, Schedule,
-    SecurityOptions, Sql, TaskFile, TaskSpec, Transfer, Trigger, VolumeMount, Wait,
+    SecurityOptions, Sql, TaskFile, TaskSpec, Tenancy, Transfer, Trigger, VolumeMount, Wait,
 };
 use berth_types::model::{ExecutorStatus, Isolation, NodeFacts, Progress, PublishedPort};
 use berth_types::reason::{EndReason, FailureSource, SkipReason};
@@ -377,6 +377,7 @@ pub(crate) fn spec() -> impl Strategy<Value = JobSpec> {
                 tasks,
                 params,
                 after: None,
+                tenancy: Tenancy::Own,
                 depends_on_past: false,
                 timeout: None,
                 queue_timeout: None,

@@ -1,5 +1,6 @@
 //! The `Jobs` service: submits, lists, pauses and deletes jobs.
 
+mod instances;
 pub(super) mod list;
 mod spec_text;
 mod upload;
@@ -180,8 +181,28 @@ impl Jobs for Api {
         job.outcomes = render::outcomes(&view.state, handle, clamp(request.outcomes, OUTCOMES_MAX));
         job.batches = render::latest_batches(&view.state, handle);
         job.next_ms = render::next_scheduled_times(&view.state, handle);
+        job.template_error = instances::error_of(&view.state, handle);
         let job = Some(job);
         Ok(Response::new(v1::GetJobReply { job, as_of_index: view.applied.index }))
+    }
+
+    async fn list_instances(
+        &self,
+        request: Request<v1::ListJobInstancesRequest>,
+    ) -> Result<Response<v1::ListJobInstancesReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let view = admitted.read(request.stale_ok).await?;
+        let template = find_job(&view.state, admitted.scope(), &request.job)?;
+        if !view.state.is_template(template) {
+            return Err(invalid("job", "has no `for_each_tenant`, so it has no instances"));
+        }
+        let (instances, next_page_token) =
+            instances::list(&view.state, admitted.caller_scope(), template, &request);
+        Ok(Response::new(v1::ListJobInstancesReply {
+            instances,
+            next_page_token,
+            as_of_index: view.applied.index,
+        }))
     }
 
     async fn list(

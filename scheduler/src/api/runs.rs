@@ -56,7 +56,7 @@ impl Runs for Api {
         let state = &view.state;
         let cursor = Cursor::from_token(&request.page_token)
             .ok_or_else(|| invalid("page_token", "must be the token returned with the previous page"))?;
-        let filter = run_filter(state, &request, admitted.scope())?;
+        let filter = run_filter(state, &request, admitted.scope(), admitted.caller_scope())?;
         let (runs, next_page_token) = pagination::paginate(
             list::runs(state, &filter, cursor),
             pagination::size(request.page_size),
@@ -169,7 +169,7 @@ impl Runs for Api {
     ) -> Result<Response<Self::WatchStream>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(false).await?;
-        let selection = Selection::new(&view.state, &request, admitted.scope())?;
+        let selection = Selection::new(&view.state, &request, admitted.scope(), admitted.caller_scope())?;
         let after = request
             .after
             .map(|id| berth_types::command::event::EventId { index: id.index, ordinal: id.ordinal });
@@ -298,6 +298,7 @@ fn run_filter<'a>(
     state: &State,
     request: &v1::ListRunsRequest,
     scope: &'a Scope,
+    visible: &'a Scope,
 ) -> Result<RunFilter<'a>, Status> {
     let job = if request.job.is_empty() {
         None
@@ -313,7 +314,10 @@ fn run_filter<'a>(
     }
     let until = if request.until_ms == 0 { Timestamp::MAX } else { Timestamp(request.until_ms) };
     let selector = super::jobs::list::parse_selector(&request.selector)?;
-    Ok(RunFilter { scope, job, selector, statuses, since: Timestamp(request.since_ms), until })
+    // The runs of a template are in the children of the tenant that the request names.
+    let template = job.filter(|job| state.is_template(*job));
+    let (scope, job) = if template.is_some() { (visible, None) } else { (scope, job) };
+    Ok(RunFilter { scope, job, template, selector, statuses, since: Timestamp(request.since_ms), until })
 }
 
 #[cfg(test)]

@@ -48,6 +48,7 @@ impl Tasks for Api {
             return Err(invalid("open.command", "must not be empty"));
         }
         let (source, run) = admitted.locate(open.task.clone().unwrap_or_default()).await?;
+        admitted.check_upload_access(&run)?;
         let attempt = source.attempt.0;
         let details = [format!("in task {}", source.locator.task), open.command.join(" ")];
         let latest = admitted.server.log.latest();
@@ -172,6 +173,24 @@ impl Authorized<'_> {
         let source = find_attempt(&view.state, &task, scope)?;
         let run = view.state.run(source.run).clone();
         Ok((source, run))
+    }
+
+    /// Keeps a child tenant out of the sandboxes that contain its parent's upload, which usually includes the
+    /// template's source and thus the values of all children.
+    fn check_upload_access(&self, run: &Run) -> Result<(), Status> {
+        let view = self.server.log.latest();
+        let expired = || error_status(ErrorCode::UnknownRun, format!("run `{}` not found", run.id));
+        let spec = &view.state.tables().specs.get(run.spec).ok_or_else(expired)?.spec;
+        let Some(parent) = spec.template_tenant().filter(|_| spec.upload.is_some()) else { return Ok(()) };
+        let parent = &view.state.tenant(parent).name;
+        if self.caller_scope().includes(parent) {
+            return Ok(());
+        }
+        let message = format!(
+            "cannot run a command in this task: it contains files that tenant `{parent}` uploaded; use a token of \
+             that tenant"
+        );
+        Err(error_status(ErrorCode::Denied, message))
     }
 
     async fn inspection(&self, source: &AttemptLocation, purpose: Purpose) -> Result<Inspection, Status> {

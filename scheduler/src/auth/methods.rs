@@ -14,6 +14,7 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Jobs/ListVersions", Action::Read),
     ("berth.v1.Jobs/GetVersion", Action::Read),
     ("berth.v1.Jobs/Rollback", Action::Submit),
+    ("berth.v1.Jobs/ListInstances", Action::Read),
     ("berth.v1.Jobs/Get", Action::Read),
     ("berth.v1.Jobs/List", Action::Read),
     ("berth.v1.Jobs/Upload", Action::Submit),

@@ -5,6 +5,7 @@ pub(crate) mod data;
 mod references;
 mod upstream;
 mod schedule;
+mod templates;
 
 use berth_planner::explain::{self, Obstacle, UnschedulableTask};
 use berth_proto::convert::status::detail;
@@ -46,6 +47,7 @@ pub(crate) fn violations(state: &State, spec: &JobSpec) -> (Vec<FieldViolation>,
     violations.extend(missing_secret(state, &spec.tenant, spec));
     violations.extend(references::missing_semaphore(state, spec));
     violations.extend(references::warnings(state, tenant, spec));
+    violations.extend(templates::violations(state, tenant, spec));
     let known = state.job_named(tenant, &spec.name);
     let changes = known.is_none_or(|job| !state.job(job).enabled || state.spec_of(job) != *spec);
     (violations, changes)
@@ -66,12 +68,7 @@ fn missing_object_error(violation: FieldViolation) -> ErrorDetail {
 /// Finds the first secret that the spec references but its tenant does not have.
 fn missing_secret(state: &State, owner: &str, spec: &JobSpec) -> Option<FieldViolation> {
     let tenant = state.tenant_named(owner)?;
-    let secrets = &state.tables().secrets;
-    let poller = spec.poller().map(|poller| poller.tasks).unwrap_or_default();
-    let (index, name) = spec.tasks.iter().chain(&poller).enumerate().find_map(|(index, task)| {
-        let missing = task.secrets().find(|name| secrets.get(&(tenant, name.clone())).is_none());
-        Some((index, missing?))
-    })?;
+    let (index, name) = state.missing_secret(tenant, spec)?;
     let (kind, name, field) = match name.strip_prefix(CONNECTION_PREFIX) {
         Some(connection) => match spec.tasks.get(index).map(|task| &task.program) {
             Some(ProgramSpec::Sql(_)) => ("connection", connection, "sql"),

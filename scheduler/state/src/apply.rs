@@ -30,6 +30,7 @@ mod work;
 mod tests;
 
 pub use job::after;
+pub use job::instances::{Forecast, forecast_instances, instance_error};
 pub use trigger::backfill;
 
 use std::collections::BTreeSet;
@@ -65,25 +66,17 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
     }
     let fingerprint = envelope.request.map(|_| hash::of(&envelope.command));
     let payer = state.payer(envelope.origin, &envelope.command);
+    let to_retry = job::instances::tenant_to_retry(state, &envelope.command);
 
-    let mut change = Change {
-        now: state.tables.header.time,
-        entry,
-        actor: envelope.actor,
-        budget: Budget::new(state.limits.transitions),
-        queues: BTreeSet::new(),
-        serving: None,
-        to_open: Vec::new(),
-        to_release: Vec::new(),
-        suppress_notifications: false,
-        is_adopting: matches!(envelope.command, Command::Adopt),
-        events: Vec::new(),
-        state,
-    };
+    let mut change = Change::new(state, entry, envelope.actor);
+    change.is_adopting = matches!(envelope.command, Command::Adopt);
     change.advance_clock(envelope.time);
     let compaction = change.state.next_to_compact().map(|(at, _)| at);
     match change.dispatch(envelope.command) {
         Ok(reply) => {
+            if let Some(tenant) = to_retry {
+                change.retry_instances(tenant);
+            }
             change.process_work_items();
             change.rearm_compaction(compaction);
             if let Some(audit_event) = envelope.audit_event {
@@ -138,7 +131,24 @@ struct Change<'a> {
     events: Vec<StateEvent>,
 }
 
-impl Change<'_> {
+impl<'a> Change<'a> {
+    fn new(state: &'a mut State, entry: EntryId, actor: String) -> Change<'a> {
+        Change {
+            now: state.tables.header.time,
+            entry,
+            actor,
+            budget: Budget::new(state.limits.transitions),
+            queues: BTreeSet::new(),
+            serving: None,
+            to_open: Vec::new(),
+            to_release: Vec::new(),
+            suppress_notifications: false,
+            is_adopting: false,
+            events: Vec::new(),
+            state,
+        }
+    }
+
     fn dispatch(&mut self, command: Command) -> Result<Reply, Rejection> {
         match command {
             Command::ApplyTenant(spec) => self.apply_tenant(spec),

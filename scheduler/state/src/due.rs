@@ -135,6 +135,7 @@ fn owner_of(state: &State, timer: Timer) -> Option<TenantHandle> {
         }
         Timer::Retry(task) | Timer::ControlTimeout(task) => owner_of_step(tables.tasks.get(task)?.step),
         Timer::ExpireRun(id) => state.owner_of_job(tables.summaries.get(&id)?.job),
+        Timer::RetryInstances(tenant) => Some(tenant),
         Timer::Postponed(PostponedWork::Batch(id)) => Some(tables.batches.get(&id)?.tenant),
         Timer::Postponed(PostponedWork::StartQueued(dataset)) => Some(state.dataset(dataset).tenant),
         Timer::Evacuate(_)

@@ -7,6 +7,7 @@ mod details;
 mod flow;
 mod lineage;
 mod shares;
+mod templates;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,6 +49,9 @@ pub fn check(state: &State) -> Check {
     control::control_tasks_can_progress(state)?;
     waiting_runs_are_held(state)?;
     lineage::data_waits_have_blockers(state)?;
+    templates::templates_never_run(state)?;
+    templates::instances_match_their_version(state)?;
+    templates::outdated_instances_are_revisited(state)?;
     node_names_are_unique(state)?;
     usages_belong_to_attempts(state)?;
     compacting_runs_are_unindexed(state)?;

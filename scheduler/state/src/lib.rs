@@ -36,6 +36,7 @@ pub mod quota;
 mod results;
 pub mod semaphores;
 pub mod shares;
+pub mod templates;
 
 pub mod injected_bugs;
 #[cfg(any(test, feature = "testing"))]

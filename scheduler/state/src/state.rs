@@ -367,6 +367,26 @@ impl State {
         self.index.jobs.get(&(tenant, name.to_owned())).copied()
     }
 
+    /// Returns the first secret that a spec uses but its tenant lacks, with the position of the task. The poller's
+    /// task counts as the last. A template needs no secrets itself.
+    pub fn missing_secret(&self, tenant: TenantHandle, spec: &JobSpec) -> Option<(usize, String)> {
+        if spec.is_template() {
+            return None;
+        }
+        let poller = spec.poller().map(|poller| poller.tasks).unwrap_or_default();
+        spec.tasks.iter().chain(&poller).enumerate().find_map(|(index, task)| {
+            let missing =
+                task.secrets().find(|name| self.tables.secrets.get(&(tenant, name.clone())).is_none());
+            Some((index, missing?))
+        })
+    }
+
+    /// Returns the first semaphore that a spec uses but its tenant lacks. A template needs none itself.
+    pub fn missing_semaphore<'a>(&self, tenant: TenantHandle, spec: &'a JobSpec) -> Option<&'a str> {
+        let mut names = spec.all_semaphores().map(|(name, _)| name.as_str());
+        names.find(|name| !spec.is_template() && self.semaphore(tenant, name).is_none())
+    }
+
     pub fn node_named(&self, name: &str) -> Option<NodeHandle> {
         self.index.nodes.get(name).copied()
     }

@@ -11,9 +11,9 @@ use berth_proto::convert;
 use berth_proto::v1::events_client::EventsClient;
 use berth_proto::v1::jobs_client::JobsClient;
 use berth_proto::v1::{
-    DeleteJobRequest, EmitReply, EmitRequest, EmitSignedRequest, GetJobRequest, JobSource, JobView,
-    ListEventsReply, ListEventsRequest, ListJobsRequest, Pause, PauseJobRequest, StopJobRequest,
-    SubmitRequest,
+    DeleteJobRequest, EmitReply, EmitRequest, EmitSignedRequest, GetJobRequest, JobInstanceView, JobSource,
+    JobView, ListEventsReply, ListEventsRequest, ListJobInstancesRequest, ListJobsRequest, Pause,
+    PauseJobRequest, StopJobRequest, SubmitRequest,
 };
 use berth_types::job_spec::JobSpec;
 
@@ -284,6 +284,22 @@ impl Client {
             let request = ListJobsRequest { page_token, stale_ok: client.stale_ok(), ..filter };
             let reply = client.read(call!(JobsClient::list, request)).await?;
             Ok((reply.jobs, reply.next_page_token))
+        })
+    }
+
+    /// Lists the child tenants that a job with `for_each_tenant` applies to, each with its instance or the reason why
+    /// that is blocked.
+    pub fn job_instances(&self, tenant: &str, job: &str) -> Pages<JobInstanceView> {
+        Pages::new(self, [tenant, job].map(str::to_owned), |client, [tenant, job], page_token| async move {
+            let request = ListJobInstancesRequest {
+                tenant,
+                job,
+                page_token,
+                stale_ok: client.stale_ok(),
+                ..Default::default()
+            };
+            let reply = client.read(call!(JobsClient::list_instances, request)).await?;
+            Ok((reply.instances, reply.next_page_token))
         })
     }
 

@@ -56,7 +56,7 @@ pub(crate) enum Job {
         #[arg(short = 'l', long, value_parser = selector::parse)]
         selector: Option<String>,
     },
-    /// Show a job and its recent runs
+    /// Show a job and its recent runs, or a job template and its instances
     Show {
         #[command(flatten)]
         job: JobArg,
@@ -162,13 +162,26 @@ impl Job {
 async fn show(session: &Session, job: &JobArg, spec: bool) -> Result<Exit, Failure> {
     let (tenant, name) = job.parts();
     let job = session.client()?.job(tenant, name, RUNS_SHOWN).await?;
+    let instances = if job.is_template && !spec {
+        Some(session.client()?.job_instances(tenant, name).collect().await?)
+    } else {
+        None
+    };
     let yaml = registered_spec(&job)?.as_ref().map(berth_spec::to_yaml).unwrap_or_default();
     let json = || {
         let mut value = json::render(&job);
         value["spec"] = yaml.clone().into();
+        if let Some(instances) = &instances {
+            value["instances"] = json!(json::render_all(instances));
+        }
         value
     };
     let local_zone = TimeZone::try_system().unwrap_or(TimeZone::UTC);
-    let table = || if spec { yaml.clone() } else { view::show(&job, units::now_ms(), &local_zone) };
+    let details = || view::show(&job, units::now_ms(), &local_zone);
+    let table = || match &instances {
+        Some(instances) => format!("{}\n{}", details(), view::instances(instances, units::now_ms())),
+        None if spec => yaml.clone(),
+        None => details(),
+    };
     session.output.data(table, json)
 }

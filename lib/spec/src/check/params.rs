@@ -17,6 +17,8 @@ pub(super) fn check(job: &JobFields, reader: &mut Reader<'_>) {
         let Some(default) = fields.default.valid() else {
             let trigger =
                 job.schedule.valid().map(|at| at.key).or_else(|| job.after.valid().map(|at| at.key));
+            // In a template, each tenant can supply the value.
+            let trigger = trigger.filter(|_| matches!(job.for_each_tenant, Slot::Absent));
             if let Some(trigger) =
                 trigger.filter(|_| matches!(fields.default, Slot::Absent) && !fields.incomplete)
             {

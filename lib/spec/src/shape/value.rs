@@ -96,7 +96,7 @@ impl Shape for Json {
     }
 }
 
-fn without_variables(template: &Template, node: &Node, reader: &mut Reader<'_>) -> Option<String> {
+pub(super) fn without_variables(template: &Template, node: &Node, reader: &mut Reader<'_>) -> Option<String> {
     template.to_literal().or_else(|| {
         let diagnostic = Diagnostic::new(Code::Variable, node.span, "this value cannot contain variables");
         reader.reject(diagnostic.help("write the value itself, or escape a literal `${` as `$${`"))

@@ -135,6 +135,12 @@ pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
         let text = |text: Option<String>| text.unwrap_or_else(|| "none".to_owned());
         changes.extend(Change::between(field, text(old), text(new)));
     }
+    let [old, new] = [before, after].map(super::tenancy::fields);
+    for field in new.keys().chain(old.keys().filter(|field| !new.contains_key(*field))) {
+        let [old, new] =
+            [&old, &new].map(|fields| fields.get(field).map_or("none", String::as_str).to_owned());
+        changes.extend(Change::between(field, old, new));
+    }
     for task in &after.tasks {
         let name = format!("tasks.{}", task.name);
         match before.task(&task.name) {

@@ -9,6 +9,7 @@ use super::{
     Schedule, TaskSpec, Transfer, Wait,
 };
 use crate::encoding::canonical::canonical;
+use crate::job_spec::Tenancy;
 use crate::job_spec::template::{Template, Variable};
 use crate::name::{NAME_MAX, NameKind};
 use crate::time::Millis;
@@ -188,7 +189,7 @@ impl JobSpec {
         if let Some((uri, diagnostic)) = data.uris().find_map(|uri| Some((uri, uri.validation_error()?))) {
             return Some(format!("`{uri}` {diagnostic}"));
         }
-        if let Some(param) = self.params.iter().find(|param| param.default.is_none()) {
+        if let Some(param) = self.required_param() {
             return Some(format!(
                 "parameter `{}` needs a default, because repairs do not set parameters",
                 param.name
@@ -326,7 +327,7 @@ impl JobSpec {
                 "parameter `{EVENTS_PARAM}` receives the run's events and must be of type text"
             ));
         }
-        if let Some(param) = self.params.iter().find(|param| param.default.is_none()) {
+        if let Some(param) = self.required_param() {
             return Some(format!(
                 "parameter `{}` needs a default, because events do not set parameters",
                 param.name
@@ -369,6 +370,7 @@ impl JobSpec {
             tasks: vec![TaskSpec::waiting_for(self.tasks.first()?, "list".to_owned(), wait)],
             params: Vec::new(),
             after: None,
+            tenancy: Tenancy::Own,
             depends_on_past: false,
             timeout: None,
             queue_timeout: None,

@@ -42,13 +42,17 @@ impl Param {
         if !self.kind.accepts(value) {
             return Some(self.kind.description().to_owned());
         }
-        let options: BTreeSet<&str> = self.options.iter().map(String::as_str).collect();
         let (is_allowed, expected) = match self.kind {
-            _ if options.is_empty() => return None,
+            _ if self.options.is_empty() => return None,
             ParamKind::List => {
-                (json::items(value)?.iter().all(|item| options.contains(&**item)), "items from")
+                let items = json::items(value)?;
+                let mut unknown: BTreeSet<&str> = items.iter().map(|item| &**item).collect();
+                for option in &self.options {
+                    unknown.remove(option.as_str());
+                }
+                (unknown.is_empty(), "items from")
             }
-            _ => (options.contains(value), "one of"),
+            _ => (self.options.iter().any(|option| option == value), "one of"),
         };
         (!is_allowed).then(|| format!("{expected} {}", self.options.join(", ")))
     }
@@ -155,6 +159,15 @@ impl ParamKind {
 
 /// Returns an error message if `values` is not valid for a new run.
 pub fn params_error(params: &[Param], values: &Values) -> Option<String> {
+    values_error(params, values).or_else(|| {
+        let missing =
+            params.iter().find(|param| param.default.is_none() && !values.contains_key(&param.name))?;
+        Some(format!("parameter `{0}` is required: add `-p {0}=...`", missing.name))
+    })
+}
+
+/// Returns an error message if one of `values` has no parameter, or does not suit its parameter.
+pub(super) fn values_error(params: &[Param], values: &Values) -> Option<String> {
     for (name, value) in values {
         let Some(param) = params.iter().find(|param| param.name == *name) else {
             let known: Vec<&str> = params.iter().map(|param| param.name.as_str()).collect();
@@ -170,8 +183,7 @@ pub fn params_error(params: &[Param], values: &Values) -> Option<String> {
             return Some(format!("invalid value `{value}` for parameter `{name}`: expected {expected}"));
         }
     }
-    let missing = params.iter().find(|param| param.default.is_none() && !values.contains_key(&param.name))?;
-    Some(format!("parameter `{0}` is required: add `-p {0}=...`", missing.name))
+    None
 }
 
 impl ParamKind {

@@ -15,12 +15,14 @@ use std::fmt::{self, Display};
 
 use super::limits::{self, Bounds};
 use super::metadata::{LABEL_RULE, is_label};
+use super::params::values_error;
 use super::template::{Template, Variable};
 use super::upload::parse_name;
 use super::{
-    AFTER_MAX, CHANNELS_MAX, Data, Events, JobKind, JobSpec, JoinPolicy, Metadata, NotificationTrigger,
-    Notify, PARAM_BYTES_MAX, PARAMS_MAX, PATTERN_BYTES_MAX, PATTERNS_MAX, Param, ParamKind, Pattern, Permits,
-    SEMAPHORES_MAX, Schedule, TASKS_MAX, TaskSpec, UpstreamJobs, UpstreamResult,
+    AFTER_MAX, CHANNELS_MAX, Data, Events, ForEachTenant, JobKind, JobSpec, JoinPolicy, Metadata,
+    NotificationTrigger, Notify, PARAM_BYTES_MAX, PARAMS_MAX, PATTERN_BYTES_MAX, PATTERNS_MAX, Param,
+    ParamKind, Pattern, Permits, SEMAPHORES_MAX, Schedule, TASKS_MAX, TaskSpec, Tenancy, UpstreamJobs,
+    UpstreamResult,
 };
 use crate::name::{NAME_MAX, NameKind};
 use crate::time::Millis;
@@ -32,6 +34,8 @@ const ZONE_BYTES_MAX: usize = 64;
 const DESCRIPTION_BYTES_MAX: usize = 4_096;
 const OWNER_BYTES_MAX: usize = 256;
 const LABELS_MAX: usize = 32;
+/// The maximum number of per-tenant values in a template. It bounds the cost of checking them.
+const TENANT_VALUES_MAX: usize = 20_000;
 
 /// A rule that a spec breaks.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -76,6 +80,7 @@ impl JobSpec {
         let JobSpec {
             kind,
             tenant,
+            tenancy,
             name,
             metadata,
             priority,
@@ -120,7 +125,7 @@ impl JobSpec {
             ensure("depends_on_past", data.is_none(), reason)?;
         }
         notify.iter().try_for_each(|channels| check_channels(channels))?;
-        check_params(params, schedule.is_some() || after.is_some())?;
+        check_params(params, (schedule.is_some() || after.is_some()) && !self.is_template())?;
 
         ensure("tasks", !tasks.is_empty(), "must not be empty")?;
         at_most("tasks", tasks.len(), TASKS_MAX)?;
@@ -130,6 +135,7 @@ impl JobSpec {
                 .map_err(|violation| Violation { task: Some(position), ..violation })?;
         }
         graph::check(tasks)?;
+        check_tenancy(self, tenancy)?;
 
         data.iter().try_for_each(check_data)?;
         events.iter().try_for_each(check_events)?;
@@ -254,6 +260,28 @@ fn check_params(params: &[Param], starts_automatically: bool) -> Checked {
         no_error(&field, error)?;
     }
     distinct("params", params.iter().map(|param| &param.name))
+}
+
+fn check_tenancy(job: &JobSpec, tenancy: &Tenancy) -> Checked {
+    let ForEachTenant { params, except } = match tenancy {
+        Tenancy::Own => return Ok(()),
+        Tenancy::Instance { .. } => {
+            return Err(Violation::new("tenant", "only a server can create an instance"));
+        }
+        Tenancy::Template(children) => &**children,
+    };
+    except.iter().try_for_each(|tenant| valid_name("for_each_tenant.except", tenant, NameKind::Object))?;
+    at_most("for_each_tenant.params", params.values().flatten().count(), TENANT_VALUES_MAX)?;
+    let counts: Vec<&Param> = job.count_params().collect();
+    for (tenant, values) in params {
+        valid_name("for_each_tenant.params", tenant, NameKind::Object)?;
+        let field = format!("for_each_tenant.params.{tenant}");
+        ensure(&field, !except.contains(tenant), "has no effect, because the tenant is also in `except`")?;
+        no_error(&field, values_error(&job.params, values))?;
+        let mut sizes = counts.iter().filter(|param| values.contains_key(&param.name));
+        no_error(&field, sizes.find_map(|param| param.array_size(Some(values)).err()))?;
+    }
+    Ok(())
 }
 
 fn check_options(field: &str, kind: ParamKind, options: &[String]) -> Checked {

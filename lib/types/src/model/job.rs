@@ -49,6 +49,8 @@ pub struct Job {
     /// The newest logical date for which a run has succeeded or failed. Runs for older dates do not affect
     /// `failing`.
     pub health_date: Timestamp,
+    /// Set if the job is an instance of a template.
+    pub template: Option<Arc<TemplateLink>>,
     pub created: Timestamp,
     /// The schedules that the job had before its current one, oldest first. Only the last few are retained.
     pub past_schedules: Vec<PastSchedule>,
@@ -80,6 +82,7 @@ canonical!(Job {
     31: health_date,
     40: source,
     41: author,
+    50: template,
 });
 
 impl Job {
@@ -95,6 +98,20 @@ impl Job {
         cursor.next.filter(|next| *next > cursor.last)
     }
 }
+
+/// What an instance last took from its template.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct TemplateLink {
+    /// The template. Its record can be removed before the instance's.
+    pub job: JobHandle,
+    pub version: u64,
+    /// Whether the template was paused.
+    pub paused: bool,
+    /// True if the instance's own pause came from the template, and therefore ends with the template's.
+    pub inherited_pause: bool,
+}
+
+canonical!(TemplateLink { 1: job, 2: version, 3: paused, 4: inherited_pause });
 
 /// The state of a paused schedule.
 #[derive(Debug, Clone, PartialEq, Eq)]

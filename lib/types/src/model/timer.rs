@@ -1,7 +1,7 @@
 //! Timers: actions that become due at a given time.
 
 use crate::encoding::canonical::canonical;
-use crate::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId, StepHandle, TaskHandle};
+use crate::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId, StepHandle, TaskHandle, TenantHandle};
 use crate::model::PostponedWork;
 use crate::time::Timestamp;
 
@@ -58,6 +58,8 @@ pub enum Timer {
     Kill(RunHandle),
     /// Enqueues a work item again that could not create runs because its tenant had used up its share.
     Postponed(PostponedWork),
+    /// Tries again to create, update or delete a tenant's blocked instances of job templates.
+    RetryInstances(TenantHandle),
 }
 
 canonical!(enum Timer {
@@ -85,4 +87,5 @@ canonical!(enum Timer {
     50: ExpireDetails,
     51: CompactArray { 1: step, 2: from },
     140: ControlTimeout(task),
+    210: RetryInstances(tenant),
 });

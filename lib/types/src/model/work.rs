@@ -30,6 +30,8 @@ pub enum WorkItem {
     Retry(RunHandle),
     /// Discards the next scheduled times of the jobs that use a changed calendar, beginning with the job `from`.
     Reschedule { tenant: TenantHandle, calendar: Arc<String>, from: JobHandle },
+    /// Reconciles the instances of a template, or of a deleted one, beginning with the child tenant `from`.
+    SyncTemplate { tenant: TenantHandle, name: Arc<String>, from: TenantHandle },
     /// Creates a run for a job's due trigger events.
     EventQueue(JobHandle),
     /// Links a dataset's inputs to their current producers.
@@ -59,6 +61,8 @@ pub enum WorkItem {
     Start(Window),
     /// Starts a run for the first time window in a dataset's queue.
     StartQueued(DatasetHandle),
+    /// Reconciles a tenant's instances with its parent's templates, for the job names that sort after `after`.
+    SyncTenant { tenant: TenantHandle, after: Arc<String> },
 }
 
 canonical!(enum WorkItem {
@@ -83,6 +87,8 @@ canonical!(enum WorkItem {
     140: SyncChild(task),
     141: OfferPermits { 1: tenant, 2: semaphore, 3: from },
     150: Reschedule { 1: tenant, 2: calendar, 3: from },
+    210: SyncTemplate { 1: tenant, 2: name, 3: from },
+    211: SyncTenant { 1: tenant, 2: after },
 });
 
 impl WorkItem {

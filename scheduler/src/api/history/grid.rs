@@ -49,6 +49,7 @@ pub(super) fn page(
     let filter = RunFilter {
         scope: &Scope::Everything,
         job: Some(job),
+        template: None,
         selector: None,
         statuses: Vec::new(),
         since: Timestamp(0),

@@ -12,7 +12,7 @@ use crate::api::{error_status, pagination, render};
 use crate::auth::Scope;
 
 /// Maximum number of runs returned with each job.
-const RUNS_MAX: u32 = 20;
+pub(super) const RUNS_MAX: u32 = 20;
 
 /// Returns one page of jobs and the token for the next page.
 pub(in crate::api) fn list(

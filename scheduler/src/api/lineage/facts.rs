@@ -38,16 +38,14 @@ pub(in crate::api) fn resolve(
 }
 
 /// If a secret holds a connection, returns the address of the data store that its new value points to.
-/// Returns `None` for other secrets, or if the tenant has no datasets.
+/// It is recorded even without datasets, because the state machine may create an instance that declares one.
 pub(in crate::api) fn changed_store(
-    state: &State,
     vault: &Vault,
     tenant: &str,
     name: &str,
     sealed: &Bytes,
 ) -> Option<String> {
-    state.datasets_of(state.tenant_named(tenant)?).next().filter(|_| name.starts_with(CONNECTION_PREFIX))?;
-    store_address(&vault.settings(tenant, name, sealed))
+    name.starts_with(CONNECTION_PREFIX).then(|| store_address(&vault.settings(tenant, name, sealed)))?
 }
 
 /// Returns a store's canonical address, which is the same for all connections to it regardless of name and

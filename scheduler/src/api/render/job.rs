@@ -26,6 +26,11 @@ pub(in crate::api) fn job(state: &State, handle: JobHandle, runs: usize, with_sp
         description: spec.metadata.description.clone(),
         owner: spec.metadata.owner.clone(),
         labels: spec.metadata.labels.clone(),
+        is_template: spec.is_template(),
+        template_tenant: spec
+            .template_tenant()
+            .map(|parent| state.tenant(parent).name.clone())
+            .unwrap_or_default(),
         version: job.version,
         enabled: job.enabled,
         kind: spec.kind.to_proto(),
@@ -76,6 +81,7 @@ fn latest_runs(state: &State, job: JobHandle, limit: usize) -> Vec<v1::RunView> 
     let filter = RunFilter {
         scope: &Scope::Everything,
         job: Some(job),
+        template: None,
         selector: None,
         statuses: Vec::new(),
         since: Timestamp(0),

@@ -40,6 +40,8 @@ impl FoundRun {
 pub(in crate::api) struct RunFilter<'a> {
     pub(in crate::api) scope: &'a Scope,
     pub(in crate::api) job: Option<JobHandle>,
+    /// Includes only the instances of this job template.
+    pub(in crate::api) template: Option<JobHandle>,
     pub(in crate::api) selector: Option<Selector>,
     /// An empty list matches all statuses.
     pub(in crate::api) statuses: Vec<RunStatus>,
@@ -51,7 +53,9 @@ pub(in crate::api) struct RunFilter<'a> {
 
 impl RunFilter<'_> {
     fn includes_job(&self, state: &State, job: JobHandle) -> bool {
-        can_see_job(self.scope, state, job) && is_selected(state, self.selector.as_ref(), job)
+        self.template.is_none_or(|template| state.is_instance_of(job, template))
+            && can_see_job(self.scope, state, job)
+            && is_selected(state, self.selector.as_ref(), job)
     }
 
     fn matches(&self, status: RunStatus, ended: Option<Timestamp>) -> bool {

@@ -38,6 +38,7 @@ impl Selection {
         state: &State,
         request: &v1::WatchRunsRequest,
         scope: &Scope,
+        visible: &Scope,
     ) -> Result<Selection, Status> {
         let run = if request.run.is_empty() {
             None
@@ -49,11 +50,13 @@ impl Selection {
         } else {
             Some(crate::api::jobs::find_job(state, scope, &request.job)?)
         };
+        let scope = if job.is_some_and(|job| state.is_template(job)) { visible } else { scope };
         Ok(Selection { scope: scope.clone(), job, run, with_tasks: request.with_tasks })
     }
 
     fn includes_job(&self, state: &State, job: JobHandle) -> bool {
-        self.job.is_none_or(|wanted| wanted == job) && can_see_job(&self.scope, state, job)
+        self.job.is_none_or(|wanted| wanted == job || state.is_instance_of(job, wanted))
+            && can_see_job(&self.scope, state, job)
     }
 
     fn includes(&self, state: &State, id: RunId) -> bool {

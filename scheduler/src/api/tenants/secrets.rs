@@ -53,7 +53,7 @@ async fn store_secret(
         error_status(ErrorCode::Membership, message)
     })?;
     let sealed = vault.encrypt(&tenant, &name, &value, &request_key);
-    let store = facts::changed_store(&admitted.read(false).await?.state, vault, &tenant, &name, &sealed);
+    let store = facts::changed_store(vault, &tenant, &name, &sealed);
     let (index, _) = admitted
         .write(
             parse_idempotency_key(&request_key)?,

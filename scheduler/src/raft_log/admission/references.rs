@@ -11,7 +11,8 @@ use super::violation;
 /// Finds the first semaphore that the spec uses but its tenant does not have.
 pub(super) fn missing_semaphore(state: &State, spec: &JobSpec) -> Option<FieldViolation> {
     let tenant = state.tenant_named(&spec.tenant)?;
-    let (path, name, _) = semaphores(spec).find(|(_, name, _)| state.semaphore(tenant, name).is_none())?;
+    let missing = state.missing_semaphore(tenant, spec)?;
+    let (path, name, _) = semaphores(spec).find(|(_, name, _)| name.as_str() == missing)?;
     let message = format!("tenant `{}` has no semaphore `{name}`", spec.tenant);
     let help = format!("run `berth semaphore set {name} PERMITS` to add it");
     Some(violation(path, Code::NotVisible, message, &help, Severity::Error))

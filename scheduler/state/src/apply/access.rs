@@ -16,7 +16,7 @@ use berth_types::time::Timestamp;
 
 use super::Change;
 use crate::State;
-use crate::shares::{Holder, Memory, SharedResource};
+use crate::shares::{Holder, Memory, SharedResource, store_memory};
 
 /// Actor name recorded for requests from root on a server's host.
 const ROOT: &str = "root";
@@ -218,7 +218,14 @@ impl Change<'_> {
             .tables
             .secrets
             .remove(&(tenant, name.clone()))
-            .ok_or(Rejection::UnknownSecret(name))?;
+            .ok_or_else(|| Rejection::UnknownSecret(name.clone()))?;
+        // Datasets keep the address of a deleted connection, so that their links stay as they are.
+        if let Some(connection) = name.strip_prefix(CONNECTION_PREFIX)
+            && self.state.datasets_of(tenant).next().is_none()
+            && let Some(store) = self.state.tables.stores.remove(&(tenant, connection.to_owned()))
+        {
+            self.state.index.refund(tenant, store_memory(&store));
+        }
         let index = &mut self.state.index;
         index.ledger.secrets.sub(&index.quotas, Some(tenant), 1);
         index.refund(tenant, secret.memory());

@@ -77,6 +77,7 @@ impl Change<'_> {
             // This timer only makes the leader propose `Advance`, which serves the work queues.
             Timer::WorkItems => {}
             Timer::Postponed(work) => self.enqueue_work(work.into()),
+            Timer::RetryInstances(tenant) => self.sync_tenant_later(tenant),
             Timer::EventQueue(job) => self.recheck_event_queue(job),
             Timer::RetryStep(step) => self.continue_retry(step),
             Timer::CompactArray { step, from } => self.compact_step(step, from),

@@ -3,6 +3,7 @@
 
 pub mod after;
 mod control;
+pub(super) mod instances;
 mod versions;
 
 use std::sync::Arc;
@@ -20,6 +21,7 @@ use super::run::RunRequest;
 use crate::injected_bugs::crash_if_poison;
 use crate::quota::Quota;
 use crate::shares::SharedResource;
+use crate::templates;
 
 /// Maximum number of old schedules retained per job. A replaced schedule is retained until all of its due
 /// times have been run or skipped.
@@ -29,6 +31,17 @@ const PAST_SCHEDULES_MAX: usize = 8;
 
 impl Change<'_> {
     pub(super) fn submit(&mut self, submit: Submit) -> Result<Reply, Rejection> {
+        if let Some(spec) = &submit.spec {
+            self.state.check_tenancy(self.state.resolve_tenant(&submit.tenant)?, spec)?;
+            if spec.is_template() && submit.start.is_some() {
+                return Err(templates::not_runnable(&submit.job));
+            }
+        }
+        self.register(submit)
+    }
+
+    /// Registers a client's job or an instance, with its event queue and poller.
+    fn register(&mut self, submit: Submit) -> Result<Reply, Rejection> {
         let Some(spec) = submit.spec.clone() else { return self.register_and_start(submit) };
         self.check_not_poller(&spec)?;
         let register = |change: &mut Self| {
@@ -55,6 +68,7 @@ impl Change<'_> {
             self.state.check_calendar(tenant, spec)?;
             self.check_volume_limit(tenant, spec)?;
             if (spec.schedule.is_some() || spec.after.is_some())
+                && !spec.is_template()
                 && let Some(error) = job_spec::params_error(&spec.params, &Values::new())
             {
                 return Err(Rejection::Invalid(format!(
@@ -97,6 +111,9 @@ impl Change<'_> {
             self.record_source(job, source);
         }
         crash_if_poison(&submit.job);
+        if changed {
+            self.sync_instances_later(job);
+        }
         if changed || submit.facts.is_some() {
             self.declare_data(job, submit.facts.take().unwrap_or_default())?;
         }
@@ -111,10 +128,16 @@ impl Change<'_> {
 
     pub(super) fn stop_job(&mut self, tenant: &str, job: &str) -> Result<Reply, Rejection> {
         let job = self.resolve_job(tenant, job)?;
+        self.state.check_not_instance(job, "stop", "pause it and cancel its runs, or stop the template")?;
+        self.stop_with_poller(job);
+        self.sync_instances_later(job);
+        Ok(Reply::Done)
+    }
+
+    fn stop_with_poller(&mut self, job: JobHandle) {
         for job in [Some(job), self.state.poller_of(job)].into_iter().flatten() {
             self.disable_job(job);
         }
-        Ok(Reply::Done)
     }
 
     pub(super) fn disable_job(&mut self, job: JobHandle) {
@@ -188,6 +211,7 @@ impl Change<'_> {
             deleted: false,
             failing: None,
             health_date: Timestamp(0),
+            template: None,
             created: self.now,
             past_schedules: Vec::new(),
             suspended_count: None,

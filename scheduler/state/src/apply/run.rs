@@ -76,8 +76,10 @@ impl RunRequest {
 }
 
 impl Change<'_> {
-    /// Checks that a job may have another run: it is below its limit of waiting runs, and its tenant within its share.
+    /// Checks that a job may have another run: it can run at all, it is below its limit of waiting runs, and its
+    /// tenant is within its share.
     pub(super) fn check_run_capacity(&self, job: JobHandle) -> Result<(), Rejection> {
+        self.state.check_runnable(job)?;
         self.check_waiting_runs(job)?;
         self.state.check_room_for_run(self.state.job(job).tenant)
     }

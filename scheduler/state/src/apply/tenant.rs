@@ -66,6 +66,9 @@ impl Change<'_> {
             checks::parents_form_a_tree(self.state)?;
             self.state.index.rebuild_quotas(&self.state.tables);
         }
+        for handle in &handles {
+            self.sync_tenant_later(*handle);
+        }
         Ok(handles)
     }
 

@@ -68,7 +68,9 @@ impl Change<'_> {
             | WorkItem::Check(window) => self.serving.or_else(|| Some(state.dataset(window.dataset).tenant)),
             WorkItem::Start(window) => Some(state.dataset(window.dataset).tenant),
             WorkItem::Link(dataset) | WorkItem::StartQueued(dataset) => Some(state.dataset(dataset).tenant),
-            WorkItem::Reschedule { tenant, .. } => Some(tenant),
+            WorkItem::Reschedule { tenant, .. }
+            | WorkItem::SyncTemplate { tenant, .. }
+            | WorkItem::SyncTenant { tenant, .. } => Some(tenant),
             WorkItem::Batch(id) => state.tables.batches.get(&id).map(|batch| batch.tenant),
         }
     }
@@ -132,6 +134,8 @@ impl Change<'_> {
             | WorkItem::Request(_)
             | WorkItem::Retry(_)
             | WorkItem::Reschedule { .. }
+            | WorkItem::SyncTemplate { .. }
+            | WorkItem::SyncTenant { .. }
             | WorkItem::EventQueue(_)
             | WorkItem::Link(_)
             | WorkItem::MarkReaders { .. } => false,
@@ -162,6 +166,8 @@ impl Change<'_> {
             WorkItem::Request(request) => self.create_downstream_run(&request),
             WorkItem::Retry(run) => self.retry_downstream(run),
             WorkItem::Reschedule { tenant, calendar, from } => self.reschedule(tenant, calendar, from),
+            WorkItem::SyncTemplate { tenant, name, from } => self.sync_template(tenant, name, from),
+            WorkItem::SyncTenant { tenant, after } => self.sync_tenant(tenant, &after),
             WorkItem::EventQueue(job) => self.start_event_run(job),
             WorkItem::Link(dataset) => self.link(dataset),
             WorkItem::MarkReaders { window, from } => self.mark_readers(window, from),

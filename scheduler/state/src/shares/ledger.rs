@@ -7,6 +7,7 @@ use berth_types::id::{
     ClassHandle, DatasetHandle, JobHandle, NotificationHandle, RequestId, RunHandle, RunId, SpecHandle,
     TenantHandle,
 };
+use berth_types::job_spec::Tenancy;
 use berth_types::model::{AuditEventKind, Job, JobVersion, NotificationState, Run, Volume};
 use berth_types::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
@@ -42,6 +43,9 @@ pub(crate) struct Ledger {
     pub(crate) pages: FairCache<(DatasetHandle, u32)>,
     /// Every tenant that ever existed, by name. Notifications can outlive their tenant.
     pub(crate) names: OrdMap<String, TenantHandle>,
+    /// The jobs that are templates, and those that are instances, by tenant and name.
+    pub(crate) templates: OrdSet<(TenantHandle, String)>,
+    pub(crate) instances: OrdSet<(TenantHandle, String)>,
     /// The jobs whose current spec names each business calendar.
     pub(crate) calendar_users: OrdSet<(TenantHandle, String, JobHandle)>,
     specs: OrdMap<(TenantHandle, SpecHandle), SpecUsers>,
@@ -70,6 +74,18 @@ impl Ledger {
 
     pub(crate) fn has_class(&self, tenant: TenantHandle, class: ClassHandle) -> bool {
         self.active_classes.contains_key(&(tenant, class))
+    }
+
+    fn jobs_with_tenancy_of(
+        &mut self,
+        tables: &Tables,
+        job: &Job,
+    ) -> Option<&mut OrdSet<(TenantHandle, String)>> {
+        match tables.specs.get(job.spec)?.spec.tenancy {
+            Tenancy::Own => None,
+            Tenancy::Template(_) => Some(&mut self.templates),
+            Tenancy::Instance { .. } => Some(&mut self.instances),
+        }
     }
 
     /// Adds up the subtrees again, after tenants have moved in the tree.
@@ -108,6 +124,9 @@ impl Index {
     pub(crate) fn charge_job(&mut self, tables: &Tables, handle: JobHandle) {
         let job = job(tables, handle);
         self.charge(job.tenant, job.memory());
+        if let Some(jobs) = self.ledger.jobs_with_tenancy_of(tables, job) {
+            jobs.insert((job.tenant, job.name.clone()));
+        }
         self.ledger.calendar_users.extend(calendar_user(tables, handle));
         self.count_spec(tables, job.tenant, job.spec, |users| users.active += 1);
     }
@@ -116,6 +135,9 @@ impl Index {
     pub(crate) fn refund_job(&mut self, tables: &Tables, handle: JobHandle) {
         let job = job(tables, handle);
         self.refund(job.tenant, job.memory());
+        if let Some(jobs) = self.ledger.jobs_with_tenancy_of(tables, job) {
+            jobs.remove(&(job.tenant, job.name.clone()));
+        }
         if let Some(user) = calendar_user(tables, handle) {
             self.ledger.calendar_users.remove(&user);
         }

@@ -211,7 +211,16 @@ impl QuotaTree {
     }
 
     pub fn children(&self, tenant: TenantHandle) -> impl Iterator<Item = TenantHandle> {
-        let all = (tenant, TenantHandle(0))..=(tenant, TenantHandle(u32::MAX));
+        self.children_from(tenant, TenantHandle(0))
+    }
+
+    /// Iterates over a tenant's children in handle order, beginning at `from`.
+    pub(crate) fn children_from(
+        &self,
+        tenant: TenantHandle,
+        from: TenantHandle,
+    ) -> impl Iterator<Item = TenantHandle> {
+        let all = (tenant, from)..=(tenant, TenantHandle(u32::MAX));
         self.children.range(all).map(|(_, child)| *child)
     }
 

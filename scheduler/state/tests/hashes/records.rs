@@ -276,6 +276,7 @@ pub(crate) fn a_job() -> Job {
         created: Timestamp(11),
         past_schedules: vec![PastSchedule { when: None, until: Timestamp(12) }],
         suspended_count: Some(13),
+        template: None,
         evicted_until: Some(Timestamp(14)),
     }
 }

@@ -2,8 +2,8 @@ use berth_types::job_spec::template::{PLAIN_VARIABLES, Template};
 use berth_types::job_spec::{
     CatchUp, Container, Count, Deadline, Dst, ExecutorKind, FailureKind, FakeProgram, JobKind, JobSpec,
     JoinPolicy, Metadata, Missed, NotificationTrigger, Notify, OnDisconnect, Overlap, Param, ParamKind,
-    Pattern, ProgramSpec, Recurrence, Retry, RuntimeOptions, Schedule, SecurityOptions, TaskSpec, Trigger,
-    UpstreamJobs, UpstreamResult,
+    Pattern, ProgramSpec, Recurrence, Retry, RuntimeOptions, Schedule, SecurityOptions, TaskSpec, Tenancy,
+    Trigger, UpstreamJobs, UpstreamResult,
 };
 use berth_types::time::{Millis, Timestamp};
 
@@ -86,6 +86,7 @@ pub(crate) fn a_job() -> JobSpec {
         schedule: Some(a_schedule()),
         tasks: vec![a_task("split"), a_task("load")],
         params: vec![a_param()],
+        tenancy: Tenancy::Own,
         depends_on_past: true,
         after: Some(UpstreamJobs {
             tasks: [("import".to_owned(), vec!["orders".to_owned()])].into(),

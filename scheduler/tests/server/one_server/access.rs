@@ -144,6 +144,7 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Jobs/ListVersions", Some(Invalid)),
         ("berth.v1.Jobs/GetVersion", Some(Invalid)),
         ("berth.v1.Jobs/Rollback", Some(UnknownTenant)),
+        ("berth.v1.Jobs/ListInstances", Some(Invalid)),
         ("berth.v1.Jobs/Get", Some(Invalid)),
         ("berth.v1.Jobs/List", None),
         ("berth.v1.Jobs/Upload", Some(UnknownTenant)),

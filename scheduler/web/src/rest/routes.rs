@@ -46,6 +46,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::GET, "/v1/jobs/{tenant}/{job}/versions", "Jobs/ListVersions"),
     route(Method::GET, "/v1/jobs/{tenant}/{job}/versions/{version}", "Jobs/GetVersion"),
     route(Method::POST, "/v1/jobs/{tenant}/{job}/rollback", "Jobs/Rollback"),
+    route(Method::GET, "/v1/jobs/{tenant}/{job}/instances", "Jobs/ListInstances"),
     route(Method::POST, "/v1/jobs/{tenant}/{job}/stop", "Jobs/Stop"),
     route(Method::PUT, "/v1/jobs/{tenant}/{job}/pause", "Jobs/Pause"),
     route(Method::GET, "/v1/runs", "Runs/List"),

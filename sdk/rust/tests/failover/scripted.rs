@@ -188,6 +188,13 @@ impl Jobs for Script {
         unimplemented!()
     }
 
+    async fn list_instances(
+        &self,
+        _: Request<ListJobInstancesRequest>,
+    ) -> Result<Response<ListJobInstancesReply>, Status> {
+        unimplemented!()
+    }
+
     async fn get(&self, _: Request<GetJobRequest>) -> Result<Response<GetJobReply>, Status> {
         unimplemented!()
     }

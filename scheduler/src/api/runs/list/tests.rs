@@ -97,6 +97,7 @@ fn listed(job: Option<JobHandle>, statuses: &[RunStatus], since: u64, page: usiz
     let state = test_state();
     let filter = RunFilter {
         scope: &Scope::Everything,
+        template: None,
         selector: None,
         job,
         statuses: statuses.to_vec(),
@@ -138,6 +139,7 @@ fn adopted_run_is_ordered_by_creation_time() {
     let (state, scope, statuses) = (State::from_tables(tables), &Scope::Everything, Vec::new());
     let filter = RunFilter {
         scope,
+        template: None,
         selector: None,
         job: Some(JOB),
         statuses,
@@ -170,16 +172,30 @@ fn since_filters_by_finish_time() {
 fn until_filters_by_creation_time() {
     let state = test_state();
     let (scope, statuses) = (&Scope::Everything, Vec::new());
-    let filter =
-        RunFilter { scope, selector: None, job: None, statuses, since: Timestamp(0), until: Timestamp(40) };
+    let filter = RunFilter {
+        scope,
+        template: None,
+        selector: None,
+        job: None,
+        statuses,
+        since: Timestamp(0),
+        until: Timestamp(40),
+    };
     assert_eq!(runs(&state, &filter, Cursor::START).count(), 4);
 }
 
 #[test]
 fn runs_compacted_between_pages_are_listed_once() {
     let (scope, statuses) = (&Scope::Everything, Vec::new());
-    let filter =
-        RunFilter { scope, selector: None, job: None, statuses, since: Timestamp(0), until: Timestamp::MAX };
+    let filter = RunFilter {
+        scope,
+        template: None,
+        selector: None,
+        job: None,
+        statuses,
+        since: Timestamp(0),
+        until: Timestamp::MAX,
+    };
     let (before, all, mut tables) = (test_state(), [60, 50, 40, 30, 20, 10], tables_with_jobs());
     for at in all {
         tables.summaries.insert(RunId(at.into()), test_summary(JOB, at, at, EndReason::Succeeded));

@@ -159,6 +159,7 @@ impl State {
             | Timer::RetryStep(_)
             | Timer::WorkItems
             | Timer::Postponed(_)
+            | Timer::RetryInstances(_)
             | Timer::EventQueue(_)
             | Timer::GangTimeout { .. }
             | Timer::CompactArray { .. } => shift.deadline(at),

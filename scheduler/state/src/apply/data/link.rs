@@ -46,6 +46,10 @@ impl Change<'_> {
         if !facts.offsets.is_empty() {
             self.state.tables.zones.insert(data.timezone.clone(), Arc::new(facts.offsets));
         }
+        // Each instance has its own dataset, and needs only the time zone from its template.
+        if spec.is_template() {
+            return Ok(());
+        }
         let dataset = match self.find_dataset(job, data) {
             Some(dataset) => dataset,
             None => self.add_dataset(job, data)?,

@@ -98,6 +98,14 @@ pub fn find_after_error(state: &State, tenant: TenantHandle, spec: &JobSpec) -> 
         let Some(handle) = state.job_named(tenant, upstream) else {
             return Some((position, format!("job `{upstream}` not found in this tenant; submit it first")));
         };
+        if state.is_template(handle) != spec.is_template() {
+            return Some((
+                position,
+                format!(
+                    "this job and `{upstream}` would run in different tenants; set `for_each_tenant` in both or in neither"
+                ),
+            ));
+        }
         if let Some(task) = missing_task(state.spec(state.job(handle).spec), after.tasks_of(upstream)) {
             return Some((position, format!("job `{upstream}` has no task `{task}` in its `tasks`")));
         }

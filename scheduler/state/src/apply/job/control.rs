@@ -6,7 +6,7 @@ use berth_types::command::PauseRequest;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::JobHandle;
-use berth_types::job_spec::{JobSpec, Metadata};
+use berth_types::job_spec::{JobSpec, Metadata, Tenancy};
 use berth_types::model::{Pause, Timer};
 use berth_types::time::Timestamp;
 
@@ -30,6 +30,7 @@ impl Change<'_> {
             )),
             Some(request) => {
                 self.suspend(job, request);
+                self.update_template_link(job, |link| link.inherited_pause = false);
                 Ok(Reply::Done)
             }
             None if !self.state.job(job).enabled => {
@@ -45,7 +46,7 @@ impl Change<'_> {
         }
     }
 
-    fn suspend(&mut self, handle: JobHandle, PauseRequest { note, until }: PauseRequest) {
+    pub(super) fn suspend(&mut self, handle: JobHandle, PauseRequest { note, until }: PauseRequest) {
         let since = self.state.job(handle).pause.as_ref().map_or(self.now, |earlier| earlier.since);
         self.disarm_resume_timer(handle);
         let schedule = self.state.spec(self.state.job(handle).spec).schedule.clone();
@@ -58,6 +59,7 @@ impl Change<'_> {
             self.arm(until, Timer::Resume(handle));
         }
         self.wake_downstream(handle, ALL_DATES);
+        self.sync_instances_later(handle);
         self.emit(StateEvent::JobPaused(handle));
     }
 
@@ -71,7 +73,7 @@ impl Change<'_> {
     }
 
     /// Resumes a paused job's schedule with the first scheduled time after `from`.
-    fn resume_job(&mut self, handle: JobHandle, from: Timestamp) {
+    pub(super) fn resume_job(&mut self, handle: JobHandle, from: Timestamp) {
         if self.state.tables.jobs.get(handle).is_none_or(|job| job.pause.is_none()) {
             return;
         }
@@ -85,6 +87,7 @@ impl Change<'_> {
             self.recheck_dataset(dataset);
         }
         self.wake_job(handle);
+        self.sync_instances_later(handle);
         self.emit(StateEvent::JobPaused(handle));
     }
 
@@ -98,15 +101,25 @@ impl Change<'_> {
     /// along with the job's last run.
     pub(in crate::apply) fn delete_job(&mut self, tenant: &str, name: &str) -> Result<Reply, Rejection> {
         let handle = self.resolve_job(tenant, name)?;
+        let remedy = "add the tenant to `for_each_tenant.except` there, or move it out of its parent";
+        self.state.check_not_instance(handle, "delete", remedy)?;
+        self.check_instances_deletable(handle)?;
+        self.delete_idle_job(handle).map(|()| Reply::Done)
+    }
+
+    pub(super) fn delete_idle_job(&mut self, handle: JobHandle) -> Result<(), Rejection> {
         let active = self.state.index.active_runs_of(handle).count() as u64;
         if active > 0 {
+            let job = self.state.job(handle);
+            let (tenant, name) = (&self.state.tenant(job.tenant).name, &job.name);
             return Err(Rejection::JobBusy { job: format!("{tenant}/{name}"), runs: active });
         }
         self.check_no_downstream_jobs(handle)?;
         self.remove_poller(handle);
         self.remove_event_queue(handle);
+        self.sync_instances_later(handle);
         self.remove_job(handle);
-        Ok(Reply::Done)
+        Ok(())
     }
 
     pub(in crate::apply) fn remove_job(&mut self, handle: JobHandle) {
@@ -143,6 +156,7 @@ impl Change<'_> {
         }
         let before = self.state.job(handle).spec;
         let empty = JobSpec {
+            tenancy: Tenancy::Own,
             metadata: Metadata::default(),
             tasks: Vec::new(),
             params: Vec::new(),

@@ -26,6 +26,7 @@ impl Change<'_> {
         max_parallel: u32,
         work: BatchWork,
     ) -> Result<u64, Rejection> {
+        self.state.check_runnable(job)?;
         let (tenant, job) = (self.state.job(job).tenant, self.state.job(job).name.clone());
         let limit = match work {
             BatchWork::Backfill(_) => BACKFILLS_MAX,

@@ -216,7 +216,7 @@ impl Change<'_> {
     pub(in crate::apply) fn sync_event_queue(&mut self, spec: &JobSpec) -> Result<(), Rejection> {
         let job = self.resolve_job(&spec.tenant, &spec.name)?;
         let (queue, tenant) = (self.state.event_queue(job), self.state.job(job).tenant);
-        match (&spec.events, queue) {
+        match (spec.events.as_ref().filter(|_| !spec.is_template()), queue) {
             (None, None) => return Ok(()),
             (None, Some(_)) => self.remove_event_queue(job),
             (Some(_), None) => {

@@ -40,6 +40,8 @@ impl Change<'_> {
         schedule: Option<&Schedule>,
         last: Timestamp,
     ) {
+        // A template's schedule fires only in its instances.
+        let schedule = schedule.filter(|_| !self.state.is_template(job));
         self.update_schedule(job, |job| {
             job.generation += 1;
             let (generation, left) = (job.generation, job.suspended_count.take());

@@ -1,0 +1,72 @@
+//! The `for_each_tenant` field of a job template.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use berth_types::job_spec::{ForEachTenant, Tenancy, Values};
+use serde_json::{Value, json};
+
+use crate::fields::ForEachTenantFields;
+use crate::reader::Reader;
+use crate::shape::Shape;
+use crate::shape::text::{Flag, check_key};
+use crate::shape::value::{ParamDefault, without_variables};
+use crate::syntax::tree::{self, Node};
+
+/// `true`, `false`, or a map with `params` and `except`.
+#[derive(Debug)]
+pub(crate) struct TenancyShape(pub(crate) Tenancy);
+
+impl Shape for TenancyShape {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let children = match node.value {
+            tree::Value::Scalar(_) => Flag::read(node, reader)?.0.then(ForEachTenant::default),
+            tree::Value::List(_) | tree::Value::Map(_) => {
+                let fields = ForEachTenantFields::read(node, reader)?;
+                Some(ForEachTenant {
+                    params: fields.params.value().map(|params| params.0.clone()).unwrap_or_default(),
+                    except: fields
+                        .except
+                        .value()
+                        .into_iter()
+                        .flatten()
+                        .map(|name| name.value.0.clone())
+                        .collect(),
+                })
+            }
+        };
+        Some(TenancyShape(children.map_or(Tenancy::Own, |children| Tenancy::Template(Arc::new(children)))))
+    }
+
+    fn schema() -> Value {
+        json!({ "oneOf": [Flag::schema(), ForEachTenantFields::schema()] })
+    }
+}
+
+/// Parameter values by tenant.
+#[derive(Debug)]
+pub(crate) struct TenantParams(pub(crate) BTreeMap<String, Values>);
+
+impl Shape for TenantParams {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let help = "use { TENANT: { PARAMETER: VALUE } }";
+        let tenants = reader.entries(node, "a map of tenants to values", help, |tenant, reader| {
+            check_key(tenant, reader);
+            let values =
+                reader.entries(&tenant.value, "a map of parameters to values", help, |param, reader| {
+                    without_variables(
+                        &ParamDefault::read(&param.value, reader)?.template,
+                        &param.value,
+                        reader,
+                    )
+                })?;
+            Some(values.into_iter().map(|(name, at)| (name, at.value)).collect::<Values>())
+        })?;
+        Some(TenantParams(tenants.into_iter().map(|(tenant, at)| (tenant, at.value)).collect()))
+    }
+
+    fn schema() -> Value {
+        let values = json!({ "type": "object", "additionalProperties": ParamDefault::schema() });
+        json!({ "type": "object", "additionalProperties": values })
+    }
+}
