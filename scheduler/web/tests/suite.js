@@ -5,6 +5,7 @@ import "./pages.js";
 import "./history.js";
 import "./manage.js";
 import "./params.js";
+import "./templates.js";
 import "./sso.js";
 import "./lineage.js";
 import "./control.js";

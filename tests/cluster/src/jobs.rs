@@ -13,5 +13,6 @@ mod run_dirs;
 mod scheduling;
 mod spec_fields;
 mod stopping;
+mod templates;
 mod uploads;
 mod volumes;

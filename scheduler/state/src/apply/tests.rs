@@ -13,5 +13,6 @@ mod restore;
 mod retention;
 mod run;
 mod shares;
+mod templates;
 mod tokens;
 mod trigger;

@@ -14,12 +14,14 @@ import { OpenBatches } from "./batch/jobs.js";
 import { Backfill, Pause, Start } from "./job/actions.js";
 import { Events, hasEvents } from "./job/events.js";
 import { History, useGrid } from "./job/history.js";
+import { InstanceOf, Instances } from "./job/template.js";
 import { Versions } from "./job/versions.js";
 
 const COLUMNS = RUN_COLUMNS.map((column) =>
   column.name === "Job" ? { name: "Version", cell: (run) => run.version } : column,
 );
 const TABS = { "": "Grid", charts: "Charts", runs: "Runs", graph: "Graph", spec: "Spec and versions" };
+const TEMPLATE_TABS = { "": "Tenants and runs", graph: TABS.graph, spec: TABS.spec };
 const UPCOMING_COLUMNS = [
   { name: "Local time", width: "60%", cell: timestamp },
   { name: "Relative", cell: (ms) => html`<${Time} ms=${ms} />` },
@@ -38,6 +40,8 @@ function Details({ job, grid, parts, query }) {
   const { tenant, pause, schedule } = job;
   const breadcrumbs = html`<a href="/jobs">Jobs</a> / <a href=${path(["jobs"], { tenant })}>${tenant}</a>`;
   const tab = query.tab ?? "";
+  const isTriggered = schedule || withSpec.data?.spec.after;
+  const hasRuns = !job.is_template;
   const renderSpec = ({ spec }) =>
     query.tab === "graph"
       ? html`<${Graph} tasks=${spec.tasks} />`
@@ -45,10 +49,12 @@ function Details({ job, grid, parts, query }) {
   return html`
     <${Heading} title=${job.name} breadcrumbs=${breadcrumbs} state=${job.enabled ? pause && "paused" : "stopped"}>
       <${LineageLink} tenant=${tenant} job=${job.name} version=${job.version} />
-      ${(schedule || withSpec.data?.spec.after) && html`<${Backfill} job=${job} /><${Pause} job=${job} />`}
-      ${withSpec.data && html`<${Start} job=${job} params=${withSpec.data.spec.params} />`}
+      ${isTriggered && hasRuns && html`<${Backfill} job=${job} />`}
+      ${isTriggered && html`<${Pause} job=${job} />`}
+      ${hasRuns && withSpec.data && html`<${Start} job=${job} params=${withSpec.data.spec.params} />`}
     <//>
     <${About} job=${job} />
+    ${job.template_tenant && html`<${InstanceOf} job=${job} />`}
     ${
       pause &&
       html`<p class="note wait">
@@ -57,10 +63,11 @@ function Details({ job, grid, parts, query }) {
       </p>`
     }
     <${OpenBatches} batches=${job.batches} />
-    <${Tabs} name="tab" value=${tab} choices=${TABS} />
-    ${["", "charts"].includes(tab) && html`<${History} live=${grid} query=${query} />`}
-    ${["", "runs"].includes(tab) && html`<${Schedule} job=${job} history=${history} day=${query.day} />`}
-    ${!tab && hasEvents(withSpec.data?.spec) && html`<${Events} job=${job} />`}
+    <${Tabs} name="tab" value=${tab} choices=${hasRuns ? TABS : TEMPLATE_TABS} />
+    ${!hasRuns && !tab && html`<${Instances} job=${job} query=${query} />`}
+    ${hasRuns && ["", "charts"].includes(tab) && html`<${History} live=${grid} query=${query} />`}
+    ${hasRuns && ["", "runs"].includes(tab) && html`<${Schedule} job=${job} history=${history} day=${query.day} />`}
+    ${hasRuns && !tab && hasEvents(withSpec.data?.spec) && html`<${Events} job=${job} />`}
     ${
       tab === "runs" &&
       html`<${Card} title="Runs" tools=${html`<${RunFilter} query=${query} />`}>

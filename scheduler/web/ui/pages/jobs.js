@@ -7,7 +7,8 @@ import { runLink } from "../router.js";
 import { html } from "../ui.js";
 import { JOB_ACTIONS } from "./job/actions.js";
 
-function lastRun({ runs: [run] }) {
+export function lastRun({ is_template, runs: [run] }) {
+  if (is_template) return html`<span class="dim">in each child tenant</span>`;
   if (!run) return html`<span class="dim">never</span>`;
   return html`<a href=${runLink(run.id)}><${State} of=${run.status} /></a> <span class="dim"><${Time}
     ms=${run.created_ms} /></span>`;

@@ -38,6 +38,11 @@ fn fan_out_guide() {
 }
 
 #[test]
+fn job_templates_guide() {
+    run_with_dev("guides/job-templates.md");
+}
+
+#[test]
 fn repair_guide() {
     run_with_dev("guides/repair.md");
 }

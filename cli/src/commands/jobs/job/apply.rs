@@ -171,14 +171,16 @@ async fn plan(client: &Client, spec: &Spec, validation: &Validation) -> Result<(
         (true, Some(_)) if changes.is_empty() => "would be re-enabled or have its tasks reordered",
         (true, Some(_)) => "would change",
     };
-    let run = client.plan(spec).await?;
+    // A template has no run to simulate. Validation has reported the tenants that would be blocked.
+    let run = if spec.is_template() { None } else { Some(client.plan(spec).await?) };
     let json = json!({
         "tenant": spec.tenant,
         "job": spec.name,
         "changes": validation.changes,
         "registered": registered.is_some(),
         "differences": changes,
-        "run": json::render(&run),
+        "run": run.as_ref().map(json::render),
     });
-    Ok((format!("{}/{}: {outcome}\n{lines}{}", spec.tenant, spec.name, view::why::plan(&run)), json))
+    let run = run.as_ref().map(view::why::plan).unwrap_or_default();
+    Ok((format!("{}/{}: {outcome}\n{lines}{run}", spec.tenant, spec.name), json))
 }

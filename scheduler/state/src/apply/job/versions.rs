@@ -48,7 +48,9 @@ impl Change<'_> {
         }
         let author = Arc::new(Author { user: self.actor.clone(), note });
         self.resize_job(job, |job| job.author = Some(author));
-        if let Some((number, version)) = before {
+        // An instance's history is its template's, except that a restore needs the versions that nodes may report.
+        let has_history = self.state.job(job).template.is_none() || self.state.is_frozen();
+        if let Some((number, version)) = before.filter(|_| has_history) {
             let tenant = self.state.job(job).tenant;
             self.state.index.charge_version(tenant, &version);
             self.state.hold_upload(BlobHolder::Version { job, version: number }, &version.spec);

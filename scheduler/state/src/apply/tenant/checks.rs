@@ -139,6 +139,13 @@ pub(super) fn guarantees_fit_capacity(before: &State, after: &State) -> Result<(
 pub(super) fn owns_nothing(state: &State, tenant: TenantHandle) -> Result<(), Rejection> {
     let (tables, index) = (&state.tables, &state.index);
     let first = || (tenant, String::new())..(TenantHandle(tenant.0 + 1), String::new());
+    if let Some((_, job)) = index.ledger.instances.range(first()).next() {
+        return Err(Rejection::InUse(format!(
+            "tenant `{}` still has an instance of the job template `{job}`; move the tenant out of its parent, which \
+             deletes its instances",
+            state.tenant(tenant).name
+        )));
+    }
     let token = tables.tokens.iter().find(|(_, token)| token.tenant == Some(tenant));
     let owned = [
         (

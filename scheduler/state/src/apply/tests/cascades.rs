@@ -3,6 +3,7 @@
 
 mod fairness;
 mod lineage;
+mod templates;
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{
