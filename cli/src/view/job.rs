@@ -19,7 +19,7 @@ pub(crate) fn list(jobs: &[JobView], now_ms: u64) -> String {
             state(job).to_owned(),
             schedule(job),
             job.next_fire_ms.map_or_else(|| "-".to_owned(), |at| units::relative(now_ms, at)),
-            job.active_runs.to_string(),
+            if job.is_template { "-".to_owned() } else { job.active_runs.to_string() },
             job.runs.first().map_or_else(|| "-".to_owned(), |run| last(run, now_ms)),
             or_dash(job.owner.clone()),
             or_dash(label_list(job)),

@@ -181,6 +181,9 @@ impl Jobs for Api {
         job.outcomes = render::outcomes(&view.state, handle, clamp(request.outcomes, OUTCOMES_MAX));
         job.batches = render::latest_batches(&view.state, handle);
         job.next_ms = render::next_scheduled_times(&view.state, handle);
+        if job.is_template {
+            job.active_runs = instances::active_runs(&view.state, handle);
+        }
         job.template_error = instances::error_of(&view.state, handle);
         let job = Some(job);
         Ok(Response::new(v1::GetJobReply { job, as_of_index: view.applied.index }))

@@ -15,6 +15,7 @@ const CONCRETE_PATHS = {
   "/v1/lineage": "/v1/lineage?tenant=acme&subject=hello-data",
   "/v1/jobs/{tenant}/{job}/repair": "/v1/jobs/acme/hello-data/repair?window=2026-03-01",
   "/v1/jobs/{tenant}/{job}/events": "/v1/jobs/acme/hello-events/events",
+  "/v1/jobs/{tenant}/{job}/instances": "/v1/jobs/acme/hello-template/instances",
 };
 
 /** The served OpenAPI document. */
@@ -46,6 +47,7 @@ describe("REST", () => {
     run = await cluster.waitForRun(await cluster.submit("acme/hello", job));
     await cluster.submit("acme/hello-data", { outputs: "/hello/{window:%Y/%m/%d}/", tasks: [fake("make")] }, {});
     await cluster.submit("acme/hello-events", { events: { names: "order" }, tasks: [fake("take")] }, {});
+    await cluster.submit("acme/hello-template", { for_each_tenant: true, tasks: [fake("each")] }, {});
     await cluster.rest("POST", "jobs/acme/hello-data/repair", { window: "2026-03-01" });
     await cluster.rest("POST", "events/acme/order", { id: "first" });
     await until("all runs", async () => {

@@ -70,3 +70,47 @@ impl Shape for TenantParams {
         json!({ "type": "object", "additionalProperties": values })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use berth_types::job_spec::JobSpec;
+
+    use crate::write::diff::{Change, changes};
+
+    fn parse(field: &str) -> Result<JobSpec, String> {
+        let text = format!(
+            "apiVersion: berth/v1\nkind: Job\nname: j\nfor_each_tenant: {field}\nschedule: {{ every: 1h }}\n\
+             params: {{ n: {{ type: integer }}, sites: {{ type: list }} }}\n\
+             tasks: [{{ name: a, count: '${{params.n}}', exec: {{ command: [date] }} }}]\n"
+        );
+        crate::parse(text.as_bytes(), "j").map(|parsed| parsed.job).map_err(|report| report.render(false))
+    }
+
+    #[test]
+    fn round_trips_and_diffs_by_tenant() {
+        let [before, after] = [1, 2].map(|n| {
+            parse(&format!(
+                "{{ except: [c], params: {{ a: {{ n: {n} }}, b: {{ sites: [de, '$${{x}}'] }}, d: {{}} }} }}"
+            ))
+            .unwrap()
+        });
+        assert_eq!(crate::parse(crate::to_yaml(&before).as_bytes(), "j").ok().unwrap().job, before);
+        let lines: Vec<String> = changes(&before, &after).iter().map(Change::line).collect();
+        assert_eq!(lines, [r#"~ for_each_tenant.params.a: { "n": "1" } -> { "n": "2" }"#]);
+    }
+
+    #[test]
+    fn rejects_values_that_no_instance_could_use() {
+        for (field, expected) in [
+            ("false", "starts automatically"),
+            ("{ params: { a: { m: 1 } } }", "unknown parameter `m`"),
+            ("{ params: { a: { n: x } } }", "expected an integer"),
+            ("{ params: { a: { n: -1 } } }", "`count`"),
+            ("{ params: { a: { n: '${tenant}' } } }", "cannot contain variables"),
+            ("{ params: { a: { n: 1 } }, except: [a] }", "no effect"),
+        ] {
+            let error = parse(field).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}

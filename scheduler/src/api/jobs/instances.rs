@@ -61,3 +61,11 @@ pub(super) fn error_of(state: &State, job: JobHandle) -> String {
     let error = job.template.as_ref().and_then(|_| instance_error(state, job.tenant, &job.name));
     error.map(|error| error.to_string()).unwrap_or_default()
 }
+
+/// Counts the unfinished runs of all instances of a template.
+pub(super) fn active_runs(state: &State, template: JobHandle) -> u64 {
+    let (index, job) = (state.index(), state.job(template));
+    let instances =
+        index.quotas.children(job.tenant).filter_map(|child| state.instance_named(child, &job.name));
+    instances.map(|(instance, _)| index.active_runs_of(instance).count() as u64).sum()
+}

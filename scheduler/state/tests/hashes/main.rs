@@ -14,6 +14,7 @@ mod shares;
 mod records;
 mod restore;
 mod specs;
+mod templates;
 
 use std::collections::BTreeMap;
 
@@ -31,6 +32,7 @@ impl Hashes {
         let mut hashes = Hashes::default();
         specs::add(&mut hashes);
         calendars::add(&mut hashes);
+        templates::add(&mut hashes);
         params::add(&mut hashes);
         records::add(&mut hashes);
         commands::add(&mut hashes);

@@ -40,6 +40,7 @@ class JobFields(TypedDict, total=False):
     deadline: Duration | Table
     after: Sequence[str] | Table
     depends_on_past: bool
+    for_each_tenant: bool | Table
     events: Table
     inputs: str | Table | Sequence[str | Table]
     outputs: str | Table | Sequence[str | Table]

@@ -54,11 +54,7 @@ fn children_run_the_parents_upload_with_their_own_values_and_secrets() {
             let blocked = format!("tenant `{tenant}` has no secret `key`");
             check_output(&berth(&parent, "job show customers/report")?, 0, &[&blocked])?;
             fs::write(secure.dir.join("key"), "x".repeat(bytes))?;
-            check_output(
-                &berth(&child, &format!("secret set key --tenant {tenant} --from-file key"))?,
-                0,
-                &[],
-            )?;
+            check_output(&berth(&child, &format!("secret set key --tenant {tenant} --file key"))?, 0, &[])?;
 
             check_output(&berth(&child, &format!("job run {tenant}/report"))?, 0, &[])?;
             let runs: Value = serde_json::from_slice(&berth(&child, "run list -o json")?.stdout)?;

@@ -61,7 +61,11 @@ impl Apply {
         for (spec, validation) in specs.into_iter().zip(&validations) {
             let name = format!("{}/{}", spec.parsed.job.tenant, spec.parsed.job.name);
             let result = if self.plan {
-                Box::pin(plan(&client, &spec, validation)).await
+                let planned = Box::pin(plan(&client, &spec, validation)).await;
+                planned.map(|(text, mut json)| {
+                    json["warnings"] = spec.print_warnings(session, validation).into();
+                    (text, json)
+                })
             } else {
                 Box::pin(apply(session, &client, spec, validation, &checkouts, self.key)).await
             };

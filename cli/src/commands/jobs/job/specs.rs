@@ -26,6 +26,15 @@ impl Spec {
         }
     }
 
+    /// Prints the warnings about a validated spec, and also returns them as JSON.
+    pub(crate) fn print_warnings(self, session: &Session, validation: &Validation) -> Vec<Value> {
+        let report = spec_file::report(self.parsed, &validation.violations);
+        if !report.diagnostics.is_empty() {
+            session.output.info(&report.render(color()));
+        }
+        report.diagnostics.iter().map(Diagnostic::to_json).collect()
+    }
+
     /// Submits a validated spec, with the options that `configure` sets. Prints its warnings, and also
     /// returns them as JSON.
     pub(crate) async fn submit(
@@ -40,13 +49,7 @@ impl Spec {
             client.upload(&job.tenant, upload).await?;
         }
         match client.submit(configure(Submit::spec(job.clone()))).await {
-            Ok(submitted) => {
-                let report = spec_file::report(self.parsed, &validation.violations);
-                if !report.diagnostics.is_empty() {
-                    session.output.info(&report.render(color()));
-                }
-                Ok((submitted, report.diagnostics.iter().map(Diagnostic::to_json).collect()))
-            }
+            Ok(submitted) => Ok((submitted, self.print_warnings(session, validation))),
             Err(error) => Err(to_spec_failure(self.parsed, error)),
         }
     }

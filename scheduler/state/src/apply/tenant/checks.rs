@@ -141,8 +141,8 @@ pub(super) fn owns_nothing(state: &State, tenant: TenantHandle) -> Result<(), Re
     let first = || (tenant, String::new())..(TenantHandle(tenant.0 + 1), String::new());
     if let Some((_, job)) = index.ledger.instances.range(first()).next() {
         return Err(Rejection::InUse(format!(
-            "tenant `{}` still has an instance of the job template `{job}`; move the tenant out of its parent, which \
-             deletes its instances",
+            "tenant `{}` still has an instance of the job template `{job}`; move the tenant out of its parent with \
+             `berth tenant apply --no-parent`, which deletes its instances",
             state.tenant(tenant).name
         )));
     }
