@@ -7,6 +7,7 @@ import re
 import shutil
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable
@@ -97,6 +98,14 @@ class Cluster:
         """Runs a CLI command as an operator on the first server, and returns its JSON output."""
         command = [self.program, *line.split(), "--server", self.socket, "-o", "json"]
         return json.loads(subprocess.check_output(command, env=self._env, input=stdin))
+
+    def run_in(self, directory: Path, *command: str) -> subprocess.CompletedProcess[str]:
+        """Runs a command as a user who has `berth` and the SDK, and is logged in. Merges its outputs."""
+        path = os.pathsep.join([str(self.dir), os.path.dirname(sys.executable), os.environ["PATH"]])
+        env = {**os.environ, "PATH": path, "BERTH_SERVER": ",".join(self.servers), "BERTH_TOKEN": self.token}
+        return subprocess.run(
+            command, cwd=directory, env=env, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+        )
 
     def leader_first(self) -> list[str]:
         """Waits until all servers are voters, and returns their addresses with the leader first."""

@@ -1,11 +1,9 @@
-"""Extracts the code blocks of `docs/guides/python.md`."""
+"""Extracts the code blocks of a guide."""
 
 import re
 
 from cluster import ROOT
 
 
-def blocks(language: str) -> list[str]:
-    return re.findall(
-        rf"^```{language}\n(.*?)^```", (ROOT / "docs/guides/python.md").read_text(), re.M | re.S
-    )
+def blocks(language: str, page: str = "python-client.md") -> list[str]:
+    return re.findall(rf"^```{language}\n(.*?)^```", (ROOT / "docs/guides" / page).read_text(), re.M | re.S)

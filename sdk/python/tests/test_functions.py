@@ -40,6 +40,7 @@ def test_arguments_keep_their_types(client: berth.Client) -> None:
         "${HOME}",
     ]
     assert client.result(run, "times") == [2, 6]
+    assert client.result(run, "context") == [[1, 3], since]
     assert [found.id for found in client.runs(selector="team=typed")] == [run.id]
     assert list(client.logs(run)) == []
 
@@ -85,6 +86,8 @@ def test_items_fail_and_are_skipped_on_their_own(berth_run: RunJob) -> None:
 def test_nested_tasks_see_the_values_that_they_capture(berth_run: RunJob) -> None:
     results = berth_run(flows.nested, who="bo")
     assert (results["greet"], results["greet-2"]) == ("HELLO, BO!!!", "HELLO, BO???")
+    with pytest.raises(berth.RunFailed, match="`amount` has another value on this node"):
+        berth_run(flows.unstable)
 
 
 def test_functions_mix_with_other_tasks(berth_run: RunJob, client: berth.Client) -> None:
@@ -116,7 +119,7 @@ def test_failures_name_the_users_code(client: berth.Client) -> None:
 def test_task_reads_secrets_and_connections(berth_run: RunJob, cluster: Cluster) -> None:
     cluster.berth("secret set api/key --tenant acme", stdin=b"abcdefgh")
     cluster.berth(
-        "connection set crm --tenant acme --kind postgres --endpoint db:5433/crm --account ann",
+        "connection set crm --tenant acme --kind pg --endpoint db:5433/crm --account ann",
         stdin=b"12345678",
     )
     assert berth_run(flows.credentials)["read"] == ["hgfedcba", "87654321", 5433]

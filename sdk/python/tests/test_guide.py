@@ -3,7 +3,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from cluster import Cluster
+from cluster import ROOT, Cluster
 from guide import blocks
 
 
@@ -16,3 +16,13 @@ def test_guide_prints_documented_output(cluster: Cluster, tmp_path: Path) -> Non
     )
     assert process.stderr == ""
     assert process.stdout == "".join(blocks("text"))
+
+
+def test_jobs_of_the_guide_run(cluster: Cluster, tmp_path: Path) -> None:
+    example, *others = blocks("python", "python.md")
+    assert example == (ROOT / "examples/sales/flows.py").read_text()
+    (tmp_path / "flows.py").write_text("\n".join(others))
+    runs = [f"berth job run flows.py --job {job} --wait" for job in ["nightly", "refresh"]]
+    for command in [*runs, "pytest flows.py"]:
+        process = cluster.run_in(tmp_path, *command.split())
+        assert process.returncode == 0, process.stdout

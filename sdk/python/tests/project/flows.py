@@ -66,6 +66,7 @@ def arguments(
     before = berth.RUN_DATE - timedelta(days=1)
     collect([order, order.day.year, label["text"], since, rate, dry, mode, f"{day}/{before:%d}", "${HOME}"])
     times.map(sizes)
+    berth.task("context")(lambda **context: [context["params"]["sizes"], context["logical_date"]])()
 
 
 @berth.job
@@ -139,6 +140,12 @@ def nested(who: str = "ann") -> None:
             return shout() + mark * total  # noqa: B023
 
         greet()
+
+
+@berth.job
+def unstable() -> None:
+    for amount in sorted([1, 2], reverse="BERTH_TASK" in os.environ):
+        adder(amount)(0)
 
 
 @berth.job

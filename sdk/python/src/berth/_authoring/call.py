@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import inspect
 import sys
+import zlib
 from collections.abc import Iterator, Sequence
+from datetime import date
 from pathlib import Path
 from types import FunctionType
 from typing import TYPE_CHECKING, Any
@@ -33,6 +35,7 @@ class Call(Encoder):
         """The content of the call file, except for how to find the function."""
         self.directories: list[Path] = []
         """Where the classes of the arguments are imported from."""
+        self.fingerprints = _fingerprints(function, root)
 
     def bind(self, args: Sequence[object], kwargs: dict[str, Any]) -> None:
         # A decorator may supply arguments, so only the outermost signature counts.
@@ -42,10 +45,21 @@ class Call(Encoder):
         except TypeError as error:
             raise GraphError(f"cannot call `{self._node.name}`: {error}") from None
         defaults = {name: p.default for name, p in signature.parameters.items() if name not in given}
+        if (context := signature.parameters.get("context")) and context.kind is context.VAR_KEYWORD:
+            kwargs = {name: value for name, value in self._context().items() if name not in given} | kwargs
         cells = {name: cell.cell_contents for name, cell in closure_cells(self.function)}
         self.message["args"] = self.argument(list(args))
         self.message["kwargs"] = self.argument({**_deferred_among(defaults), **kwargs})
         self.message["captured"] = self.argument(_deferred_among(cells))
+
+    def _context(self) -> dict[str, Any]:
+        """The entries of Airflow's task context that have a counterpart."""
+        return {
+            "params": self._node.graph.params,
+            "ds": Variable("run.date", "text"),
+            "logical_date": Variable("run.logical_date", "timestamp"),
+            "run_id": Variable("run.id", "text"),
+        }
 
     def argument(self, value: object) -> Any:
         try:
@@ -119,6 +133,14 @@ def closure_cells(function: object, seen: set[object] | None = None) -> Iterator
         for name, cell in captured(function).items():
             yield name, cell
             yield from ((f"{name}.{path}", inner) for path, inner in closure_cells(cell.cell_contents, seen))
+
+
+def _fingerprints(function: Any, root: Path) -> dict[str, int]:
+    """Hashes a function's plain captured values and defaults, to tell a loop's functions apart."""
+    values = {name: param.default for name, param in inspect.signature(function).parameters.items()}
+    values.update((name, cell.cell_contents) for name, cell in closure_cells(function))
+    plain = {name: value for name, value in values.items() if isinstance(value, (str, int, date, Path))}
+    return {name: zlib.crc32(repr(value).replace(str(root), "").encode()) for name, value in plain.items()}
 
 
 def _deferred_among(values: dict[str, Any]) -> dict[str, Any]:

@@ -121,7 +121,8 @@ class Node:
 
 
 class Graph:
-    def __init__(self, root: Path, stop_at: str | None) -> None:
+    def __init__(self, root: Path, params: Mapping[str, Variable], stop_at: str | None) -> None:
+        self.params = params
         self.nodes: dict[str, Node] = {}
         self.scope = Scope()
         self.last_if: tuple[Scope, int, Condition] | None = None

@@ -53,7 +53,7 @@ class FunctionJob(Job):
         self._file = running if self._is_replayable else own
         self._root = (self.upload or (_project.find_root(self._file) if self._file else Path.cwd())).resolve()
         is_replay = _context.call is not None and _context.call.get("job") == name
-        self._graph = Graph(self._root, os.environ["BERTH_TASK"] if is_replay else None)
+        self._graph = Graph(self._root, arguments, os.environ["BERTH_TASK"] if is_replay else None)
         _context.recorders[get_ident()] = self._graph
         try:
             with guarded(function), suppress(Reached):
@@ -115,7 +115,7 @@ class FunctionJob(Job):
             message["function"] = function.__name__
         elif self._is_replayable:
             module = self._module
-            message.update(job=self.name, function=function.__qualname__)
+            message.update(job=self.name, function=function.__qualname__, loop=self._loop_variables(call))
         else:
             raise GraphError(
                 f"nodes cannot import `{function.__qualname__}`; define it or its job at the top of a module"
@@ -129,6 +129,13 @@ class FunctionJob(Job):
             raise GraphError(f"the arguments of `{function.__name__}` are too large; return them from a task")
         # A JSON escape keeps the servers from reading a variable here.
         return text.replace("${", "$\\u007b")
+
+    def _loop_variables(self, call: Call) -> dict[str, int]:
+        """Returns the fingerprints that differ between the tasks that one `def` made."""
+        calls = (node.call for node in self._graph.nodes.values() if node.call)
+        others = [other for other in calls if other.function.__qualname__ == call.function.__qualname__]
+        own = call.fingerprints
+        return {name: own[name] for name in own if any(o.fingerprints.get(name) != own[name] for o in others)}
 
     def _add_program(self, entry: dict[str, Any], function: Any) -> None:
         arguments = [function.__name__]
@@ -165,6 +172,12 @@ def replayed_function(jobs: Sequence[Job], call: Mapping[str, Any], captured: Ma
             f"the job function did not call `{call['function']}` on this node as it did when it was applied; "
             "make it independent of the time and the host, or define the task at the top of the module"
         )
+    for name, fingerprint in call["loop"].items():
+        if node.call.fingerprints.get(name) != fingerprint:
+            raise GraphError(
+                f"`{name}` has another value on this node than when the job was applied; "
+                "sort what the loop iterates over, or pass the value as an argument"
+            )
     cells = dict(closure_cells(node.call.function))
     for name, value in captured.items():
         cells[name].cell_contents = value

@@ -1,0 +1,84 @@
+"""Whole projects, through the CLI, a script and the pytest plugin."""
+
+import shutil
+import tomllib
+from importlib.metadata import version
+from pathlib import Path
+
+import pytest
+from cluster import ROOT, Cluster
+
+JOB = """
+import berth, dataclasses
+
+@dataclasses.dataclass
+class Price:
+    cents: int
+
+@berth.task
+def add(price):
+    return Price(price.cents + TAX + int(open("fee.txt").read()))
+
+@berth.job
+def layout():
+    add(Price(100))
+
+if __name__ == "__main__":
+    client = berth.Client()
+    assert not client.apply(layout).changed
+    assert client.result(next(client.runs("layout")), "add") == Price(123)
+"""
+
+
+def write(directory: Path, files: dict[str, str]) -> None:
+    for name, text in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text)
+
+
+@pytest.mark.parametrize(
+    ("file", "module", "others", "script"),
+    [
+        ("my-flows.py", "tax", ["tax.py"], "my-flows.py"),
+        ("dags/flows.py", "lib.tax", ["lib/tax.py", ".git/HEAD"], "-mdags.flows"),
+        ("src/shop/flows.py", ".tax", ["src/shop/tax.py", "src/shop/__init__.py"], "-mshop.flows"),
+    ],
+)
+def test_cli_and_script_submit_the_same_job(
+    cluster: Cluster, tmp_path: Path, file: str, module: str, others: list[str], script: str
+) -> None:
+    files = {file: f"from {module} import TAX{JOB}", "fee.txt": "3", "pyproject.toml": ""}
+    write(project := tmp_path / "project", files | dict.fromkeys(others, "TAX = 20"))
+    for command in [f"berth job run {file} --wait", f"env PYTHONPATH=src python {script}"]:
+        process = cluster.run_in(project, *command.split())
+        assert process.returncode == 0, process.stdout
+
+
+@pytest.mark.parametrize(
+    ("file", "text", "message"),
+    [
+        ("flows.py", "@berth.job\ndef a(full: bool):\n    full is True", 'flows.py", line 4, in a\n'),
+        ("flows.py", "berth.Client().start('a')", "under `if __name__"),
+        ("json.py", "", "another module is named `json`"),
+    ],
+)
+def test_cli_reports_errors_in_the_file(
+    cluster: Cluster, tmp_path: Path, file: str, text: str, message: str
+) -> None:
+    write(tmp_path, {file: f"import berth\n{text}"})
+    process = cluster.run_in(tmp_path, "berth", "job", "run", file)
+    assert process.returncode != 0 and message in process.stdout, process.stdout
+    assert "_authoring" not in process.stdout
+
+
+def test_example_passes_its_own_test(cluster: Cluster, tmp_path: Path) -> None:
+    """The node installs pandas from the package index."""
+    process = cluster.run_in(shutil.copytree(ROOT / "examples/sales", tmp_path / "sales"), "pytest")
+    assert process.returncode == 0, process.stdout
+
+
+def test_version_is_that_of_the_workspace() -> None:
+    assert (
+        version("berth")
+        == tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
+    )
