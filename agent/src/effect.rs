@@ -1,7 +1,5 @@
 //! Side effects on the disk and the executors, requested by the supervisor and executed by [`runner`].
 
-use std::collections::BTreeSet;
-
 use berth_executors::executor::Registration;
 use berth_types::command::AttemptUpdate;
 use berth_types::id::AttemptHandle;
@@ -9,7 +7,7 @@ use berth_types::job_spec::ExecutorKind;
 use berth_types::time::{Millis, Timestamp};
 
 use crate::journal::State;
-use crate::protocol::{Assignment, HighestFence, UploadPart};
+use crate::protocol::{Assignment, HighestFence};
 use crate::supervisor::attempts::Forgotten;
 
 pub mod runner;
@@ -38,12 +36,8 @@ pub enum Effect {
     Forget { kind: ExecutorKind, attempt: AttemptHandle, name: String, at: Timestamp },
     /// Moves the directory of a forgotten attempt to the trash.
     Remove { attempt: AttemptHandle, forgotten: Forgotten },
-    /// Writes one part of a directory that was uploaded with a spec.
-    WriteUpload(UploadPart),
-    /// Deletes all uploaded directories except the listed ones.
-    RetainUploads(BTreeSet<String>),
-    /// Deletes the unpacked files of an upload. The next task that needs them unpacks them again.
-    RemoveUnpacked(String),
+    /// Deletes the node's copy of an upload. The next task that needs it downloads it again.
+    RemoveUpload(String),
     /// Deletes all of the node's volumes except the listed ones.
     RetainVolumes(Vec<String>),
     /// Checks that the node can still run tasks, without using any tenant's input.

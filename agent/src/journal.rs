@@ -16,10 +16,8 @@
 //! if a file is corrupt although it was fsynced before anything depended on it, or if an intact file has a
 //! format that this release does not support.
 
-use std::collections::BTreeSet;
 use std::io;
 
-use berth_executors::UNPACKED_DIR;
 use berth_proto::agent as wire;
 use berth_proto::convert::{assignment, report};
 use berth_shim::record::{self, Record};
@@ -31,7 +29,7 @@ use prost::Message;
 pub use records::{State, StopCause};
 
 use crate::disk::{Disk, Durability, NewDir};
-use crate::protocol::{Assignment, HighestFence, UploadPart};
+use crate::protocol::{Assignment, HighestFence};
 use records::{Forgotten, Header, Reported};
 
 mod frame;
@@ -286,32 +284,9 @@ impl<D: Disk> Journal<D> {
         remove(&mut self.disk, name)
     }
 
-    /// Writes one part of an uploaded directory. Errors are only logged here; attempts that need the
-    /// directory then fail to start and report the cause.
-    pub fn write_upload(&mut self, part: UploadPart) {
-        let dir = format!("{UPLOADS}/{}", part.name);
-        let written = match part.part {
-            0 => self.disk.create(&[NewDir { dir, file: "0", bytes: part.data.into() }]),
-            index => self.disk.write(&format!("{dir}/{index}"), &part.data, Durability::Buffered),
-        };
-        if let Err(error) = written {
-            tracing::warn!(upload = part.name, %error, "cannot write an uploaded directory");
-        }
-    }
-
-    /// Removes all uploaded directories except the given ones.
-    pub fn retain_uploads(&mut self, uploads: &BTreeSet<String>) {
-        for dir in self.disk.list(UPLOADS).unwrap_or_default().iter().filter(|name| !uploads.contains(*name))
-        {
-            if let Err(error) = self.disk.remove(&format!("{UPLOADS}/{dir}")) {
-                tracing::warn!(dir, %error, "cannot delete an uploaded directory");
-            }
-        }
-    }
-
-    /// Removes the unpacked files of an uploaded directory, and keeps its parts.
-    pub fn remove_unpacked(&mut self, upload: &str) {
-        if let Err(error) = self.disk.remove(&format!("{UPLOADS}/{upload}/{UNPACKED_DIR}")) {
+    /// Removes the node's copy of an uploaded directory.
+    pub fn remove_upload(&mut self, upload: &str) {
+        if let Err(error) = self.disk.remove(&format!("{UPLOADS}/{upload}")) {
             tracing::warn!(upload, %error, "cannot delete the files of an uploaded directory");
         }
     }

@@ -6,7 +6,6 @@ use berth_types::id::{AttemptHandle, ClusterId, EntryId, JournalId, NodeEpoch};
 use berth_types::model::NodeFacts;
 use berth_types::time::{Millis, Timestamp};
 
-pub use berth_proto::agent::UploadPart;
 pub use berth_proto::agent::rejected::Code as RefusalCode;
 pub use berth_types::assignment::{Assignment, Intent, Launch, Program};
 
@@ -123,10 +122,7 @@ pub enum LeaderMessage {
         idle_interval: Millis,
     },
     /// All reports up to this sequence number are committed to the Raft log.
-    ReportsAck {
-        up_to: u64,
-    },
-    Upload(UploadPart),
+    ReportsAck { up_to: u64 },
 }
 
 /// One generation of the node's desired state, or one part of it.

@@ -283,7 +283,9 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
     }
     let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let handle = AgentHandle { requests };
-    let stager = staging::Stager::new(blobs.clone(), handle.clone(), tasks.clone(), boot_id);
+    let upload_channel = log_upload::start(config.node.clone(), handle.clone(), tasks);
+    let blobs = connection::blobs::BlobClient::new(upload_channel.subscribe());
+    let stager = staging::Stager::new(blobs, &config.data_dir, handle.clone(), tasks.clone(), boot_id);
     deps.executors = deps.executors.into_iter().map(|executor| stager.wrap(executor)).collect();
     let inspectors =
         deps.executors.iter().filter_map(|executor| Some((executor.kind(), executor.inspector()?)));
@@ -314,7 +316,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         contact,
         run_dirs,
         quotas: Arc::new(Mutex::new(quotas)),
-        upload_channel: log_upload::start(config.node.clone(), handle.clone(), tasks),
+        upload_channel,
         renewer: Renewer::new(config.keys.clone(), &deps.registry),
         config,
         inspect_handler: InspectHandler::new(handle.clone(), inspectors, inventory.run_dirs),

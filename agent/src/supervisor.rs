@@ -69,8 +69,6 @@ pub struct Supervisor {
     reports: Reports,
     session: Session,
     facts_sent: bool,
-    /// True if there may be uploaded directories on the disk.
-    has_uploads: bool,
     stopping: bool,
     sessions: u64,
     rejected: u64,
@@ -97,11 +95,6 @@ impl Supervisor {
             Input::Connected(session) => {
                 if self.session.on_connected(session, now.boot) {
                     self.facts_sent = true;
-                    if std::mem::take(&mut self.has_uploads) {
-                        // On a new connection, the leader resends any uploaded directories that are still
-                        // needed.
-                        out.push(Output::Effect(Effect::RetainUploads(self.needed_uploads())));
-                    }
                     let message = FromAgent::Hello(Box::new(self.hello()));
                     out.push(Output::Send { session, message });
                 }

@@ -26,4 +26,4 @@ pub mod policy;
 pub mod secrets;
 mod staging;
 
-pub use staging::UNPACKED_DIR;
+pub use staging::upload_dir;

@@ -6,6 +6,7 @@
 mod agents;
 mod authorize;
 mod batches;
+mod blobs;
 mod history;
 mod jobs;
 mod lineage;
@@ -44,7 +45,7 @@ pub use tasks::broker::ExecBroker;
 #[derive(Debug)]
 pub struct Api {
     auth: authorize::Authorizer,
-    /// Held while a large spec is parsed or an upload is unpacked, which needs a lot of memory.
+    /// Held while a large spec is parsed, which needs a lot of memory.
     parsing: Mutex<()>,
 }
 

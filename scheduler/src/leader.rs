@@ -24,7 +24,6 @@ mod disconnection;
 mod tasks;
 #[cfg(test)]
 mod tests;
-mod uploads;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -136,8 +135,6 @@ pub struct Leader {
     servers: Vec<String>,
     /// Connections whose agents have not yet received the current server addresses.
     needs_addresses: BTreeSet<ConnectionId>,
-    /// The names of the uploaded directories that were already sent on each connection.
-    sent_uploads: BTreeMap<ConnectionId, BTreeSet<String>>,
     /// Connections whose agents have not yet been told that a volume was removed.
     needs_volumes: BTreeSet<ConnectionId>,
     /// The monotonic time from which they may be told.
@@ -169,7 +166,6 @@ impl Leader {
             delayed: DelayedReports::default(),
             servers: Vec::new(),
             needs_addresses: BTreeSet::new(),
-            sent_uploads: BTreeMap::new(),
             needs_volumes: BTreeSet::new(),
             next_volume_sync: now.monotonic,
             last_input: now.monotonic,
@@ -311,11 +307,6 @@ impl Leader {
             }
         }
         for (connection, events) in changed {
-            let placed = events.iter().filter_map(|recorded| match recorded.event {
-                StateEvent::AttemptPlaced { attempt, .. } => Some(attempt),
-                _ => None,
-            });
-            self.send_uploads(connection, placed);
             let action =
                 self.sessions.get(&connection).map(|session| session.on_events(view, self.term, &events));
             self.perform(connection, action.unwrap_or_default());
@@ -488,10 +479,10 @@ impl Leader {
 
     /// Sends an agent its full desired state.
     fn send_full_state(&mut self, connection: ConnectionId) {
-        let Some((node, _)) = self.sessions.get(&connection).and_then(Session::served) else { return };
-        let view = Arc::clone(&self.view);
-        self.send_uploads(connection, view.state.index().attempts_on(node));
-        let Some(session) = self.sessions.get(&connection) else { return };
+        let Some(session) = self.sessions.get(&connection).filter(|session| session.served().is_some())
+        else {
+            return;
+        };
         let full_state = session.full_state(&self.view, self.term);
         self.perform(connection, full_state);
     }
@@ -512,7 +503,6 @@ impl Leader {
         self.delayed.remove(connection);
         self.needs_addresses.remove(&connection);
         self.needs_volumes.remove(&connection);
-        self.sent_uploads.remove(&connection);
         let served = self.sessions.remove(&connection).and_then(|session| session.served());
         if let Some((node, _)) = served.filter(|(node, _)| self.serving.get(node) == Some(&connection)) {
             self.serving.remove(&node);

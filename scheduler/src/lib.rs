@@ -5,7 +5,7 @@
 //!   server                                          starts and stops everything below
 //!   api                                             gRPC services
 //!   autoscaler ──> notifier    recovery ──> config
-//!   leader    logs, metrics ──> auth    health  
+//!   leader    logs, metrics ──> auth    health    blobs
 //!   raft_log ──> clock                              proposals, the state machine, views of the state
 //! ```
 //! A module imports only from the rows below it and along the arrows, so there are no cycles.
@@ -13,6 +13,7 @@
 pub mod api;
 pub mod auth;
 pub mod autoscaler;
+pub mod blobs;
 pub mod clock;
 pub mod config;
 pub mod health;

@@ -217,11 +217,14 @@ fn capacity(encoder: &mut DescriptorEncoder<'_>, state: &State) -> fmt::Result {
     Ok(())
 }
 
-/// Encodes the use of the state memory, which tenants share.
+/// Encodes the use of the state memory and the blob space, which tenants share.
 fn shares(encoder: &mut DescriptorEncoder<'_>, state: &State) -> fmt::Result {
     let help = "Estimated memory of all tenants' jobs and unfinished runs";
     gauge(encoder, "state_memory_used_bytes", help, state.state_memory_used())?;
     gauge(encoder, "state_memory_bytes", "The value of `berth operator state-memory`", state.state_memory())?;
+    let help = "Disk space of all tenants' uploads and large outputs";
+    gauge(encoder, "blob_space_used_bytes", help, state.blob_space_used())?;
+    gauge(encoder, "blob_space_bytes", "The value of `berth operator blob-space`", state.blob_space())?;
     let shares = state.index().tenants.values().map(|tenant| state.share(*tenant, SharedResource::Memory));
     let nearly_full = shares.filter(|share| share.room <= share.held / 4).count();
     let help = "Tenants that hold at least 80% of their share of the state memory";

@@ -100,7 +100,10 @@ impl Request {
         match (self.origin, &self.command) {
             (
                 Origin::Client | Origin::Operator,
-                Command::Submit(_) | Command::Upload(_) | Command::Emit(_),
+                Command::Submit(_)
+                | Command::ReserveBlobs { .. }
+                | Command::CommitBlobs(_)
+                | Command::Emit(_),
             ) => Priority::Submission,
             (Origin::Client | Origin::Operator, _) => Priority::Control,
             (Origin::Leader, Command::Place(_) | Command::Reserve(_)) => Priority::BatchTrigger,
@@ -363,14 +366,6 @@ impl Log {
         let known = request.key.and_then(|key| cached_reply(&view.state, key, &request.command));
         if let Some(first) = known {
             return Ok((view.applied.index, first));
-        }
-        if let Command::Upload(part) = &request.command
-            && part.part > 0
-            && view.state.has_part(part)
-        {
-            // Skip upload parts that are already stored. Part 0 is always written, to keep the upload from
-            // expiring.
-            return Ok((view.applied.index, Reply::Done));
         }
         if let Some(rejection) = self.check_admission(&view.state, &request) {
             return Err(rejection);

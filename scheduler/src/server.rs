@@ -34,6 +34,7 @@ use crate::auth::sso::Sso;
 use crate::auth::vault::Vault;
 use crate::auth::{AccessLayer, Authenticator, Identify, LeaderProxyLayer, Rejections, TokenUse, listener};
 use crate::autoscaler::Autoscaler;
+use crate::blobs::{self, BlobStore};
 use crate::config::{self, Bootstrap, Config};
 use crate::health::clock_skew::ClockSkewMonitor;
 use crate::health::disk::DiskMonitor;
@@ -204,7 +205,10 @@ impl Server {
         let (clock_monitor, clocks) = ClockSkewMonitor::new(standalone);
         let log = Log::new(handle, views, clocks, disk_space, config.rate_limit);
         tasks.spawn("disk", OnFailure::StopProcess, disk_monitor.run(log.clone(), tasks.token()));
-        peer_handler.attach(log.clone());
+        let blobs = BlobStore::new(&config.data_dir, log.clone(), registry);
+        let blob_maintenance = blobs::Maintenance::new(blobs.clone(), registry);
+        tasks.spawn_until_stop("blobs", OnFailure::StopProcess, blob_maintenance.run());
+        peer_handler.attach(log.clone(), blobs.clone());
         tasks.spawn("clock", OnFailure::StopProcess, clock_monitor.run(log.clone(), tasks.clone()));
 
         let (addresses, servers) = AddressPoller::new(log.clone(), client_address.clone());
@@ -258,6 +262,7 @@ impl Server {
             sso: config.sso.map(Sso::new),
             exec_broker,
             usage,
+            blobs,
             hub,
             tasks: tasks.clone(),
         };

@@ -125,9 +125,7 @@ impl<D: Disk> EffectRunner<D> {
                         results.push(EffectResult::RemoveFailed { attempt, forgotten });
                     }
                 }
-                Effect::WriteUpload(part) => self.journal.write_upload(part),
-                Effect::RetainUploads(dirs) => self.journal.retain_uploads(&dirs),
-                Effect::RemoveUnpacked(upload) => self.journal.remove_unpacked(&upload),
+                Effect::RemoveUpload(upload) => self.journal.remove_upload(&upload),
                 Effect::RetainVolumes(volumes) => self.journal.retain_volumes(&volumes),
                 Effect::SelfTest => results.push(EffectResult::SelfTested(self.self_test())),
                 Effect::KillOrphan { kind, name } => {

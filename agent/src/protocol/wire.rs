@@ -3,7 +3,6 @@
 use berth_proto::agent as wire;
 use berth_proto::convert::{assignment, facts, report};
 use berth_types::id::{AttemptHandle, ClusterId, EntryId, NodeEpoch};
-use berth_types::job_spec::upload::is_normalized;
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
@@ -53,10 +52,6 @@ pub fn from_leader(message: wire::ToAgent) -> Result<ToAgent, Error> {
             idle_interval: Millis(ack.idle_delay_ms),
         },
         Message::ReportsAck(ack) => LeaderMessage::ReportsAck { up_to: ack.up_to },
-        Message::Upload(part) if !is_normalized(&part.name) || part.name.contains('/') => {
-            return Err(Error::Invalid("upload name"));
-        }
-        Message::Upload(part) => LeaderMessage::Upload(part),
     };
     let fence = fence.ok_or(Error::Missing("fence"))?;
     let fence = Fence {

@@ -33,6 +33,7 @@ use crate::protocol::{
 use crate::session::SessionId;
 use crate::supervisor::Input;
 
+pub(super) mod blobs;
 pub(super) mod inspect;
 pub(super) mod log_stream;
 pub(super) mod log_upload;

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use berth_daemon::metrics::{Gauge, Registry};
-use berth_executors::UNPACKED_DIR;
 use berth_shim::record::{EXIT_FILE, LAUNCH_SPEC_FILE, LaunchSpec, Record};
 use berth_shim::{TASK_DIR, venv};
 use berth_types::id::AttemptHandle;
@@ -239,7 +238,7 @@ impl DiskQuotas {
         }
         let uploads = self.data_dir.join(UPLOADS);
         for name in names_in(&uploads) {
-            let bytes = measure::charged_bytes(&uploads.join(&name).join(UNPACKED_DIR), per_file, stop);
+            let bytes = measure::charged_bytes(&uploads.join(&name), per_file, stop);
             match (users.uploads.get(&name), name.rsplit_once('.')) {
                 (Some(attempt), _) => charge(*attempt, bytes),
                 (None, Some((tenant, _))) if bytes > 0 => {

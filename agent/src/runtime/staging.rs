@@ -1,4 +1,4 @@
-//! Fetches an attempt's inputs before its executor starts it, and stores its outputs before the supervisor learns its
+//! Fetches an attempt's upload and inputs before its executor starts it, and stores its outputs before the supervisor learns its
 //! result (`docs/adr/0111`). Attempts with neither pass straight through.
 //!
 //! Nothing here is journaled. To the supervisor the attempt is live throughout, so timeouts, disk quotas and stop
@@ -6,10 +6,11 @@
 
 mod inputs;
 mod outputs;
+pub(super) mod uploads;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -40,6 +41,7 @@ type SharedExecutor = Arc<Mutex<Box<dyn Executor>>>;
 
 pub(super) struct Stager {
     blobs: BlobClient,
+    uploads: uploads::Cache,
     agent: AgentHandle,
     tasks: Tasks,
     runtime: Handle,
@@ -58,9 +60,25 @@ struct Attempt {
 }
 
 impl Stager {
-    pub(super) fn new(blobs: BlobClient, agent: AgentHandle, tasks: Tasks, boot_id: String) -> Arc<Stager> {
+    pub(super) fn new(
+        blobs: BlobClient,
+        data_dir: &Path,
+        agent: AgentHandle,
+        tasks: Tasks,
+        boot_id: String,
+    ) -> Arc<Stager> {
         let (attempts, slots) = (Mutex::default(), Mutex::default());
-        Arc::new(Stager { blobs, agent, tasks, runtime: Handle::current(), boot_id, attempts, slots })
+        let uploads = uploads::Cache::new(data_dir, &boot_id);
+        Arc::new(Stager {
+            blobs,
+            uploads,
+            agent,
+            tasks,
+            runtime: Handle::current(),
+            boot_id,
+            attempts,
+            slots,
+        })
     }
 
     /// Adds staging to an executor, whose events must pass through [`Stager::filter`].
@@ -118,6 +136,9 @@ impl Stager {
 
     async fn prepare(&self, launch: &mut Launch) -> Result<(), Error> {
         let slots = self.slots_of(&launch.params.labels.tenant);
+        if let Some(name) = &launch.params.upload {
+            self.uploads.fetch(&self.blobs, launch.attempt, name, &slots).await?;
+        }
         let _slot = slots.acquire().await;
         let mut tries = 0;
         while launch.params.needs_inputs {
@@ -208,7 +229,8 @@ impl Executor for StagedExecutor {
 
     fn start(&mut self, launch: Launch) {
         let stop = self.stager.track(&launch);
-        if launch.params.needs_inputs {
+        let needs_upload = launch.params.upload.as_ref().is_some_and(|name| !self.stager.uploads.touch(name));
+        if needs_upload || launch.params.needs_inputs {
             self.stager.spawn(Arc::clone(&self.stager).prepare_and_start(
                 launch,
                 Arc::clone(&self.inner),

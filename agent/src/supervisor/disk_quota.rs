@@ -90,7 +90,7 @@ impl Supervisor {
         // An attempt may have started to use an upload since the measurement.
         let needed = self.needed_uploads();
         let unused = uploads.into_iter().filter(|upload| !needed.contains(upload));
-        out.extend(unused.map(|upload| Output::Effect(Effect::RemoveUnpacked(upload))));
+        out.extend(unused.map(|upload| Output::Effect(Effect::RemoveUpload(upload))));
     }
 
     pub(super) fn quota_rejection(&self, launch: &Launch) -> Option<&str> {

@@ -60,7 +60,7 @@ pub enum Input {
         blocked: BTreeMap<String, String>,
         stop: Vec<AttemptHandle>,
     },
-    /// The forgotten attempts and unpacked uploads to delete, because their tenants exceed their quotas.
+    /// The forgotten attempts and uploads to delete, because they are stale or their tenants exceed their quotas.
     EvictForQuota {
         attempts: Vec<AttemptHandle>,
         uploads: Vec<String>,

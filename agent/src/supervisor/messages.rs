@@ -103,13 +103,6 @@ impl Supervisor {
                 }
                 self.session.update_servers(servers);
             }
-            LeaderMessage::Upload(part) => {
-                if part.prune_others {
-                    out.push(Output::Effect(Effect::RetainUploads(self.needed_uploads())));
-                }
-                self.has_uploads = true;
-                out.push(Output::Effect(Effect::WriteUpload(part)));
-            }
             LeaderMessage::ReportsAck { up_to } => {
                 self.reports.acknowledge(up_to);
                 self.record_ack(up_to.max(self.reported), out);

@@ -106,7 +106,6 @@ impl<D: Disk> Recovery<D> {
             reports: Reports::default(),
             session,
             facts_sent: true,
-            has_uploads: true,
             stopping: false,
             sessions: 0,
             rejected: 0,

@@ -115,7 +115,7 @@ fn not_found_help(what: ObjectKind) -> Option<&'static str> {
         ObjectKind::Semaphore => Some("list semaphores with `berth semaphore list`"),
         ObjectKind::File => Some("list files with `berth run files ls RUN`"),
         // The message for an unknown batch includes the remedy.
-        ObjectKind::Batch | ObjectKind::Other => None,
+        ObjectKind::Batch | ObjectKind::Blob | ObjectKind::Other => None,
     }
 }
 

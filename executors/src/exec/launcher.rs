@@ -51,8 +51,6 @@ enum Error {
     Python(#[from] python::Error),
     #[error("cannot create the task's network: {0}")]
     Network(String),
-    #[error("cannot unpack the uploaded files: {0}")]
-    Upload(io::Error),
     #[error("directory name {0} is not valid UTF-8")]
     DirName(String),
     #[error("{0}")]
@@ -79,7 +77,6 @@ impl Error {
             Error::Refused(_) => FailureSource::MissingProgram,
             Error::Python(error) => error.failure_source(),
             Error::Secrets(missing) => missing.failure_source(),
-            Error::Upload(error) => FailureSource::of_file_error(error),
             Error::Devices(_)
             | Error::Network(_)
             | Error::Group(_)

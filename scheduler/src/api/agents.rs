@@ -14,13 +14,14 @@ use berth_state::State;
 use berth_types::command::{Command, RecoveredAttempt, RecoveredAttempts};
 use berth_types::encoding::stored;
 use berth_types::id::{AttemptHandle, NodeEpoch};
-use berth_types::model::{RecoveryState, Run, RunState, Volume};
+use berth_types::model::{RecoveryState, Run, RunState, Step, Volume};
 use futures_util::StreamExt;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::{Instrument as _, Span};
 
+use super::authorize::Authorized;
 use super::operator::join::{presented_certificate, record_certificate};
 use super::{Api, ReplyStream, Subsystems};
 use crate::auth::certificates::NodeCredential;
@@ -49,6 +50,26 @@ fn require_node(subject: Option<&Identity>, node: &str) -> Result<(), Status> {
     } else {
         Err(Status::permission_denied("the certificate belongs to a different node"))
     }
+}
+
+/// Returns the step of a live attempt, if the calling agent may access that attempt's secrets and data.
+pub(super) fn own_attempt<'a>(
+    admitted: &Authorized<'_>,
+    state: &'a State,
+    handle: AttemptHandle,
+) -> Result<&'a Step, Status> {
+    let attempt = state.tables().attempts.get(handle).filter(|attempt| attempt.is_live());
+    let attempt =
+        attempt.ok_or_else(|| Status::not_found("the attempt does not exist or has already finished"))?;
+    let (node, step) = (state.node(attempt.node), state.step_of_attempt(handle));
+    // A replaced node has passed its name, and thus the certificate, on to another host.
+    if !node.owns_name() || !may_act_for(admitted.certificate(), &node.name) {
+        return Err(Status::permission_denied("the attempt is assigned to a different node"));
+    }
+    if !state.may_run_on(state.tenant_of_step(step), node) {
+        return Err(Status::permission_denied("the node is bound to other tenants"));
+    }
+    Ok(step)
 }
 
 #[tonic::async_trait]
@@ -175,10 +196,7 @@ impl Agents for Api {
         admitted.require_encryption()?;
         // A server that is cut off from the leader must not hand out secrets by an outdated binding.
         let (vault, state) = (&admitted.server.vault, &admitted.read(false).await?.state);
-        let handle = AttemptHandle(request.attempt);
-        let attempt = state.tables().attempts.get(handle).filter(|attempt| attempt.is_live());
-        let attempt =
-            attempt.ok_or_else(|| Status::not_found("the attempt does not exist or has already finished"))?;
+        let step = own_attempt(&admitted, state, AttemptHandle(request.attempt))?;
         // Require a certificate, because a token does not identify a node. On the local socket, root and the
         // server's user are exempt.
         let is_authenticated =
@@ -188,14 +206,6 @@ impl Agents for Api {
                 "secrets require an agent certificate; start this agent once with a token from \
                  `berth operator join-token agent`",
             ));
-        }
-        let (node, step) = (state.node(attempt.node), state.step_of_attempt(handle));
-        // A replaced node has passed its name, and thus the certificate, on to another host.
-        if !node.owns_name() || !may_act_for(admitted.certificate(), &node.name) {
-            return Err(Status::permission_denied("the attempt is assigned to a different node"));
-        }
-        if !state.may_run_on(state.tenant_of_step(step), node) {
-            return Err(Status::permission_denied("the node is bound to other tenants"));
         }
         let tenant = &state.tenant(state.tenant_of_step(step)).name;
         let vault = vault

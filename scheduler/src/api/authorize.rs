@@ -28,6 +28,7 @@ use crate::auth::{
     Access, Action, Caller, ConnectionSecurity, Grant, Identity, Resource, Role, Scope, TokenUse, authorize,
     check_role,
 };
+use crate::blobs::BlobStore;
 use crate::leader::runner::Connections;
 use crate::logs::TaskLogs;
 use crate::logs::hub::LogHub;
@@ -254,6 +255,7 @@ pub struct Subsystems {
     pub known_agents: KnownAgents,
     pub token_use: TokenUse,
     pub sso: Option<Sso>,
+    pub blobs: BlobStore,
     pub hub: LogHub,
     pub task_logs: TaskLogs,
     pub exec_broker: ExecBroker,

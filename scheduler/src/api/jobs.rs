@@ -3,10 +3,9 @@
 mod instances;
 pub(super) mod list;
 mod spec_text;
-mod upload;
 mod versions;
 
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
 use berth_proto::convert::job_spec;
 use berth_proto::convert::status::from_invalid;
@@ -16,7 +15,6 @@ use berth_state::State;
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, PauseRequest, Submit};
 use berth_types::id::JobHandle;
-use berth_types::job_spec::upload::{Bytes, UploadPart};
 use berth_types::time::Timestamp;
 use tonic::{Request, Response, Status};
 
@@ -118,20 +116,6 @@ impl Jobs for Api {
     async fn parse(&self, request: Request<v1::ParseRequest>) -> Result<Response<v1::ParseReply>, Status> {
         let (_, request) = self.auth.admit(request, |_| Resource::Visible)?;
         spec_text::parse(&self.parsing, request).map(Response::new)
-    }
-
-    async fn upload(&self, request: Request<v1::UploadRequest>) -> Result<Response<v1::UploadReply>, Status> {
-        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
-        let v1::UploadRequest { tenant, name, parts, part, data } = request;
-        let part = UploadPart { tenant, name, parts, part, bytes: Bytes(data.into()) };
-        if upload::is_last(&part) {
-            let view = admitted.read(false).await?;
-            let _parsing = self.parsing.lock().unwrap_or_else(PoisonError::into_inner);
-            upload::validate(&view.state, &part)?;
-        }
-        // Uploading a part is idempotent, so it needs no idempotency key.
-        let (index, _) = admitted.write(None, Command::Upload(part)).await?;
-        Ok(Response::new(v1::UploadReply { index }))
     }
 
     async fn stop(&self, request: Request<v1::StopJobRequest>) -> Result<Response<v1::StopJobReply>, Status> {

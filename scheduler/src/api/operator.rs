@@ -148,6 +148,13 @@ impl Operator for Api {
             transferred.map_err(|error| error_status(ErrorCode::Membership, error.to_string()))?;
             return Err(failed(&log.not_leader().await));
         }
+        if log.is_leader() && admitted.server.blobs.depends_on(request.id).await {
+            let message = format!(
+                "cannot remove server {}: the others are still copying its blobs; retry later",
+                request.id
+            );
+            return Err(error_status(ErrorCode::Membership, message));
+        }
         admitted.server.change_membership(ChangeRequest::Remove { id: request.id }).await?;
         admitted.audit_completed(audit_event("", "remove server", &request.id.to_string(), [])).await;
         let index = log.node().status().borrow().applied.index;
@@ -194,6 +201,16 @@ impl Operator for Api {
             .write(parse_idempotency_key(&request.idempotency_key)?, Command::SetRetention(change))
             .await?;
         Ok(Response::new(v1::SetRetentionReply { index }))
+    }
+
+    async fn set_blob_space(
+        &self,
+        request: Request<v1::SetBlobSpaceRequest>,
+    ) -> Result<Response<v1::SetBlobSpaceReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let command = Command::SetBlobSpace { bytes: request.bytes };
+        let (index, _) = admitted.write(parse_idempotency_key(&request.idempotency_key)?, command).await?;
+        Ok(Response::new(v1::SetBlobSpaceReply { index }))
     }
 
     async fn set_state_memory(

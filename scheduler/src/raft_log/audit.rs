@@ -129,6 +129,9 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         Command::ResetClock(time) => {
             audit_event("", "reset clock", "", changed("time", state.time().rfc3339(), time.rfc3339()))
         }
+        Command::SetBlobSpace { bytes } => {
+            audit_event("", "set blob space", "", changed("bytes", state.blob_space(), *bytes))
+        }
         Command::SetStateMemory { bytes } => {
             audit_event("", "set state memory", "", changed("bytes", state.state_memory(), *bytes))
         }
@@ -198,7 +201,9 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         | Command::CheckHash { .. }
         | Command::AbandonAttempts { .. }
         | Command::Scale(_)
-        | Command::Upload(_)
+        | Command::ReserveBlobs { .. }
+        | Command::CommitBlobs(_)
+        | Command::CollectBlobs
         | Command::ReencryptSecrets(_)
         | Command::Emit(_)
         | Command::RecordTokenUse(_)

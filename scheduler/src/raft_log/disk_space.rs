@@ -54,7 +54,7 @@ impl DiskSpace {
             Command::ApplyTenant(_)
             | Command::ApplyTenants { .. }
             | Command::Submit(_)
-            | Command::Upload(_)
+            | Command::ReserveBlobs { .. }
             | Command::Backfill(_)
             | Command::Repair(_)
             | Command::Accept(_)
@@ -94,6 +94,9 @@ impl DiskSpace {
             | Command::RaiseLevel(_)
             | Command::SetRetention(_)
             | Command::SetStateMemory { .. }
+            | Command::SetBlobSpace { .. }
+            | Command::CommitBlobs(_)
+            | Command::CollectBlobs
             | Command::SetUserIds(_)
             | Command::ResetClock(_)
             | Command::SetCalendar { .. }

@@ -38,8 +38,10 @@ fn subjects(state: &State, envelope: &Envelope) -> BTreeSet<String> {
     let of_task = |task: TaskHandle| of_job(state.run(state.step(state.step_of(task)?).run).job);
     match &envelope.command {
         Command::Submit(Submit { tenant, job, .. }) => [named(tenant, job)].into(),
-        Command::Emit(Emit { tenant, .. }) => [format!("tenant {tenant}")].into(),
-        Command::Upload(part) => [format!("tenant {}", part.tenant)].into(),
+        Command::Emit(Emit { tenant, .. }) | Command::ReserveBlobs { tenant, .. } => {
+            [format!("tenant {tenant}")].into()
+        }
+        Command::CommitBlobs(commit) => [format!("tenant {}", commit.tenant)].into(),
         Command::Place(placements) => {
             placements.iter().filter_map(|placement| of_task(placement.task)).collect()
         }

@@ -112,10 +112,15 @@ impl RateLimiter {
 
 /// Estimates the memory of a decoded command in bytes.
 fn size_of_command(command: &Command) -> u64 {
-    if let Command::Submit(Submit { spec: Some(spec), params, .. }) = command {
-        return SpecRecord::memory_of(spec) + stored::footprint(params);
+    match command {
+        Command::Submit(Submit { spec: Some(spec), params, .. }) => {
+            SpecRecord::memory_of(spec) + stored::footprint(params)
+        }
+        // Each digest is small, but changes a record.
+        Command::ReserveBlobs { blobs, .. } => (blobs.len() as u64) << 10,
+        Command::CommitBlobs(commit) => (commit.digests.len() as u64) << 10,
+        _ => stored::footprint(command),
     }
-    stored::footprint(command)
 }
 
 #[cfg(test)]

@@ -1,22 +1,27 @@
-//! The backup file format: the cluster state, including uploaded directories and excluding keys.
+//! The backup file format: the cluster state and the blobs, without the keys.
 //!
 //! ```text
-//!   first line │ cluster metadata, as JSON │ chunk of the state │ chunk │ ...
+//!   first line │ cluster metadata, as JSON │ chunks of the state │ empty │ blob header │ its parts │ ... │ empty
 //! ```
 //! Each piece after the first line is a checksummed zstd frame that contains a 4-byte length followed by the
 //! content. The last chunk includes the state hash.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 use std::iter;
+use std::path::PathBuf;
 
 use berth_raft::entry::EntryId;
 use berth_raft::identity::Identity;
 use berth_raft::membership::{MemberId, Membership};
 use berth_state::{State, snapshot};
 use berth_tls::Credentials;
+use berth_types::blob::{Blob, BlobKey, Hasher};
 use berth_types::encoding::{level, stored};
+use berth_types::id::TenantHandle;
 use serde::{Deserialize, Serialize};
+
+use crate::blobs::Disk;
 
 const MAGIC: &[u8] = b"berth backup 1\n";
 /// Sanity limit on the size of one piece of a backup file, far above any real size.
@@ -26,6 +31,10 @@ const PIECE_BYTES_MAX: u32 = 64 << 20;
 pub struct Backup {
     pub metadata: Metadata,
     pub state: State,
+    /// The blobs that the backup contained when it was read.
+    pub blobs: BTreeSet<BlobKey>,
+    /// The file that has their contents.
+    pub(super) path: Option<PathBuf>,
 }
 
 /// The cluster metadata in a backup.
@@ -61,6 +70,8 @@ pub enum Error {
      use that release or a later one"
     )]
     NewerRelease(String),
+    #[error("cannot extract its blobs: {0}")]
+    Extract(io::Error),
 }
 
 impl Metadata {
@@ -87,12 +98,41 @@ impl Metadata {
 }
 
 impl Backup {
-    /// Returns the bytes of the file, encoding each piece lazily.
-    pub fn pieces(&self) -> impl Iterator<Item = io::Result<Vec<u8>>> + '_ {
-        let metadata =
-            serde_json::to_vec(&self.metadata).expect("the metadata contains only numbers and strings");
-        let contents = iter::once(metadata).chain(snapshot::encode(self.state.tables()));
-        iter::once(Ok(MAGIC.to_vec())).chain(contents.map(|content| write_frame(&content)))
+    pub(crate) fn new(metadata: Metadata, state: State) -> Backup {
+        Backup { metadata, state, blobs: BTreeSet::new(), path: None }
+    }
+
+    /// Counts the blobs that jobs and runs refer to, but that no server could provide for the backup.
+    pub fn missing_blobs(&self) -> usize {
+        self.state
+            .tables()
+            .blobs
+            .iter()
+            .filter(|(key, record)| record.users > 0 && !self.blobs.contains(*key))
+            .count()
+    }
+
+    /// Passes the bytes of the file to `send`, piece by piece. A blob is left out if `open` returns `None`.
+    pub(crate) fn write<R: Read>(
+        &self,
+        mut open: impl FnMut(BlobKey) -> io::Result<Option<R>>,
+        mut send: impl FnMut(Vec<u8>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        send(MAGIC.to_vec())?;
+        let mut send = |content: &[u8]| send(write_frame(content)?);
+        send(&serde_json::to_vec(&self.metadata)?)?;
+        snapshot::encode(self.state.tables()).try_for_each(|chunk| send(&chunk))?;
+        send(&[])?;
+        for (tenant, blob) in self.state.stored_blobs() {
+            let Some(mut content) = open((tenant, blob.digest))? else { continue };
+            send(&stored::write(&(tenant, blob), u32::MAX))?;
+            for range in blob.ranges() {
+                let mut part = vec![0; range.length as usize];
+                content.read_exact(&mut part)?;
+                send(&part)?;
+            }
+        }
+        send(&[])
     }
 
     /// Reads the first line of a file and returns `true` if it identifies a backup.
@@ -101,11 +141,8 @@ impl Backup {
         file.read_exact(&mut first).is_ok() && first == MAGIC
     }
 
-    /// Reads and verifies an entire backup.
-    ///
-    /// # Errors
-    /// See [`Error`].
-    pub fn read(mut file: impl Read) -> Result<Backup, Error> {
+    /// Reads and verifies an entire backup, and writes its blobs to `extract_to`.
+    pub(super) fn read(mut file: impl Read, extract_to: Option<&Disk>) -> Result<Backup, Error> {
         if !Backup::has_magic(&mut file) {
             return Err(Error::NotABackup);
         }
@@ -114,7 +151,9 @@ impl Backup {
         let metadata: Metadata = serde_json::from_slice(&metadata).map_err(corrupt)?;
         let mut failure = None;
         let mut chunks =
-            iter::from_fn(|| read_frame(&mut file).map_err(|error| failure = Some(error)).ok()?).fuse();
+            iter::from_fn(|| read_frame(&mut file).map_err(|error| failure = Some(error)).ok()?)
+                .take_while(|chunk| !chunk.is_empty())
+                .fuse();
         let tables = snapshot::decode(&mut chunks);
         // Corruption can look like data from a newer release, so verify the remaining checksums first.
         chunks.for_each(drop);
@@ -125,9 +164,41 @@ impl Backup {
             (None, Ok(tables)) if tables.header.feature_level > level::MAX_SUPPORTED => {
                 Err(Error::NewerRelease(metadata.release))
             }
-            (None, Ok(tables)) => Ok(Backup { metadata, state: State::from_tables(tables) }),
+            (None, Ok(tables)) => {
+                let blobs = read_blobs(&mut file, extract_to)?;
+                Ok(Backup { blobs, ..Backup::new(metadata, State::from_tables(tables)) })
+            }
         }
     }
+}
+
+/// Reads the rest of a backup, after the state.
+fn read_blobs(file: &mut impl Read, extract_to: Option<&Disk>) -> Result<BTreeSet<BlobKey>, Error> {
+    let mut next = || read_frame(file).map_err(corrupt)?.ok_or_else(|| corrupt("its blobs are incomplete"));
+    let (mut blobs, mut tenants) = (BTreeSet::new(), BTreeSet::new());
+    while let Some(header) = Some(next()?).filter(|header| !header.is_empty()) {
+        let (tenant, blob): (TenantHandle, Blob) = stored::read(&header).map_err(corrupt)?;
+        let mut hasher = Hasher::default();
+        for range in blob.ranges() {
+            let part = next()?;
+            hasher.update(&part);
+            if let Some(disk) = extract_to {
+                disk.write(tenant, blob, range.offset, &part).map_err(Error::Extract)?;
+            }
+        }
+        if hasher.finish() != blob {
+            return Err(corrupt(format!("blob {} does not match its digest", blob.digest)));
+        }
+        blobs.insert((tenant, blob.digest));
+        tenants.insert(tenant);
+    }
+    if read_frame(file).map_err(corrupt)?.is_some() {
+        return Err(corrupt("it has trailing data"));
+    }
+    if let Some(disk) = extract_to {
+        tenants.into_iter().try_for_each(|tenant| disk.sync(tenant)).map_err(Error::Extract)?;
+    }
+    Ok(blobs)
 }
 
 fn corrupt(error: impl std::fmt::Display) -> Error {
@@ -157,6 +228,7 @@ fn read_frame(file: &mut impl Read) -> io::Result<Option<Vec<u8>>> {
 #[cfg(test)]
 mod tests {
     use berth_raft::identity::ClusterId;
+    use berth_state::testing::Cluster;
 
     use super::*;
 
@@ -165,16 +237,22 @@ mod tests {
         let members = Membership::initial([(1, "a:1".to_owned())]);
         let identity = Identity { cluster: ClusterId(u128::MAX), member: 1, incarnation: 1 };
         let metadata = Metadata::new(&identity, EntryId { term: 2, index: 9 }, &members, None);
-        let backup = Backup { metadata, state: State::new() };
-        let bytes: Vec<u8> = backup.pieces().flat_map(Result::unwrap).collect();
-        let is_same =
-            |read: Backup| read.metadata == backup.metadata && read.state.hash() == backup.state.hash();
-        assert!(is_same(Backup::read(&bytes[..]).unwrap()));
+        let mut cluster = Cluster::new();
+        cluster.store_blobs(&["content"], None);
+        let backup = Backup::new(metadata, cluster.state);
+        let mut bytes = Vec::new();
+        backup.write(|_| Ok(Some(&b"content"[..])), |piece| bytes.write_all(&piece)).unwrap();
+        let is_same = |read: Backup| {
+            read.metadata == backup.metadata
+                && read.state.hash() == backup.state.hash()
+                && read.blobs.len() == 1
+        };
+        assert!(is_same(Backup::read(&bytes[..], None).unwrap()));
         for at in 0..bytes.len() {
-            assert!(Backup::read(&bytes[..at]).is_err(), "truncated at {at}");
+            assert!(Backup::read(&bytes[..at], None).is_err(), "truncated at {at}");
             let mut changed = bytes.clone();
             changed[at] ^= 1;
-            assert!(Backup::read(&changed[..]).ok().is_none_or(is_same), "changed at {at}");
+            assert!(Backup::read(&changed[..], None).ok().is_none_or(is_same), "changed at {at}");
         }
     }
 }

@@ -5,7 +5,7 @@
 //! exists, the server refuses to start and the command can be rerun.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use futures_util::future::join_all;
 
 use super::backup::{self, Backup, Metadata};
 use super::epoch_fencing::FORMER_SERVERS_FILE;
+use crate::blobs::Disk;
 use crate::clock;
 use crate::config::KEYS;
 use crate::health::state_hash::{self, StateHashCheck};
@@ -59,8 +60,13 @@ pub struct Restored {
 /// # Errors
 /// Fails if the file is unreadable or not a complete backup.
 pub fn read_backup(path: &Path) -> Result<Backup, Error> {
-    Backup::read(File::open(path).map_err(file_error(path))?)
-        .map_err(|source| Error::Backup { path: path.to_owned(), source })
+    read_and_extract(path, None)
+}
+
+fn read_and_extract(path: &Path, extract_to: Option<&Disk>) -> Result<Backup, Error> {
+    let backup = Backup::read(File::open(path).map_err(file_error(path))?, extract_to)
+        .map_err(|source| Error::Backup { path: path.to_owned(), source })?;
+    Ok(Backup { path: Some(path.to_owned()), ..backup })
 }
 
 pub(crate) fn check_finished(data_dir: &Path) -> Result<(), Error> {
@@ -121,7 +127,7 @@ impl Plan {
             let (identity, applier) = offline::read(data_dir, ClusterStateMachine::new())?;
             let metadata =
                 Metadata::new(&identity, applier.applied(), &applier.header().membership, keys.as_ref());
-            Backup { metadata, state: applier.machine().state().clone() }
+            Backup::new(metadata, applier.machine().state().clone())
         };
         if keys.is_none() && backup.metadata.authority.is_some() {
             return Err(Error::Unfinished);
@@ -151,8 +157,11 @@ impl Plan {
     /// Fails if the epoch is out of range or a file cannot be written.
     pub fn execute(self, epoch: Option<u64>, random: u128) -> Result<Restored, Error> {
         let epoch = self.choose_epoch(epoch)?;
+        if let Some(path) = self.backup.path.as_deref().filter(|_| !self.backup.blobs.is_empty()) {
+            read_and_extract(path, Some(&Disk::new(self.dir.path())))?;
+        }
         let before = self.archive_old_state(epoch)?;
-        let Plan { dir, backup: Backup { metadata, state }, keys, member, address, trial } = self;
+        let Plan { dir, backup: Backup { metadata, state, .. }, keys, member, address, trial } = self;
         let keys = keys.map_or_else(|| Credentials::bootstrap(&dir.join(KEYS), member), Ok)?;
         keys.begin_epoch(&dir.join(KEYS), member, epoch, trial)?.set_mixed(false)?;
         let former: Vec<String> =
@@ -188,9 +197,11 @@ impl Plan {
     /// location.
     fn archive_old_state(&self, epoch: u64) -> Result<PathBuf, Error> {
         let (unfinished, before) = (self.dir.join(UNFINISHED), self.dir.join(format!("before-{epoch}")));
-        let pieces: io::Result<Vec<Vec<u8>>> = self.backup.pieces().collect();
-        pieces
-            .and_then(|pieces| write_private_file(&unfinished, &pieces.concat()))
+        // The blobs are already in the directory.
+        let mut bytes = Vec::new();
+        self.backup
+            .write(|_| Ok(None::<File>), |piece| bytes.write_all(&piece))
+            .and_then(|()| write_private_file(&unfinished, &bytes))
             .map_err(file_error(&unfinished))?;
         fs::create_dir_all(before.join(KEYS)).map_err(file_error(&before))?;
         // Archive the existing keys too. After an interrupted restore, they may differ from the new ones and

@@ -1,4 +1,4 @@
-//! Serves the requests of other members: forwarded commands, status queries, and reads of log segments.
+//! Serves the requests of other members: forwarded commands, status queries, log segments and blobs.
 
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use prost::bytes::Bytes;
 use tokio::sync::OnceCell;
 
 use crate::auth::rotation::KeyringReplica;
+use crate::blobs::{self, BlobStore};
 use crate::clock;
 use crate::logs::segments::SegmentSource;
 use crate::raft_log::{Log, this_release};
@@ -28,6 +29,7 @@ pub(super) struct PeerHandler {
     keyring: Option<KeyringReplica>,
     segments: SegmentSource,
     log: Arc<OnceCell<Log>>,
+    blobs: Arc<OnceCell<BlobStore>>,
 }
 
 impl PeerHandler {
@@ -37,13 +39,14 @@ impl PeerHandler {
         keyring: Option<KeyringReplica>,
         segments: SegmentSource,
     ) -> PeerHandler {
-        PeerHandler { address, keyring, segments, log: Arc::default() }
+        PeerHandler { address, keyring, segments, log: Arc::default(), blobs: Arc::default() }
     }
 
-    /// Attaches the log, which enables forwarded commands.
-    pub(super) fn attach(&self, log: Log) {
+    /// Attaches the log and the blob store, which enables the requests that need them.
+    pub(super) fn attach(&self, log: Log, blobs: BlobStore) {
         // Only the first call has an effect, because a process has only one member.
         let _ = self.log.set(log);
+        let _ = self.blobs.set(blobs);
     }
 
     /// Returns the recorded state hash at an index, or empty bytes if there is none.
@@ -89,6 +92,9 @@ impl ForwardHandler for PeerHandler {
             Some(PeerRequest::ListSegments(request)) => Response::Segments(self.segments.list(&request)),
             Some(PeerRequest::ReadSegment(request)) => Response::Chunks(self.segments.read(request).await?),
             Some(PeerRequest::SyncKeyring(offered)) => self.sync_keyring(&offered).await?,
+            Some(PeerRequest::Blobs(request)) => {
+                Response::Blobs(self.blobs.get().ok_or(blobs::Error::Unavailable)?.serve(request).await?)
+            }
             None => return Err(tonic::Status::invalid_argument("unknown peer request type")),
         };
         let Release { feature_level, version } = this_release();

@@ -6,9 +6,11 @@ use std::time::Duration;
 use berth_daemon::metrics::{Health, Status};
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_proto::agent::agents_server::AgentsServer;
+use berth_proto::agent::attempt_blobs_server::AttemptBlobsServer;
 use berth_proto::convert::report::MESSAGE_BYTES_MAX;
 use berth_proto::v1::audit_server::AuditServer;
 use berth_proto::v1::batches_server::BatchesServer;
+use berth_proto::v1::blobs_server::BlobsServer;
 use berth_proto::v1::calendars_server::CalendarsServer;
 use berth_proto::v1::events_server::EventsServer;
 use berth_proto::v1::history_server::HistoryServer;
@@ -119,6 +121,8 @@ pub(super) fn routes(
         .add_service(RecoveryServer::from_arc(Arc::clone(&api)))
         .add_service(JoinServer::from_arc(Arc::clone(&api)))
         .add_service(KeysServer::from_arc(Arc::clone(&api)))
+        .add_service(BlobsServer::from_arc(Arc::clone(&api)))
+        .add_service(AttemptBlobsServer::from_arc(Arc::clone(&api)))
         .add_service(AgentsServer::from_arc(api).max_decoding_message_size(MESSAGE_BYTES_MAX))
 }
 

@@ -6,9 +6,11 @@ pub mod lake;
 
 use std::sync::Arc;
 
+use berth_types::blob::{Blob, Digest};
 use berth_types::command::reply::{Applied, Reply};
 use berth_types::command::{
-    AttemptReport, AttemptUpdate, Command, ConditionResult, Envelope, NodeReport, Origin, Placement, Submit,
+    AttemptReport, AttemptUpdate, Command, CommitBlobs, ConditionResult, Envelope, NodeReport, Origin,
+    Placement, Submit,
 };
 use berth_types::fixtures::{self, SimpleCalendar, test_node};
 use berth_types::id::{AttemptHandle, EntryId, NodeHandle, RequestId, RunHandle, StepHandle, TaskHandle};
@@ -76,6 +78,23 @@ impl Cluster {
 
     pub fn sleep(&mut self, duration: Millis) {
         self.now = self.now + duration;
+    }
+
+    /// Reserves and commits blobs of the default tenant.
+    pub fn store_blobs(&mut self, contents: &[&str], manifest: Option<&str>) {
+        let blobs: Vec<Blob> =
+            contents.iter().chain(&manifest).map(|content| Blob::of(content.as_bytes())).collect();
+        let digests = blobs.iter().map(|blob| blob.digest).collect();
+        assert_eq!(self.execute(Command::ReserveBlobs { tenant: "default".into(), blobs }), Reply::Done);
+        let manifest = manifest.map(|content| Digest::of(content.as_bytes()));
+        let commit = CommitBlobs {
+            tenant: "default".into(),
+            digests,
+            confirmed_index: self.index,
+            manifest,
+            run: None,
+        };
+        assert_eq!(self.execute(Command::CommitBlobs(commit)), Reply::Done);
     }
 
     pub fn advance(&mut self) {

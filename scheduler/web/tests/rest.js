@@ -186,6 +186,7 @@ describe("REST", () => {
     const ids = { first: 2_000_000_000, count: 10_000_000 };
     await cluster.rest("PUT", "cluster/stop-after", { seconds: 777 });
     await cluster.rest("PATCH", "cluster/retention", { failed_ms: 7_200_000 });
+    await cluster.rest("PUT", "cluster/blob-space", { bytes: 2 ** 35 });
     await cluster.rest("PUT", "cluster/state-memory", { bytes: 2 ** 30 });
     await cluster.rest("PUT", "cluster/user-ids", { ids });
     const { stop_after_s, retention, user_ids } = await cluster.rest("GET", "status");

@@ -116,6 +116,8 @@ pub enum ObjectKind {
     /// A notification in the outbox.
     Notification,
     Calendar,
+    /// An uploaded file or a large output.
+    Blob,
     Volume,
     Semaphore,
     Token,

@@ -43,6 +43,7 @@ mod error;
 pub mod retry;
 
 mod access;
+mod blobs;
 mod calendars;
 mod history;
 mod jobs;
@@ -89,6 +90,8 @@ pub use berth_proto::v1 as api;
 pub use berth_spec::{Change as SpecChange, changes as spec_changes};
 /// TLS credentials for agents and servers.
 pub use berth_tls::{Credentials, HostKey, Identity};
+/// The name of a blob, for [`Client::read_blob`].
+pub use berth_types::blob::Digest;
 /// A job spec, for [`Submit::spec`].
 pub use berth_types::job_spec::JobSpec;
 /// Roles for access control.

@@ -10,9 +10,9 @@ use berth_proto::v1::operator_client::OperatorClient;
 use berth_proto::v1::upgrades_client::UpgradesClient;
 use berth_proto::v1::{
     AddMemberRequest, FinalizeRequest, MemberView, MembersRequest, MetricsRequest, RemoveMemberRequest,
-    RequireAuthRequest, ResetClockReply, ResetClockRequest, SetMaintenanceRequest, SetRetentionRequest,
-    SetStateMemoryRequest, SetStopAfterRequest, SetUserIdsRequest, StatusReply, StatusRequest,
-    UpgradeStatusReply, UpgradeStatusRequest, UserIds,
+    RequireAuthRequest, ResetClockReply, ResetClockRequest, SetBlobSpaceRequest, SetMaintenanceRequest,
+    SetRetentionRequest, SetStateMemoryRequest, SetStopAfterRequest, SetUserIdsRequest, StatusReply,
+    StatusRequest, UpgradeStatusReply, UpgradeStatusRequest, UserIds,
 };
 
 use crate::client::idempotency_key::IdempotencyKey;
@@ -132,6 +132,16 @@ impl Client {
         // Safe to retry without an idempotency key, because a second reset changes nothing.
         let request = ResetClockRequest {};
         self.write(IdempotencyKey::random(), call!(OperatorClient::reset_clock, request)).await
+    }
+
+    /// Sets the disk space in bytes that all tenants' uploads and large outputs may use on each server.
+    ///
+    /// # Errors
+    /// Returns an error if `bytes` is less than 1 MiB.
+    pub async fn set_blob_space(&self, bytes: u64) -> Result<(), Error> {
+        let key = IdempotencyKey::random();
+        let request = SetBlobSpaceRequest { bytes, idempotency_key: key.wire() };
+        self.write(key, call!(OperatorClient::set_blob_space, request)).await.map(drop)
     }
 
     /// Sets the memory in bytes that all tenants' jobs and unfinished runs may use on each server.

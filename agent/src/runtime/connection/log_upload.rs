@@ -27,7 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// not trigger it.
 const WARN_AFTER_FAILURES: u64 = 20;
 
-/// Hands the upload task the gRPC channel of each session that a leader has accepted.
+/// Hands the upload task and the blob client the gRPC channel of each session that a leader has accepted.
 pub(crate) type UploadChannel = watch::Sender<Option<ServerChannel>>;
 
 struct Uploader {

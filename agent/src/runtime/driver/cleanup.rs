@@ -13,6 +13,7 @@ use crate::disk::quota::LARGE;
 use crate::disk::{TRASH, measure, trash};
 use crate::inventory::disk_shortage;
 use crate::runtime::disk_quota;
+use crate::runtime::staging::uploads;
 use crate::supervisor::Input;
 
 /// Number of cleanups between size measurements of the directories of attempts that the servers no longer
@@ -41,6 +42,7 @@ impl Driver {
             let stop = || stop.is_cancelled();
             let send = |input| tokio::runtime::Handle::current().block_on(handle.input(input));
             send(Input::DiskUsage(measure::attempt_usage(&limited, 0, &stop)));
+            send(Input::EvictForQuota { attempts: Vec::new(), uploads: uploads::stale(&data_dir) });
             if is_due {
                 let sizes = users
                     .forgotten

@@ -102,6 +102,12 @@ pub(crate) enum Operator {
         #[arg(value_name = "BYTES", value_parser = parse_bytes)]
         bytes: u64,
     },
+    /// Set the disk space that uploads and large outputs may use on each server; tenants' shares derive from it
+    BlobSpace {
+        /// Space for all tenants together (e.g. 200Gi)
+        #[arg(value_name = "BYTES", value_parser = parse_bytes)]
+        bytes: u64,
+    },
     /// Set the range from which each new run is assigned its own user ID
     UserIds {
         /// First user ID in the range
@@ -220,6 +226,11 @@ impl Operator {
             Operator::StateMemory { bytes } => {
                 client.set_state_memory(bytes).await?;
                 let text = "state memory updated; `berth tenant show` lists a tenant's shares\n";
+                session.output.data(|| text.to_owned(), || json!({ "bytes": bytes }))
+            }
+            Operator::BlobSpace { bytes } => {
+                client.set_blob_space(bytes).await?;
+                let text = "blob space updated; `berth tenant show` lists a tenant's shares\n";
                 session.output.data(|| text.to_owned(), || json!({ "bytes": bytes }))
             }
             Operator::UserIds { first, count } => {

@@ -195,11 +195,11 @@ impl Attempt {
             self.host_paths(mounts, image_config.working_dir.as_deref().unwrap_or_default()).await;
         mounts.extend(read_only);
         if let Some(name) = &self.launch.params.upload {
-            let dir = config.uploads.join(name);
-            let upload = spawn_blocking(move || staging::unpack_upload(&dir))
-                .await
-                .expect("the blocking task does not panic");
-            mounts.push(volumes::bind(&upload.map_err(Error::Upload)?, UPLOAD_DIR.as_ref(), true));
+            mounts.push(volumes::bind(
+                &staging::upload_dir(&config.uploads, name),
+                UPLOAD_DIR.as_ref(),
+                true,
+            ));
         }
         if let Some(secrets) = secrets {
             mounts.push(volumes::bind(&secrets.files(), &secrets.files(), true));

@@ -34,8 +34,6 @@ pub(super) enum Error {
     Place(#[from] permissions::Error),
     #[error("{0}")]
     Volume(#[from] volumes::Error),
-    #[error("cannot unpack the uploaded files: {0}")]
-    Upload(io::Error),
     #[error("{0}")]
     Unfit(String),
     #[error("{0}")]
@@ -87,7 +85,6 @@ impl Error {
             Error::Secrets(missing) => missing.failure_source(),
             Error::Place(permissions::Error::RunDir(run_dir::Error::Gone(_))) => FailureSource::Task,
             Error::Place(permissions::Error::Make { source, .. }) => FailureSource::of_file_error(source),
-            Error::Upload(error) => FailureSource::of_file_error(error),
             Error::ContainerRecord(_) | Error::Place(_) => FailureSource::Node,
             Error::Engine(error) => engine_failure_source(error),
             Error::NotStarted { failure_source, .. } => *failure_source,

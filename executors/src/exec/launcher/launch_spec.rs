@@ -63,8 +63,7 @@ impl Launcher {
         if let Some(device) = launch.params.security.devices.iter().find(|path| !Path::new(path).exists()) {
             return Err(Error::Refused(format!("device {device} not found on the node")));
         }
-        let upload =
-            launch.params.upload.as_ref().map(|name| staging::unpack_upload(&config.uploads.join(name)));
+        let upload = launch.params.upload.as_ref().map(|name| staging::upload_dir(&config.uploads, name));
         if !launch.params.volumes.is_empty() && !has_users {
             return Err(Error::no_sandbox("volumes require a root agent and"));
         }
@@ -74,7 +73,6 @@ impl Launcher {
             target: PathBuf::from(&volume.path),
             read_only: volume.read_only,
         });
-        let upload = upload.transpose().map_err(Error::Upload)?;
         let transfer_binaries =
             transfer.iter().filter(|_| matches!(launch.params.program, executor::Program::Transfer));
         config.policy.create_tenant_dirs(launch);

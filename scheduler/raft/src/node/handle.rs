@@ -157,7 +157,20 @@ impl<O: Send + 'static> NodeHandle<O> {
     /// Sends a small request to the [`transport::ForwardHandler`] of any member, bypassing the forwarding
     /// queue.
     pub async fn query(&self, member: MemberId, request: Bytes) -> Result<Bytes, transport::Error> {
-        let response = tokio::time::timeout(READ_TIMEOUT, self.transport.query(member, request)).await;
+        self.query_within(member, request, READ_TIMEOUT).await
+    }
+
+    /// Like [`Self::query`], with another timeout.
+    ///
+    /// # Errors
+    /// Fails if the member rejects the request or does not respond in time.
+    pub async fn query_within(
+        &self,
+        member: MemberId,
+        request: Bytes,
+        timeout: Duration,
+    ) -> Result<Bytes, transport::Error> {
+        let response = tokio::time::timeout(timeout, self.transport.query(member, request)).await;
         response.unwrap_or(Err(transport::Error::NoResponse { member }))
     }
 

@@ -1,5 +1,6 @@
 //! The `Recovery` service: backups, resuming after a restore, and leadership transfer.
 
+use std::io;
 use std::time::Duration;
 
 use berth_calendar::ScheduleCache;
@@ -11,6 +12,7 @@ use berth_state::forecast::{self, DivergedJob, PendingRun};
 use berth_types::command::Command;
 use berth_types::model::{RecoveryState, RestorePhase, Token};
 use berth_types::time::Timestamp;
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
@@ -18,6 +20,7 @@ use tonic::{Request, Response, Status};
 
 use crate::api::{Api, ReplyStream, Subsystems, error_status, failed, parse_idempotency_key, require_leader};
 use crate::auth::Resource;
+use crate::blobs;
 use crate::raft_log::audit::audit_event;
 use crate::recovery::backup::{Backup, Metadata};
 
@@ -45,17 +48,31 @@ impl Recovery for Api {
         }
         let view = admitted.read(request.stale_ok).await?;
         let (identity, members) = (log.node().identity(), log.node().status().borrow().membership.clone());
-        let backup = Backup {
-            metadata: Metadata::new(identity, view.applied, &members, keys.as_deref()),
-            state: view.state.clone(),
-        };
+        let backup =
+            Backup::new(Metadata::new(identity, view.applied, &members, keys.as_deref()), view.state.clone());
         let (pieces, queue) = mpsc::channel(CHUNK_BUFFER);
+        let (store, runtime) = (admitted.server.blobs.clone(), Handle::current());
+        let stop = admitted.server.tasks.token();
         spawn_blocking(move || {
-            for piece in backup.pieces() {
-                let piece = piece.map(|data| v1::BackupChunk { data: data.into() });
-                if pieces.blocking_send(piece.map_err(Status::from)).is_err() {
-                    return;
-                }
+            let fetch = |key| runtime.block_on(stop.run_until_cancelled(store.open_verified(key)));
+            let open =
+                |key| match fetch(key).ok_or_else(|| io::Error::other("this server is shutting down"))? {
+                    Ok(file) => Ok(Some(file)),
+                    // A blob that is gone must not prevent all backups. Whoever reads this one reports it.
+                    Err(blobs::Error::NotFound(_) | blobs::Error::Lost(_)) => Ok(None),
+                    Err(blobs::Error::Unavailable) if request.stale_ok => Ok(None),
+                    Err(error) => Err(io::Error::other(error)),
+                };
+            let send = |data: Vec<u8>| {
+                let sent = pieces.blocking_send(Ok(v1::BackupChunk { data: data.into() }));
+                sent.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
+            };
+            if let Err(error) = backup.write(open, send) {
+                // This fails only if the client has gone away.
+                let _ = pieces.blocking_send(Err(error_status(
+                    ErrorCode::NotReady,
+                    format!("cannot save the backup: {error}"),
+                )));
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(queue))))

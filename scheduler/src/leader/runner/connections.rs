@@ -20,7 +20,7 @@ const OUTBOUND_BYTES_MAX: u32 = 64 << 20;
 const INBOUND_BYTES_MAX: u32 = 1 << 20;
 
 /// The messages for one agent that result from one input of the leader. They take one place in the queue, so that
-/// no number of uploads or assignments can overflow the queue of an agent that is reading.
+/// no number of assignments can overflow the queue of an agent that is reading.
 #[derive(Debug)]
 pub struct Batch {
     pub messages: Vec<agent::ToAgent>,
@@ -132,8 +132,8 @@ mod tests {
         let (connections, mut events) = Connections::new();
         let mut connection = connections.open().await;
         let Some(ConnectionEvent::Opened(_, outbox)) = events.recv().await else { panic!() };
-        let part = agent::UploadPart { data: vec![0; 64 << 10].into(), ..Default::default() };
-        let message = agent::ToAgent { fence: None, message: Some(agent::to_agent::Message::Upload(part)) };
+        let part = agent::DesiredState { volumes: vec!["v".repeat(64 << 10)], ..Default::default() };
+        let message = agent::ToAgent { fence: None, message: Some(agent::to_agent::Message::Desired(part)) };
         let batch = || vec![message.clone(); 2 * BATCHES_MAX];
         assert_eq!([(); 3].map(|()| outbox.push(batch())), [true, true, false]);
         connection.messages.recv().await;

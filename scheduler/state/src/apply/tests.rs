@@ -1,6 +1,7 @@
 //! State machine tests: unit tests for each rule, and property tests that check the invariants under random
 //! commands.
 
+mod blobs;
 mod cascades;
 mod clock;
 mod control;

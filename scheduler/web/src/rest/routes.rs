@@ -128,6 +128,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::PUT, "/v1/cluster/maintenance", "Operator/SetMaintenance"),
     route(Method::PUT, "/v1/cluster/stop-after", "Operator/SetStopAfter"),
     route(Method::PATCH, "/v1/cluster/retention", "Operator/SetRetention"),
+    route(Method::PUT, "/v1/cluster/blob-space", "Operator/SetBlobSpace"),
     route(Method::PUT, "/v1/cluster/state-memory", "Operator/SetStateMemory"),
     route(Method::PUT, "/v1/cluster/user-ids", "Operator/SetUserIds"),
     route(Method::POST, "/v1/cluster/reset-clock", "Operator/ResetClock"),

@@ -103,6 +103,7 @@ fn classify_detail(status: &Status, detail: ErrorDetail) -> Verdict {
         ErrorCode::UnknownMember => not_found(ObjectKind::Member, rejection),
         ErrorCode::UnknownNotification => not_found(ObjectKind::Notification, rejection),
         ErrorCode::UnknownCalendar => not_found(ObjectKind::Calendar, rejection),
+        ErrorCode::UnknownBlob => not_found(ObjectKind::Blob, rejection),
         ErrorCode::UnknownVolume => not_found(ObjectKind::Volume, rejection),
         ErrorCode::UnknownSemaphore => not_found(ObjectKind::Semaphore, rejection),
         ErrorCode::UnknownFile => not_found(ObjectKind::File, rejection),

@@ -1,135 +1,157 @@
 //! Directories that are uploaded with a spec.
 
-use std::fs;
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
 
-use berth_proto::v1::UploadRequest;
-use berth_proto::v1::jobs_client::JobsClient;
-use berth_types::job_spec::upload::{
-    self, Bytes, PART_BYTES_MAX, UPLOAD_BYTES_MAX, UPLOAD_DIR, UploadedFile,
-};
+use berth_types::blob::{Blob, BlobRange, Digest};
+use berth_types::job_spec::upload::{self, ENTRIES_MAX, Manifest, UPLOAD_DIR, UploadedFile};
 
-use crate::client::idempotency_key::IdempotencyKey;
-use crate::client::{Client, call};
+use crate::client::Client;
 use crate::error::Error;
 
-/// Directories that are never uploaded.
-const EXCLUDED_DIRS: [&str; 4] = [".git", ".venv", "__pycache__", "node_modules"];
+/// Directories that are never uploaded. The Python SDK has the same list.
+const EXCLUDED_DIRS: [&str; 7] =
+    [".git", ".mypy_cache", ".pytest_cache", ".ruff_cache", ".venv", "__pycache__", "node_modules"];
 
-/// A directory packed for upload.
-#[derive(Debug, Clone)]
+/// The files to upload with a spec. Those on disk are hashed at once, and read again if the servers need them.
+#[derive(Debug, Clone, Default)]
 pub struct Upload {
-    packed: Vec<u8>,
+    manifest: Manifest,
+    sources: BTreeMap<Digest, Source>,
+}
+
+#[derive(Debug, Clone)]
+enum Source {
+    Disk(PathBuf),
+    Memory(Vec<u8>),
 }
 
 impl Upload {
     /// The path at which tasks see the uploaded directory.
     pub const MOUNT_PATH: &str = UPLOAD_DIR;
 
-    /// Reads a directory recursively, skipping `.git`, `.env` files and dependency directories. Symlinks to
+    /// Reads a directory recursively, skipping `.git`, `.env` files, virtual environments and caches. Symlinks to
     /// files are followed.
     ///
     /// # Errors
     /// Returns [`Error::Invalid`] if a file cannot be read or the directory is too large.
     pub fn read(dir: &Path) -> Result<Upload, Error> {
-        let invalid = |message: String| Error::Invalid { message, violations: Vec::new() };
-        let (mut files, mut bytes) = (Vec::new(), 0);
-        collect(dir, "", &mut files, &mut bytes)
-            .map_err(|(path, error)| invalid(format!("cannot upload {path}: {error}")))?;
-        if bytes > UPLOAD_BYTES_MAX as u64 {
-            let size = |file: &&UploadedFile| {
-                fs::metadata(dir.join(&file.path)).map_or(0, |metadata| metadata.len())
-            };
-            let largest = files.iter().max_by_key(size);
-            let largest =
-                largest.map_or_else(String::new, |file| format!("; its largest file is {}", file.path));
-            return Err(invalid(format!(
-                "cannot upload {}: the directory exceeds the limit of {} MiB{largest}",
-                dir.display(),
-                UPLOAD_BYTES_MAX >> 20
-            )));
+        let validate = |files| Manifest::new(files).map_err(|error| cannot_upload(dir, error));
+        let (mut files, mut sources) = (Vec::new(), BTreeMap::new());
+        list(dir, "", &mut files)?;
+        // Check the limits before hashing what may be a huge directory.
+        validate(files.clone())?;
+        for file in &mut files {
+            let path = dir.join(&file.path);
+            file.content =
+                File::open(&path).and_then(Blob::of_reader).map_err(|error| cannot_upload(&path, error))?;
+            sources.insert(file.content.digest, Source::Disk(path));
         }
-        upload::validate(&files)
-            .map_err(|error| invalid(format!("cannot upload {}: {error}", dir.display())))?;
-        Ok(Upload { packed: upload::pack(&files) })
+        Ok(Upload { manifest: validate(files)?, sources })
+    }
+
+    /// Adds a file that is not on disk, or replaces the one at `path`.
+    ///
+    /// # Errors
+    /// Returns [`Error::Invalid`] if the path is invalid or the upload becomes too large.
+    pub fn add_file(&mut self, path: &str, content: Vec<u8>) -> Result<(), Error> {
+        let (blob, mut files) = (Blob::of(&content), self.manifest.files().to_vec());
+        files.retain(|file| file.path != path);
+        files.push(UploadedFile { path: path.to_owned(), executable: false, content: blob });
+        self.manifest = Manifest::new(files).map_err(|error| cannot_upload(Path::new(path), error))?;
+        self.sources.insert(blob.digest, Source::Memory(content));
+        Ok(())
     }
 
     /// Returns the upload's name in the cluster, for
     /// [`JobSpec::upload`](berth_types::job_spec::JobSpec::upload).
     pub fn name(&self, tenant: &str) -> String {
-        upload::name(tenant, &self.packed)
+        upload::name(tenant, Digest::of(&self.manifest.encode()))
     }
 }
 
-/// Collects a directory's files in name order. Stops once the size limit is exceeded.
-fn collect(
-    dir: &Path,
-    prefix: &str,
-    files: &mut Vec<UploadedFile>,
-    bytes: &mut u64,
-) -> Result<(), (String, io::Error)> {
-    let at = |path: &Path| path.display().to_string();
-    let with_path = |error: io::Error| (at(dir), error);
-    let mut entries =
-        fs::read_dir(dir).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(with_path)?;
-    entries.sort_by_key(fs::DirEntry::file_name);
-    for entry in entries {
-        let with_path = |error: io::Error| (at(&entry.path()), error);
-        let not_utf8 = || with_path(io::Error::other("the file name is not valid UTF-8"));
-        let name = entry.file_name().into_string().map_err(|_| not_utf8())?;
+impl Client {
+    /// Sends the files that the servers do not have yet, and returns the upload's name. Submit a spec that has this
+    /// name within 50 minutes of the start of the call.
+    ///
+    /// # Errors
+    /// Returns [`Error::Full`] if the tenant's share of the blob space is used up, and [`Error::Invalid`] if a file
+    /// has changed since it was hashed.
+    pub async fn upload(&self, tenant: &str, upload: &Upload) -> Result<String, Error> {
+        let encoded = upload.manifest.encode();
+        let (manifest, in_memory) = (Blob::of(&encoded), Source::Memory(encoded));
+        let blobs: Vec<Blob> = upload.manifest.blobs().into_iter().chain([manifest]).collect();
+        let read = |range: BlobRange| upload.sources.get(&range.digest).unwrap_or(&in_memory).read(range);
+        self.store_blobs(tenant, &blobs, manifest.digest, read).await?;
+        Ok(upload::name(tenant, manifest.digest))
+    }
+}
+
+impl Source {
+    fn read(&self, range: BlobRange) -> Result<Vec<u8>, Error> {
+        match self {
+            Source::Memory(content) => Ok(range.slice(content).unwrap_or_default().to_vec()),
+            Source::Disk(path) => {
+                let mut data = vec![0; range.length as usize];
+                match File::open(path).and_then(|file| file.read_exact_at(&mut data, range.offset)) {
+                    Ok(()) => Ok(data),
+                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                        Err(cannot_upload(path, "it changed during the upload"))
+                    }
+                    Err(error) => Err(cannot_upload(path, error)),
+                }
+            }
+        }
+    }
+}
+
+/// Lists a directory's files, without their digests. Stops once there are too many.
+fn list(dir: &Path, prefix: &str, files: &mut Vec<UploadedFile>) -> Result<(), Error> {
+    for entry in fs::read_dir(dir).map_err(|error| cannot_upload(dir, error))? {
+        if files.len() > ENTRIES_MAX {
+            break;
+        }
+        let entry = entry.map_err(|error| cannot_upload(dir, error))?;
+        let source = entry.path();
+        let name = entry.file_name().into_string();
+        let name = name.map_err(|_| cannot_upload(&source, "the file name is not valid UTF-8"))?;
+        if is_excluded(&source, &name) {
+            continue;
+        }
+        let metadata = fs::metadata(&source).map_err(|error| cannot_upload(&source, error))?;
         let path = format!("{prefix}{name}");
-        if EXCLUDED_DIRS.contains(&name.as_str()) && entry.path().is_dir() {
-            continue;
+        if metadata.is_file() {
+            let content = Blob { digest: Digest::default(), size: metadata.len() };
+            files.push(UploadedFile {
+                path,
+                executable: metadata.permissions().mode() & 0o111 != 0,
+                content,
+            });
+        } else if source.is_symlink() {
+            return Err(cannot_upload(&source, "only symlinks to files are supported"));
+        } else if metadata.is_dir() {
+            list(&source, &format!("{path}/"), files)?;
         }
-        if entry.file_type().map_err(with_path)?.is_dir() {
-            collect(&entry.path(), &format!("{path}/"), files, bytes)?;
-            continue;
-        }
-        // These files usually contain credentials.
-        if name == ".env" || name.starts_with(".env.") {
-            continue;
-        }
-        let metadata = fs::metadata(entry.path()).map_err(with_path)?;
-        if metadata.is_dir() {
-            return Err(with_path(io::Error::other("symlinks to directories are not supported")));
-        }
-        if !metadata.is_file() {
-            continue;
-        }
-        *bytes += metadata.len() + path.len() as u64;
-        if *bytes > UPLOAD_BYTES_MAX as u64 {
-            files.push(UploadedFile { path, executable: false, content: Bytes::default() });
-            return Ok(());
-        }
-        let content = Bytes(fs::read(entry.path()).map_err(with_path)?);
-        files.push(UploadedFile { path, executable: metadata.permissions().mode() & 0o111 != 0, content });
     }
     Ok(())
 }
 
-impl Client {
-    /// Uploads a directory to the servers and returns its name.
-    ///
-    /// # Errors
-    /// Returns [`Error::Full`] if the tenant has too many uploads.
-    pub async fn upload(&self, tenant: &str, dir: &Upload) -> Result<String, Error> {
-        let name = dir.name(tenant);
-        let parts = u32::try_from(dir.packed.chunks(PART_BYTES_MAX).len()).unwrap_or(u32::MAX);
-        for (part, data) in (0u32..).zip(dir.packed.chunks(PART_BYTES_MAX)) {
-            let key = IdempotencyKey::random();
-            let request = UploadRequest {
-                tenant: tenant.to_owned(),
-                name: name.clone(),
-                parts,
-                part,
-                data: data.to_vec().into(),
-            };
-            self.write(key, call!(JobsClient::upload, request)).await?;
-        }
-        Ok(name)
+fn is_excluded(path: &Path, name: &str) -> bool {
+    if path.is_dir() {
+        // `pyvenv.cfg` marks a virtual environment (PEP 405).
+        EXCLUDED_DIRS.contains(&name) || path.join("pyvenv.cfg").is_file()
+    } else {
+        // These files usually contain credentials.
+        name == ".env" || name.starts_with(".env.")
     }
+}
+
+fn cannot_upload(path: &Path, cause: impl Display) -> Error {
+    Error::Invalid { message: format!("cannot upload {}: {cause}", path.display()), violations: Vec::new() }
 }
 
 #[cfg(test)]
@@ -137,13 +159,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn skips_env_files() {
+    fn skips_credentials_and_environments_and_adds_files() {
         let dir = tempfile::tempdir().unwrap();
-        for name in [".env", ".env.local", ".environment"] {
+        fs::create_dir(dir.path().join("env")).unwrap();
+        for name in [".env", ".env.local", ".environment", "env/pyvenv.cfg"] {
             fs::write(dir.path().join(name), "x").unwrap();
         }
-        let mut files = Vec::new();
-        collect(dir.path(), "", &mut files, &mut 0).unwrap();
-        assert_eq!(files.iter().map(|file| &file.path).collect::<Vec<_>>(), [".environment"]);
+        let mut upload = Upload::read(dir.path()).unwrap();
+        upload.add_file(".berth/run.py", b"pass".to_vec()).unwrap();
+        assert!(upload.add_file(".environment/file", Vec::new()).is_err());
+        let paths: Vec<_> = upload.manifest.files().iter().map(|file| &file.path).collect();
+        assert_eq!(paths, [".berth/run.py", ".environment"]);
     }
 }

@@ -154,10 +154,6 @@ impl Jobs for Script {
         unimplemented!()
     }
 
-    async fn upload(&self, _: Request<UploadRequest>) -> Result<Response<UploadReply>, Status> {
-        unimplemented!()
-    }
-
     async fn stop(&self, _: Request<StopJobRequest>) -> Result<Response<StopJobReply>, Status> {
         unimplemented!()
     }

@@ -74,6 +74,7 @@ struct Target {
 impl Restore {
     pub(super) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let (server, backup) = (self.target.stopped.config()?, read_backup(&self.file)?);
+        super::snapshot::warn_of_missing_blobs(session, &backup);
         self.logs.as_deref().map(saved_logs::find).transpose()?;
         let default_address = config::Server::default().peer_listen;
         let explicit =

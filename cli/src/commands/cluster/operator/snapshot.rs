@@ -21,7 +21,7 @@ use crate::session::Session;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Snapshot {
-    /// Save the cluster state to a backup file, including uploaded directories but not the `keys` directory
+    /// Save the cluster state to a backup file, including uploads and large outputs but not the `keys` directory
     Save {
         file: PathBuf,
         /// Allow saving without a leader; the backup may miss the latest changes
@@ -92,14 +92,27 @@ async fn save(session: &Session, path: &Path, stale: bool) -> Result<Backup, Fai
     Ok(backup)
 }
 
-fn show(session: &Session, Backup { metadata: about, state }: &Backup) -> Result<Exit, Failure> {
+pub(super) fn warn_of_missing_blobs(session: &Session, backup: &Backup) {
+    let missing = backup.missing_blobs();
+    if missing > 0 {
+        session.output.warn(&format!(
+            "the backup lacks {missing} uploaded files or large outputs that no server could provide; apply the \
+             affected jobs again"
+        ));
+    }
+}
+
+fn show(session: &Session, backup: &Backup) -> Result<Exit, Failure> {
+    warn_of_missing_blobs(session, backup);
+    let Backup { metadata: about, state, .. } = backup;
     let (tables, cluster) = (state.tables(), ClusterId(about.cluster).to_string());
     let counts = [
         ("tenants", tables.tenants.len()),
         ("jobs", state.index().jobs.len()),
         ("runs", state.index().runs.len() + tables.summaries.len()),
         ("nodes", tables.nodes.len()),
-        ("uploads", tables.uploads.len()),
+        ("uploads", tables.manifests.len()),
+        ("blobs", backup.blobs.len()),
         ("secrets", tables.secrets.len()),
         ("tokens", tables.tokens.len()),
     ];
@@ -126,6 +139,7 @@ fn show(session: &Session, Backup { metadata: about, state }: &Backup) -> Result
             "feature_level": tables.header.feature_level,
             "members": about.members,
             "ca_fingerprint": about.authority,
+            "missing_blobs": backup.missing_blobs(),
             "counts": std::collections::BTreeMap::from(counts),
         })
     };

@@ -1,0 +1,272 @@
+//! The node's cache of uploaded directories.
+//!
+//! ```text
+//!   uploads/NAME/files/             what tasks see, read-only
+//!   uploads/NAME/manifest.BOOT_ID   written last; marks the copy as complete
+//! ```
+//! The files are not synced, so a copy is valid only until the host restarts. Files that a recent upload of the same
+//! tenant also has are hard links to those, so a small change causes a small download.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, SystemTime};
+
+use berth_executors::upload_dir;
+use berth_types::blob::{Blob, BlobRange, Digest, batches};
+use berth_types::id::AttemptHandle;
+use berth_types::job_spec::upload::{MANIFEST_BYTES_MAX, Manifest, UploadedFile, parse_name};
+use prost::bytes::Bytes;
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, Semaphore};
+
+use super::{BlobClient, Error, blocking, lock};
+use crate::journal::UPLOADS;
+
+/// An unused upload is deleted after this long, or once this many others have been used more recently.
+const IDLE_MAX: Duration = Duration::from_secs(48 * 3600);
+const CACHED_MAX: usize = 64;
+/// The number of a tenant's recent uploads that are searched for identical files.
+const BASES_MAX: usize = 4;
+
+pub(super) struct Cache {
+    layout: Layout,
+    /// A lock for each upload that attempts are waiting for.
+    downloads: Mutex<BTreeMap<String, Weak<AsyncMutex<()>>>>,
+}
+
+#[derive(Clone)]
+struct Layout {
+    root: PathBuf,
+    boot_id: String,
+}
+
+impl Layout {
+    fn marker(&self, name: &str) -> PathBuf {
+        self.root.join(name).join(format!("manifest.{}", self.boot_id))
+    }
+}
+
+impl Cache {
+    pub(super) fn new(data_dir: &Path, boot_id: &str) -> Cache {
+        let layout = Layout { root: data_dir.join(UPLOADS), boot_id: boot_id.to_owned() };
+        Cache { layout, downloads: Mutex::default() }
+    }
+
+    /// Returns true if an upload is complete, and then marks it as recently used.
+    pub(super) fn touch(&self, name: &str) -> bool {
+        let is_complete = parse_name(name).is_some() && self.layout.marker(name).exists();
+        if is_complete {
+            // The time only decides what is evicted first.
+            let _ =
+                File::open(self.layout.root.join(name)).and_then(|dir| dir.set_modified(SystemTime::now()));
+        }
+        is_complete
+    }
+
+    /// Downloads an attempt's upload unless it is complete. A download takes one of the tenant's `slots`.
+    pub(super) async fn fetch(
+        &self,
+        client: &BlobClient,
+        attempt: AttemptHandle,
+        name: &str,
+        slots: &Semaphore,
+    ) -> Result<(), Error> {
+        let (_, digest) =
+            parse_name(name).ok_or_else(|| Error::Refused("the upload's name is invalid".to_owned()))?;
+        let guard = Arc::new(self.lock_of(name).lock_owned().await);
+        if tokio::fs::try_exists(self.layout.marker(name)).await? {
+            return Ok(());
+        }
+        let _slot = slots.acquire().await;
+        for verify in [false, true] {
+            let Some(manifest) = read_manifest(client, attempt, digest, verify).await? else { continue };
+            let mut download = Download {
+                layout: self.layout.clone(),
+                name: name.to_owned(),
+                manifest,
+                wanted: BTreeMap::new(),
+                _guard: Arc::clone(&guard),
+            };
+            download = blocking(move || Ok(download.start()?)).await?;
+            let blobs: Vec<Blob> = download.wanted.values().map(|files| files[0].content).collect();
+            for ranges in batches(&blobs) {
+                let data = client.read_upload(attempt, &ranges, verify).await?;
+                download = blocking(move || Ok(download.append(&ranges, &data)?)).await?;
+            }
+            if blocking(move || Ok(download.finish()?)).await? {
+                return Ok(());
+            }
+        }
+        Err(io::Error::other("the uploaded files do not match their digests").into())
+    }
+
+    fn lock_of(&self, name: &str) -> Arc<AsyncMutex<()>> {
+        let mut all = lock(&self.downloads);
+        all.retain(|_, download| download.strong_count() > 0);
+        let download = all.get(name).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert(name.to_owned(), Arc::downgrade(&download));
+        download
+    }
+}
+
+/// Returns `None` if the manifest does not match its digest.
+async fn read_manifest(
+    client: &BlobClient,
+    attempt: AttemptHandle,
+    digest: Digest,
+    verify: bool,
+) -> Result<Option<Manifest>, Error> {
+    let (mut encoded, largest) = (Vec::<u8>::new(), Blob { digest, size: MANIFEST_BYTES_MAX });
+    for range in largest.ranges() {
+        let data = client.read_upload(attempt, &[range], verify).await?.pop().unwrap_or_default();
+        encoded.extend_from_slice(&data);
+        if data.len() < range.length as usize {
+            break;
+        }
+    }
+    blocking(move || {
+        let manifest = (Digest::of(&encoded) == digest).then(|| Manifest::decode(&encoded));
+        manifest.transpose().map_err(|error| Error::Refused(format!("the upload is invalid: {error}")))
+    })
+    .await
+}
+
+/// An incomplete copy of an upload. Each blocking step owns it, so the lock outlasts a cancelled attempt's last step.
+struct Download {
+    layout: Layout,
+    name: String,
+    manifest: Manifest,
+    /// The files to download, by content. The first of each list is copied to the others.
+    wanted: BTreeMap<Digest, Vec<UploadedFile>>,
+    _guard: Arc<OwnedMutexGuard<()>>,
+}
+
+impl Download {
+    /// Discards any earlier try, creates the directories, and links the files that the node already has.
+    fn start(mut self) -> io::Result<Download> {
+        let (dir, files) = (self.layout.root.join(&self.name), upload_dir(&self.layout.root, &self.name));
+        if dir.exists() {
+            fs::remove_dir_all(&dir)?;
+        }
+        berth_durable::create_private_dir(&self.layout.root)?;
+        create_public_dir(&files)?;
+        let known = self.known_files();
+        for file in self.manifest.files() {
+            let path = files.join(&file.path);
+            create_public_dir(path.parent().unwrap_or(&files))?;
+            // Linking fails if the other upload has just been evicted.
+            if known
+                .get(&(file.content, file.executable))
+                .is_none_or(|known| fs::hard_link(known, &path).is_err())
+            {
+                self.wanted.entry(file.content.digest).or_default().push(file.clone());
+            }
+        }
+        Ok(self)
+    }
+
+    /// Returns the files of the tenant's recent uploads, by content and by whether they are executable.
+    fn known_files(&self) -> BTreeMap<(Blob, bool), PathBuf> {
+        let owner = |name: &str| parse_name(name).map(|(tenant, _)| tenant.to_owned());
+        let names = by_last_use(&self.layout.root).into_iter().map(|(name, _)| name);
+        let complete = names.filter(|name| owner(name) == owner(&self.name)).filter_map(|name| {
+            let manifest = Manifest::decode(&fs::read(self.layout.marker(&name)).ok()?).ok()?;
+            Some((upload_dir(&self.layout.root, &name), manifest))
+        });
+        let mut known = BTreeMap::new();
+        for (dir, manifest) in complete.take(BASES_MAX) {
+            known.extend(
+                manifest.files().iter().map(|file| ((file.content, file.executable), dir.join(&file.path))),
+            );
+        }
+        known
+    }
+
+    fn append(self, ranges: &[BlobRange], data: &[Bytes]) -> io::Result<Download> {
+        for (range, data) in ranges.iter().zip(data) {
+            let path = self.path(&self.wanted[&range.digest][0]);
+            OpenOptions::new().append(true).create(true).open(path)?.write_all(data)?;
+        }
+        Ok(self)
+    }
+
+    /// Marks the copy as complete, or returns false if a file does not match its digest.
+    fn finish(self) -> io::Result<bool> {
+        for files in self.wanted.values() {
+            let first = self.path(&files[0]);
+            if Blob::of_reader(File::open(&first)?)? != files[0].content {
+                return Ok(false);
+            }
+            for file in files {
+                let path = self.path(file);
+                if path != first {
+                    fs::copy(&first, &path)?;
+                }
+                fs::set_permissions(
+                    path,
+                    Permissions::from_mode(if file.executable { 0o755 } else { 0o644 }),
+                )?;
+            }
+        }
+        berth_durable::write_private_file(&self.layout.marker(&self.name), &self.manifest.encode())?;
+        Ok(true)
+    }
+
+    fn path(&self, file: &UploadedFile) -> PathBuf {
+        upload_dir(&self.layout.root, &self.name).join(&file.path)
+    }
+}
+
+/// Creates a directory and its parents. The mode is explicit, because the agent's umask could exclude task users.
+fn create_public_dir(path: &Path) -> io::Result<()> {
+    let missing: Vec<&Path> = path.ancestors().take_while(|dir| !dir.exists()).collect();
+    for dir in missing.into_iter().rev() {
+        fs::create_dir(dir)?;
+        fs::set_permissions(dir, Permissions::from_mode(0o755))?;
+    }
+    Ok(())
+}
+
+/// Returns the uploads to delete unless an attempt uses them.
+pub(crate) fn stale(data_dir: &Path) -> Vec<String> {
+    let ranked = by_last_use(&data_dir.join(UPLOADS)).into_iter().enumerate();
+    ranked
+        .filter(|(rank, (_, used))| *rank >= CACHED_MAX || used.elapsed().is_ok_and(|idle| idle > IDLE_MAX))
+        .map(|(_, (name, _))| name)
+        .collect()
+}
+
+/// Lists the uploads with the time of their last use, most recent first.
+fn by_last_use(root: &Path) -> Vec<(String, SystemTime)> {
+    let describe = |entry: fs::DirEntry| {
+        Some((entry.file_name().into_string().ok()?, entry.metadata().ok()?.modified().ok()?))
+    };
+    let mut uploads: Vec<_> =
+        fs::read_dir(root).into_iter().flatten().flatten().filter_map(describe).collect();
+    uploads.sort_by_key(|(_, used)| Reverse(*used));
+    uploads
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_types::job_spec::upload;
+
+    use super::*;
+
+    #[test]
+    fn copy_is_stale_when_idle_and_invalid_after_a_reboot() {
+        let (home, name) = (tempfile::tempdir().unwrap(), upload::name("acme", Digest::of(b"")));
+        let cache = Cache::new(home.path(), "first");
+        fs::create_dir_all(upload_dir(&cache.layout.root, &name)).unwrap();
+        assert!(!cache.touch(&name), "the download was interrupted");
+        fs::write(cache.layout.marker(&name), "").unwrap();
+        File::open(cache.layout.root.join(&name)).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        assert_eq!(stale(home.path()), [name.as_str()]);
+        assert!(cache.touch(&name) && stale(home.path()).is_empty());
+        assert!(!Cache::new(home.path(), "second").touch(&name));
+    }
+}

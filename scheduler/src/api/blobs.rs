@@ -1,0 +1,230 @@
+//! The `Blobs` service for clients, and the `AttemptBlobs` service for agents.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use berth_proto::agent;
+use berth_proto::agent::attempt_blobs_server::AttemptBlobs;
+use berth_proto::convert::blob as convert;
+use berth_proto::v1::blobs_server::Blobs;
+use berth_proto::v1::{self, ErrorCode};
+use berth_types::blob::{Blob, Digest};
+use berth_types::command::{Command, CommitBlobs};
+use berth_types::id::{AttemptHandle, RunHandle, TenantHandle};
+use berth_types::job_spec::upload::{self, MANIFEST_BYTES_MAX, Manifest};
+use berth_types::model::{BlobHolder, BlobRecord};
+use berth_types::time::Millis;
+use tonic::{Request, Response, Status};
+
+use super::agents::own_attempt;
+use super::authorize::Authorized;
+use super::{Api, error_status, find_tenant, invalid, malformed};
+use crate::auth::Resource;
+use crate::blobs::Error;
+use crate::raft_log::views::View;
+
+/// A lease that is younger than this is not renewed, so that repeating an upload writes nothing to the log.
+const RENEW_AFTER: Millis = Millis::from_secs(600);
+
+/// An authorized request's access to the blobs of one tenant.
+struct TenantBlobs<'a> {
+    admitted: Authorized<'a>,
+    view: Arc<View>,
+    tenant: TenantHandle,
+    /// The run of the attempt that an agent acts for.
+    run: Option<RunHandle>,
+}
+
+impl<'a> TenantBlobs<'a> {
+    async fn of_tenant(admitted: Authorized<'a>, name: &str) -> Result<TenantBlobs<'a>, Status> {
+        let view = admitted.read(false).await?;
+        Ok(TenantBlobs { tenant: find_tenant(&view.state, name)?, admitted, view, run: None })
+    }
+
+    async fn of_attempt(admitted: Authorized<'a>, attempt: u64) -> Result<TenantBlobs<'a>, Status> {
+        let view = admitted.read(false).await?;
+        let step = own_attempt(&admitted, &view.state, AttemptHandle(attempt))?;
+        let (tenant, run) = (view.state.tenant_of_step(step), Some(step.run));
+        Ok(TenantBlobs { admitted, view, tenant, run })
+    }
+
+    async fn reserve(&self, blobs: &[v1::Blob]) -> Result<v1::MissingBlobs, Status> {
+        let (blobs, server) = (convert::from_proto(blobs).map_err(malformed)?, self.admitted.server);
+        let now = server.log.clocks().cluster_time(&self.view.state);
+        let mut unleased = blobs.clone();
+        unleased.retain(|blob| self.record(*blob).is_none_or(|record| record.leased + RENEW_AFTER <= now));
+        let mut index = self.view.applied.index;
+        if !unleased.is_empty() {
+            let command = Command::ReserveBlobs { tenant: self.tenant_name(), blobs: unleased };
+            (index, _) = self.admitted.write(None, command).await?;
+        }
+        // Ask the disks even about committed blobs, so that uploading again replaces lost ones.
+        let missing = server.blobs.missing(self.tenant, index, &blobs).await?;
+        Ok(v1::MissingBlobs { blobs: convert::to_proto(&missing) })
+    }
+
+    async fn write(&self, parts: Vec<v1::BlobPart>) -> Result<v1::WriteBlobsReply, Status> {
+        self.admitted.server.blobs.write(self.tenant, self.view.applied.index, parts).await?;
+        Ok(v1::WriteBlobsReply {})
+    }
+
+    async fn commit(&self, blobs: &[v1::Blob], manifest: Option<Digest>) -> Result<v1::MissingBlobs, Status> {
+        let (blobs, confirmed_index) =
+            (convert::from_proto(blobs).map_err(malformed)?, self.view.applied.index);
+        if let Some(blob) = blobs.iter().find(|blob| self.record(**blob).is_none()) {
+            return Err(Error::NotReserved(blob.digest).into());
+        }
+        let missing = self.admitted.server.blobs.missing(self.tenant, confirmed_index, &blobs).await?;
+        if missing.is_empty() && !self.is_committed(&blobs, manifest) {
+            if let Some(manifest) = manifest {
+                self.check_manifest(manifest, &blobs).await?;
+            }
+            let digests = blobs.iter().map(|blob| blob.digest).collect();
+            let commit =
+                CommitBlobs { tenant: self.tenant_name(), digests, confirmed_index, manifest, run: self.run };
+            self.admitted.write(None, Command::CommitBlobs(commit)).await?;
+        }
+        Ok(v1::MissingBlobs { blobs: convert::to_proto(&missing) })
+    }
+
+    /// Returns true if committing would change nothing.
+    fn is_committed(&self, blobs: &[Blob], manifest: Option<Digest>) -> bool {
+        let state = &self.view.state;
+        let is_committed = |key| match self.run {
+            Some(run) => state.holds_blob(BlobHolder::Run(run), key),
+            None => state.stored_blob(key).is_some(),
+        };
+        manifest.is_none_or(|manifest| state.tables().manifests.get(&(self.tenant, manifest)).is_some())
+            && blobs.iter().all(|blob| is_committed((self.tenant, blob.digest)))
+    }
+
+    /// Checks that nodes can unpack an upload, and that it consists of exactly these blobs.
+    async fn check_manifest(&self, digest: Digest, blobs: &[Blob]) -> Result<(), Status> {
+        let rejected = |error: upload::Error| {
+            error_status(ErrorCode::Invalid, format!("cannot store the upload: {error}"))
+        };
+        let mismatch = || invalid("blobs", "must be the manifest and the files that it lists");
+        let manifest = *blobs.iter().find(|blob| blob.digest == digest).ok_or_else(mismatch)?;
+        if manifest.size > MANIFEST_BYTES_MAX {
+            return Err(rejected(upload::Error::ManifestTooLarge));
+        }
+        let file = self.admitted.server.blobs.open_verified((self.tenant, digest)).await?;
+        // This runs on the tenant's threads, whose number also bounds the memory for manifests.
+        let text = std::io::read_to_string(file).map_err(|_| rejected(upload::Error::Encoding))?;
+        let mut listed = Manifest::decode(text.as_bytes()).map_err(rejected)?.blobs();
+        listed.insert(manifest);
+        if listed == blobs.iter().copied().collect::<BTreeSet<_>>() { Ok(()) } else { Err(mismatch()) }
+    }
+
+    fn record(&self, blob: Blob) -> Option<&BlobRecord> {
+        self.view
+            .state
+            .tables()
+            .blobs
+            .get(&(self.tenant, blob.digest))
+            .filter(|record| record.size == blob.size)
+    }
+
+    fn tenant_name(&self) -> String {
+        self.view.state.tenant(self.tenant).name.clone()
+    }
+}
+
+#[tonic::async_trait]
+impl Blobs for Api {
+    async fn reserve(
+        &self,
+        request: Request<v1::ReserveBlobsRequest>,
+    ) -> Result<Response<v1::MissingBlobs>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let blobs = TenantBlobs::of_tenant(admitted, &request.tenant).await?;
+        blobs.reserve(&request.blobs).await.map(Response::new)
+    }
+
+    async fn write(
+        &self,
+        request: Request<v1::WriteBlobsRequest>,
+    ) -> Result<Response<v1::WriteBlobsReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let blobs = TenantBlobs::of_tenant(admitted, &request.tenant).await?;
+        blobs.write(request.parts).await.map(Response::new)
+    }
+
+    async fn commit(
+        &self,
+        request: Request<v1::CommitBlobsRequest>,
+    ) -> Result<Response<v1::MissingBlobs>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let blobs = TenantBlobs::of_tenant(admitted, &request.tenant).await?;
+        let manifest = match request.manifest.as_str() {
+            "" => None,
+            digest => Some(convert::digest_from_proto(digest, "manifest").map_err(malformed)?),
+        };
+        blobs.commit(&request.blobs, manifest).await.map(Response::new)
+    }
+
+    async fn read(
+        &self,
+        request: Request<v1::ReadBlobRequest>,
+    ) -> Result<Response<v1::ReadBlobReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let TenantBlobs { admitted, view, tenant, .. } =
+            TenantBlobs::of_tenant(admitted, &request.tenant).await?;
+        let digest = convert::digest_from_proto(&request.digest, "digest").map_err(malformed)?;
+        let blob = view.state.stored_blob((tenant, digest)).ok_or(Error::NotFound(digest))?;
+        let mut data = admitted.server.blobs.read(tenant, &[blob.range_at(request.offset)], false).await?;
+        Ok(Response::new(v1::ReadBlobReply { data: data.pop().unwrap_or_default(), size: blob.size }))
+    }
+}
+
+#[tonic::async_trait]
+impl AttemptBlobs for Api {
+    async fn reserve(
+        &self,
+        request: Request<agent::AttemptBlobsRequest>,
+    ) -> Result<Response<v1::MissingBlobs>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let blobs = TenantBlobs::of_attempt(admitted, request.attempt).await?;
+        blobs.reserve(&request.blobs).await.map(Response::new)
+    }
+
+    async fn write(
+        &self,
+        request: Request<agent::WriteAttemptBlobsRequest>,
+    ) -> Result<Response<v1::WriteBlobsReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let blobs = TenantBlobs::of_attempt(admitted, request.attempt).await?;
+        blobs.write(request.parts).await.map(Response::new)
+    }
+
+    async fn commit(
+        &self,
+        request: Request<agent::AttemptBlobsRequest>,
+    ) -> Result<Response<v1::MissingBlobs>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let blobs = TenantBlobs::of_attempt(admitted, request.attempt).await?;
+        blobs.commit(&request.blobs, None).await.map(Response::new)
+    }
+
+    async fn read_upload(
+        &self,
+        request: Request<agent::ReadUploadRequest>,
+    ) -> Result<Response<agent::BlobData>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let state = &admitted.read(false).await?.state;
+        let run = own_attempt(&admitted, state, AttemptHandle(request.attempt))?.run;
+        let ranges = convert::ranges_from_proto(&request.ranges).map_err(malformed)?;
+        let manifest = state.manifest_of(state.spec(state.run(run).spec));
+        let (owner, manifest) =
+            manifest.ok_or_else(|| error_status(ErrorCode::UnknownBlob, "the run has no upload"))?;
+        let files = state.tables().manifests.get(&(owner, manifest)).cloned().unwrap_or_default();
+        if let Some(other) = ranges
+            .iter()
+            .find(|range| range.digest != manifest && files.binary_search(&range.digest).is_err())
+        {
+            return Err(Error::NotFound(other.digest).into());
+        }
+        let data = admitted.server.blobs.read(owner, &ranges, request.verify).await?;
+        Ok(Response::new(agent::BlobData { data }))
+    }
+}

@@ -1,0 +1,331 @@
+//! The blob store: replicates the contents of uploads and large outputs outside the Raft log (ADR 110).
+//!
+//! ```text
+//!   reserve (log) ──> write (all voters) ──> confirm (a majority) ──> commit (log)
+//! ```
+//! The replicated state says which blobs exist, and each member makes its disk match it in the background. Blobs are
+//! immutable and verifiable, so any member can coordinate a write and any copy can serve a read.
+
+mod disk;
+mod maintenance;
+mod replica;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use berth_daemon::metrics::Registry;
+use berth_proto::convert::blob as convert;
+use berth_proto::convert::status::{detail, from_invalid, from_status, to_status};
+use berth_proto::peer::blob_request::Operation;
+use berth_proto::peer::peer_reply::Response;
+use berth_proto::peer::peer_request::PeerRequest;
+use berth_proto::peer::{self, BlobReply, BlobRequest};
+use berth_proto::v1::{BlobPart, ErrorCode, ErrorDetail};
+use berth_raft::membership::MemberId;
+use berth_raft::transport;
+use berth_types::blob::{BLOBS_MAX, Blob, BlobKey, BlobRange, Digest, batches};
+use berth_types::id::TenantHandle;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use prost::Message as _;
+use prost::bytes::Bytes;
+use tokio::time::{Instant, timeout_at};
+use tonic::Status;
+
+use crate::raft_log::Log;
+pub(crate) use disk::Disk;
+pub(crate) use maintenance::Maintenance;
+use replica::Replica;
+
+/// Timeout for another member's response. It is below the client's timeout of five seconds.
+const PEER_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout for a read that first verifies whole blobs.
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Malformed(#[from] berth_proto::convert::Error),
+    #[error(
+        "cannot store blob {0}: it is not reserved with this size, or its reservation has expired; start again"
+    )]
+    NotReserved(Digest),
+    #[error("blob {0} not found")]
+    NotFound(Digest),
+    #[error(
+        "cannot read blob {0}: no server has an intact copy; upload it again, or rerun the task that wrote it"
+    )]
+    Lost(Digest),
+    #[error("cannot reach enough servers of the blob store; see `berth operator status`")]
+    Unavailable,
+    #[error("cannot store blobs: less than 10% of a server's disk is free; free up space on it")]
+    DiskFull,
+    #[error("cannot store a blob: {0}; check that its file does not change while it is sent")]
+    Mismatch(#[source] io::Error),
+    #[error("cannot access the blobs on a server's disk: {0}")]
+    Io(#[source] io::Error),
+    /// Another member returned one of these errors.
+    #[error("{}", .0.message)]
+    Peer(Box<ErrorDetail>),
+}
+
+impl From<io::Error> for Error {
+    fn from(error: io::Error) -> Error {
+        if error.kind() == io::ErrorKind::InvalidData { Error::Mismatch(error) } else { Error::Io(error) }
+    }
+}
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Status {
+        let code = match &error {
+            Error::Malformed(error) => return to_status(&from_invalid(error)),
+            Error::Peer(error) => return to_status(error),
+            Error::NotReserved(_) | Error::Mismatch(_) => ErrorCode::Invalid,
+            Error::NotFound(_) | Error::Lost(_) => ErrorCode::UnknownBlob,
+            // Clients then try another server.
+            Error::Unavailable => ErrorCode::NoLeader,
+            Error::DiskFull => ErrorCode::DiskFull,
+            Error::Io(_) => ErrorCode::Internal,
+        };
+        to_status(&detail(code, error.to_string()))
+    }
+}
+
+/// A handle to the blobs of the whole cluster. Cheap to clone. Callers authorize the access.
+#[derive(Debug, Clone)]
+pub struct BlobStore {
+    log: Log,
+    replica: Arc<Replica>,
+    /// The peer that failed a read most recently. It is asked last.
+    failed_peer: Arc<AtomicU64>,
+}
+
+impl BlobStore {
+    pub(crate) fn new(data_dir: &Path, log: Log, registry: &Registry) -> BlobStore {
+        let help = "Copies of blobs that this server deleted because they were corrupt";
+        let corrupt = registry.component("scheduler").counter("corrupt_blobs", help);
+        let replica = Arc::new(Replica::new(Disk::new(data_dir), log.clone(), corrupt));
+        BlobStore { log, replica, failed_peer: Arc::default() }
+    }
+
+    /// Serves another member's request.
+    pub(crate) async fn serve(&self, request: BlobRequest) -> Result<BlobReply, Error> {
+        self.replica.serve(request).await
+    }
+
+    /// Sends parts of blobs to all voters. The blobs must be reserved as of the log index `min_index`. A voter that
+    /// has missed an earlier part ignores the later ones, so only [`BlobStore::missing`] tells what is stored.
+    pub(crate) async fn write(
+        &self,
+        tenant: TenantHandle,
+        min_index: u64,
+        parts: Vec<BlobPart>,
+    ) -> Result<(), Error> {
+        let items = convert::ranges_of_parts(&parts)?.len();
+        let operation = Some(Operation::Write(peer::WriteBlobs { parts }));
+        let request = BlobRequest { tenant: tenant.0, min_index, operation };
+        self.ask_majority(&self.voters(), request, items).await.map(drop)
+    }
+
+    /// Returns the blobs that no majority of the voters has stored durably. The others stay on those disks for as
+    /// long as the records that they have at the log index `min_index` exist.
+    pub(crate) async fn missing(
+        &self,
+        tenant: TenantHandle,
+        min_index: u64,
+        blobs: &[Blob],
+    ) -> Result<Vec<Blob>, Error> {
+        let stored =
+            self.ask_majority(&self.voters(), confirmation(tenant, min_index, blobs), blobs.len()).await?;
+        Ok(blobs.iter().zip(stored).filter(|(_, stored)| !stored).map(|(blob, _)| *blob).collect())
+    }
+
+    /// Returns true if `member` responds and has a blob that a majority of the other voters still lacks.
+    pub(crate) async fn depends_on(&self, member: MemberId) -> bool {
+        let others: Vec<MemberId> = self.voters().into_iter().filter(|voter| *voter != member).collect();
+        let stored = by_tenant(self.log.latest().state.stored_blobs());
+        for (tenant, blobs) in stored {
+            for blobs in blobs.chunks(BLOBS_MAX) {
+                let request = confirmation(tenant, 0, blobs);
+                // Without a majority of the others, Raft refuses the removal anyway.
+                let Ok(copied) = self.ask_majority(&others, request.clone(), blobs.len()).await else {
+                    return false;
+                };
+                if copied.contains(&false) {
+                    let Ok(own) = self.ask(member, request, PEER_TIMEOUT).await else { return false };
+                    if own.present.into_iter().zip(copied).any(|(present, copied)| present && !copied) {
+                        return true;
+                    }
+                }
+            }
+        }
+        false
+    }
+
+    /// Reads one batch of ranges from this member's disk, or else from its peers. With `verify`, a member checks its
+    /// whole copy before it serves a range at offset 0.
+    pub(crate) async fn read(
+        &self,
+        tenant: TenantHandle,
+        ranges: &[BlobRange],
+        verify: bool,
+    ) -> Result<Vec<Bytes>, Error> {
+        self.read_each(tenant, ranges, verify).await.into_iter().collect()
+    }
+
+    /// Opens this member's copy of a blob, after fetching it if necessary. The blob need not be committed yet.
+    pub(crate) async fn open(&self, key: BlobKey) -> Result<File, Error> {
+        let (tenant, digest) = key;
+        let size = self.log.latest().state.tables().blobs.get(&key).ok_or(Error::NotFound(digest))?.size;
+        if let Some(file) = self.replica.on_disk(tenant, move |disk| disk.open(key)).await? {
+            return Ok(file);
+        }
+        self.fetch(tenant, &[Blob { digest, size }]).await?;
+        self.replica.on_disk(tenant, move |disk| disk.open(key)).await?.ok_or(Error::Lost(digest))
+    }
+
+    /// Like [`BlobStore::open`], but first replaces a corrupt copy.
+    pub(crate) async fn open_verified(&self, key: BlobKey) -> Result<File, Error> {
+        self.replica.verify(key).await?;
+        self.open(key).await
+    }
+
+    /// Copies blobs from the peers to this member's disk. One that cannot be read does not stop the others.
+    async fn fetch(&self, tenant: TenantHandle, blobs: &[Blob]) -> Result<(), Error> {
+        let (mut failed, mut result) = (BTreeSet::new(), Ok(()));
+        for mut ranges in batches(blobs) {
+            ranges.retain(|range| !failed.contains(&range.digest));
+            let (contents, mut parts) = (self.read_each(tenant, &ranges, true).await, Vec::new());
+            for (BlobRange { digest, offset, .. }, content) in ranges.into_iter().zip(contents) {
+                match content {
+                    Ok(data) => parts.push(BlobPart { digest: digest.to_string(), offset, data }),
+                    Err(error) => {
+                        failed.insert(digest);
+                        result = Err(error);
+                    }
+                }
+            }
+            self.replica.write(tenant, parts).await?;
+        }
+        self.replica.on_disk(tenant, move |disk| disk.sync(tenant)).await.and(result)
+    }
+
+    async fn read_each(
+        &self,
+        tenant: TenantHandle,
+        ranges: &[BlobRange],
+        verify: bool,
+    ) -> Vec<Result<Bytes, Error>> {
+        let (own, failed_peer) =
+            (self.log.node().identity().member, self.failed_peer.load(Ordering::Relaxed));
+        let mut members = self.log.members();
+        members.sort_by_key(|member| (*member != own, *member == failed_peer));
+        let (mut contents, mut all_responded) = (vec![None::<Bytes>; ranges.len()], true);
+        for member in members {
+            let unread: Vec<usize> = (0..ranges.len()).filter(|index| contents[*index].is_none()).collect();
+            if unread.is_empty() {
+                break;
+            }
+            let wanted: Vec<BlobRange> = unread.iter().map(|index| ranges[*index]).collect();
+            let read = peer::ReadBlobs { ranges: convert::ranges_to_proto(&wanted), verify };
+            let request =
+                BlobRequest { tenant: tenant.0, min_index: 0, operation: Some(Operation::Read(read)) };
+            match self.ask(member, request, if verify { VERIFY_TIMEOUT } else { PEER_TIMEOUT }).await {
+                Ok(reply) => {
+                    for ((index, present), data) in unread.into_iter().zip(reply.present).zip(reply.data) {
+                        contents[index] = present.then_some(data);
+                    }
+                }
+                Err(error) => {
+                    tracing::debug!(member, %error, "cannot read blobs");
+                    self.failed_peer.store(member, Ordering::Relaxed);
+                    all_responded = false;
+                }
+            }
+        }
+        let error =
+            |range: &BlobRange| if all_responded { Error::Lost(range.digest) } else { Error::Unavailable };
+        contents.into_iter().zip(ranges).map(|(content, range)| content.ok_or_else(|| error(range))).collect()
+    }
+
+    /// Sends a request to all `voters`, and returns for each of its items whether a majority has it. Fails unless a
+    /// majority responds.
+    async fn ask_majority(
+        &self,
+        voters: &[MemberId],
+        request: BlobRequest,
+        items: usize,
+    ) -> Result<Vec<bool>, Error> {
+        let (majority, started) = (voters.len() / 2 + 1, Instant::now());
+        let mut pending = FuturesUnordered::new();
+        for voter in voters {
+            pending.push(self.ask(*voter, request.clone(), PEER_TIMEOUT));
+        }
+        let (mut copies, mut responses, mut refusals) = (vec![0usize; items], 0, Vec::new());
+        let mut deadline = started + PEER_TIMEOUT;
+        while let Ok(Some(reply)) = timeout_at(deadline, pending.next()).await {
+            match reply {
+                Ok(reply) => {
+                    responses += 1;
+                    copies
+                        .iter_mut()
+                        .zip(reply.present)
+                        .for_each(|(count, present)| *count += usize::from(present));
+                }
+                Err(Error::Unavailable) => {}
+                Err(error) => refusals.push(error),
+            }
+            let is_decided = |count: &usize| *count >= majority || count + pending.len() < majority;
+            if responses >= majority && copies.iter().all(is_decided) {
+                // Wait as long again for the others. That usually spares them a repair, and a dead one costs little.
+                deadline = deadline.min(Instant::now() + started.elapsed());
+            }
+        }
+        if responses < majority {
+            return Err(refusals.pop().unwrap_or(Error::Unavailable));
+        }
+        Ok(copies.into_iter().map(|count| count >= majority).collect())
+    }
+
+    async fn ask(
+        &self,
+        member: MemberId,
+        request: BlobRequest,
+        within: Duration,
+    ) -> Result<BlobReply, Error> {
+        if member == self.log.node().identity().member {
+            return self.replica.serve(request).await;
+        }
+        let request = peer::PeerRequest { peer_request: Some(PeerRequest::Blobs(request)) }.encode_to_vec();
+        match self.log.node().query_within(member, request.into(), within).await {
+            Ok(reply) => match peer::PeerReply::decode(reply).ok().and_then(|reply| reply.response) {
+                Some(Response::Blobs(reply)) => Ok(reply),
+                _ => Err(Error::Unavailable),
+            },
+            Err(transport::Error::Failed { status, .. }) => {
+                Err(from_status(&status).map_or(Error::Unavailable, |detail| Error::Peer(Box::new(detail))))
+            }
+            Err(_) => Err(Error::Unavailable),
+        }
+    }
+
+    fn voters(&self) -> Vec<MemberId> {
+        self.log.node().status().borrow().membership.voters().collect()
+    }
+}
+
+fn confirmation(tenant: TenantHandle, min_index: u64, blobs: &[Blob]) -> BlobRequest {
+    let operation = Some(Operation::Confirm(peer::ConfirmBlobs { blobs: convert::to_proto(blobs) }));
+    BlobRequest { tenant: tenant.0, min_index, operation }
+}
+
+fn by_tenant(blobs: impl Iterator<Item = (TenantHandle, Blob)>) -> BTreeMap<TenantHandle, Vec<Blob>> {
+    let mut grouped: BTreeMap<TenantHandle, Vec<Blob>> = BTreeMap::new();
+    blobs.for_each(|(tenant, blob)| grouped.entry(tenant).or_default().push(blob));
+    grouped
+}

@@ -1,0 +1,205 @@
+//! One member's copies of blobs, as the files `blobs/TENANT/DIGEST` in its data directory. All calls block.
+//!
+//! A blob grows in `DIGEST.partial`, which is verified, synced and then renamed. A crash therefore never leaves wrong
+//! content under a digest's name.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Condvar, Mutex, PoisonError};
+
+use berth_types::blob::{Blob, BlobKey, BlobRange};
+use berth_types::id::TenantHandle;
+
+const PARTIAL: &str = "partial";
+
+#[derive(Debug)]
+pub(crate) struct Disk {
+    root: PathBuf,
+    /// The blobs that are being written, confirmed or deleted.
+    locked: Mutex<BTreeSet<BlobKey>>,
+    unlocked: Condvar,
+}
+
+/// The blobs that have files.
+#[derive(Debug, Default)]
+pub(super) struct Listing {
+    pub(super) complete: BTreeSet<BlobKey>,
+    pub(super) partial: BTreeSet<BlobKey>,
+}
+
+impl Disk {
+    pub(crate) fn new(data_dir: &Path) -> Disk {
+        Disk { root: data_dir.join("blobs"), locked: Mutex::default(), unlocked: Condvar::new() }
+    }
+
+    /// Writes a part that lies within `blob`. Returns false if earlier parts are missing. If the last part completes
+    /// content with another digest, discards it and fails with `InvalidData`.
+    pub(crate) fn write(
+        &self,
+        tenant: TenantHandle,
+        blob: Blob,
+        offset: u64,
+        data: &[u8],
+    ) -> io::Result<bool> {
+        let key = (tenant, blob.digest);
+        let _lock = self.lock(key);
+        if self.has(tenant, blob)? {
+            return Ok(true);
+        }
+        berth_durable::create_private_dir(&self.dir(tenant))?;
+        let partial = self.path(key).with_extension(PARTIAL);
+        let file = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&partial)?;
+        if offset > file.metadata()?.len() {
+            return Ok(false);
+        }
+        file.write_all_at(data, offset)?;
+        // Sync every part, so that the Raft log's fsyncs never wait behind a whole blob.
+        file.sync_data()?;
+        if offset + data.len() as u64 == blob.size {
+            if Blob::of_reader(&file)? != blob {
+                fs::remove_file(&partial)?;
+                let message = format!("the content of blob {} does not match its digest", blob.digest);
+                return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+            }
+            fs::rename(&partial, self.path(key))?;
+        }
+        Ok(true)
+    }
+
+    /// Returns for each blob whether it is complete. Those that are will survive a power loss.
+    pub(super) fn confirm(&self, tenant: TenantHandle, blobs: &[Blob]) -> io::Result<Vec<bool>> {
+        let has = |blob: &Blob| {
+            let _lock = self.lock((tenant, blob.digest));
+            self.has(tenant, *blob)
+        };
+        let present = blobs.iter().map(has).collect::<io::Result<_>>()?;
+        self.sync(tenant).map(|()| present)
+    }
+
+    /// Persists the names of a tenant's complete blobs.
+    pub(crate) fn sync(&self, tenant: TenantHandle) -> io::Result<()> {
+        if_exists(File::open(self.dir(tenant)))?.map_or(Ok(()), |dir| dir.sync_all())
+    }
+
+    pub(super) fn open(&self, key: BlobKey) -> io::Result<Option<File>> {
+        if_exists(File::open(self.path(key)))
+    }
+
+    /// Reads a range, or as much of it as the blob has.
+    pub(super) fn read(&self, tenant: TenantHandle, range: BlobRange) -> io::Result<Option<Vec<u8>>> {
+        let Some(mut file) = self.open((tenant, range.digest))? else { return Ok(None) };
+        let size = file.metadata()?.len();
+        file.seek(SeekFrom::Start(range.offset.min(size)))?;
+        let mut data = Vec::with_capacity(range.length as usize);
+        file.take(range.length.into()).read_to_end(&mut data)?;
+        Ok(Some(data))
+    }
+
+    /// Deletes a blob if its content no longer matches its digest, and then returns true.
+    pub(super) fn remove_if_corrupt(&self, key: BlobKey) -> io::Result<bool> {
+        let _lock = self.lock(key);
+        let Some(file) = self.open(key)? else { return Ok(false) };
+        let is_corrupt = Blob::of_reader(file)?.digest != key.1;
+        if is_corrupt {
+            fs::remove_file(self.path(key))?;
+        }
+        Ok(is_corrupt)
+    }
+
+    /// Deletes a blob's files unless `is_needed`. No write or confirmation comes between the two.
+    pub(super) fn remove_unless(&self, key: BlobKey, is_needed: impl FnOnce() -> bool) -> io::Result<()> {
+        let _lock = self.lock(key);
+        if !is_needed() {
+            if_exists(fs::remove_file(self.path(key).with_extension(PARTIAL)))?;
+            if_exists(fs::remove_file(self.path(key)))?;
+        }
+        Ok(())
+    }
+
+    /// Lists all blobs. Files with other names are ignored.
+    pub(super) fn list(&self) -> io::Result<Listing> {
+        let mut listing = Listing::default();
+        for dir in if_exists(fs::read_dir(&self.root))?.into_iter().flatten() {
+            let dir = dir?;
+            let Ok(tenant) = dir.file_name().to_string_lossy().parse().map(TenantHandle) else { continue };
+            for file in fs::read_dir(dir.path())? {
+                let name = file?.file_name().to_string_lossy().into_owned();
+                let (digest, keys) = match name.split_once('.') {
+                    Some((digest, PARTIAL)) => (digest, &mut listing.partial),
+                    _ => (name.as_str(), &mut listing.complete),
+                };
+                if let Ok(digest) = digest.parse() {
+                    keys.insert((tenant, digest));
+                }
+            }
+        }
+        Ok(listing)
+    }
+
+    fn has(&self, tenant: TenantHandle, blob: Blob) -> io::Result<bool> {
+        let metadata = if_exists(fs::metadata(self.path((tenant, blob.digest))))?;
+        Ok(metadata.is_some_and(|metadata| metadata.len() == blob.size))
+    }
+
+    fn dir(&self, tenant: TenantHandle) -> PathBuf {
+        self.root.join(tenant.to_string())
+    }
+
+    fn path(&self, key: BlobKey) -> PathBuf {
+        self.dir(key.0).join(key.1.to_string())
+    }
+
+    fn lock(&self, key: BlobKey) -> BlobLock<'_> {
+        let mut locked = self.locked.lock().unwrap_or_else(PoisonError::into_inner);
+        while !locked.insert(key) {
+            locked = self.unlocked.wait(locked).unwrap_or_else(PoisonError::into_inner);
+        }
+        BlobLock { disk: self, key }
+    }
+}
+
+struct BlobLock<'a> {
+    disk: &'a Disk,
+    key: BlobKey,
+}
+
+impl Drop for BlobLock<'_> {
+    fn drop(&mut self) {
+        self.disk.locked.lock().unwrap_or_else(PoisonError::into_inner).remove(&self.key);
+        self.disk.unlocked.notify_all();
+    }
+}
+
+fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TENANT: TenantHandle = TenantHandle(1);
+
+    #[test]
+    fn blob_appears_only_when_it_is_complete_and_correct() {
+        let (dir, blob) = (tempfile::tempdir().unwrap(), Blob::of(b"abcdef"));
+        let disk = Disk::new(dir.path());
+        assert!(!disk.write(TENANT, blob, 3, b"def").unwrap(), "the first part is missing");
+        assert!(disk.write(TENANT, blob, 0, b"xyz").unwrap());
+        assert_eq!(disk.write(TENANT, blob, 3, b"def").unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert!(disk.write(TENANT, blob, 0, b"abc").unwrap());
+        assert_eq!(disk.confirm(TENANT, &[blob]).unwrap(), [false]);
+
+        let restarted = Disk::new(dir.path());
+        assert!(restarted.write(TENANT, blob, 3, b"def").unwrap());
+        assert!(restarted.write(TENANT, blob, 0, b"poison").unwrap());
+        assert_eq!(restarted.read(TENANT, blob.range_at(2)).unwrap().unwrap(), b"cdef");
+        assert_eq!(restarted.confirm(TenantHandle(2), &[blob]).unwrap(), [false]);
+    }
+}

@@ -1,0 +1,114 @@
+//! Background work: the leader collects expired records, and every member makes its disk match the state.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::{Duration, Instant};
+
+use berth_daemon::metrics::Registry;
+use berth_types::blob::Blob;
+use berth_types::command::Command;
+use berth_types::id::TenantHandle;
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::{BlobStore, Error, by_tenant};
+use crate::raft_log::Request;
+
+/// The interval at which the state is checked for changes.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between scans of the disk while nothing changes.
+const SCAN_INTERVAL: Duration = Duration::from_secs(600);
+/// The delay after a failed repair.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// A scan is followed by a pause that is this many times as long, so that large stores are scanned less often.
+const PAUSE_FACTOR: u32 = 20;
+
+#[derive(Debug)]
+pub(crate) struct Maintenance {
+    store: BlobStore,
+    missing: Gauge,
+}
+
+impl Maintenance {
+    pub(crate) fn new(store: BlobStore, registry: &Registry) -> Maintenance {
+        let help = "Blobs that this server has yet to copy from its peers";
+        Maintenance { store, missing: registry.component("scheduler").gauge("missing_blobs", help) }
+    }
+
+    pub(crate) async fn run(self) {
+        tokio::join!(self.collect(), self.reconcile());
+    }
+
+    async fn collect(&self) {
+        let log = &self.store.log;
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let (term, view) = (log.node().status().borrow().leader_ready_term, log.latest());
+            if let Some(term) = term
+                && view.state.expired_blob(log.clocks().cluster_time(&view.state)).is_some()
+                && let Err(error) = log.propose(term, Request::from_leader(Command::CollectBlobs)).await
+            {
+                tracing::debug!(%error, "cannot collect blobs");
+            }
+        }
+    }
+
+    async fn reconcile(&self) {
+        let BlobStore { log, replica, .. } = &self.store;
+        // After a restart the disk is ahead of the state, which must catch up before anything counts as garbage.
+        while log.read(false).await.is_err() {
+            sleep(POLL_INTERVAL).await;
+        }
+        let version = || (log.latest().state.tables().blobs.hash(), replica.corrupt.get());
+        let mut has_warned = false;
+        loop {
+            let (scanned, started, store) = (version(), Instant::now(), self.store.clone());
+            let Ok(missing) = spawn_blocking(move || scan(&store)).await else { return };
+            let pause = started.elapsed() * PAUSE_FACTOR;
+            let repaired = match missing {
+                Ok(missing) => self.repair(missing).await,
+                Err(error) => Err(error.into()),
+            };
+            if !has_warned && let Err(error) = &repaired {
+                tracing::warn!(%error, "cannot bring this server's blobs up to date; retrying");
+            }
+            has_warned = repaired.is_err();
+            let due = Instant::now() + if has_warned { RETRY_DELAY } else { SCAN_INTERVAL };
+            sleep(pause.clamp(POLL_INTERVAL, SCAN_INTERVAL)).await;
+            while version() == scanned && Instant::now() < due {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    async fn repair(&self, missing: BTreeMap<TenantHandle, Vec<Blob>>) -> Result<(), Error> {
+        self.missing.set(i64::try_from(missing.values().map(Vec::len).sum::<usize>()).unwrap_or(i64::MAX));
+        let mut result = Ok(());
+        for (tenant, blobs) in missing {
+            result = self.store.fetch(tenant, &blobs).await.and(result);
+        }
+        if result.is_ok() {
+            self.missing.set(0);
+        }
+        result
+    }
+}
+
+/// Deletes the files that have no record, and returns the committed blobs that have no file.
+fn scan(store: &BlobStore) -> io::Result<BTreeMap<TenantHandle, Vec<Blob>>> {
+    let (view, disk) = (store.log.latest(), &store.replica.disk);
+    let files = disk.list()?;
+    // Until a restored cluster resumes, its operator may still choose another backup.
+    if !view.state.is_frozen() {
+        for key in
+            files.complete.union(&files.partial).filter(|key| view.state.tables().blobs.get(key).is_none())
+        {
+            // The blob may have been reserved again. A writer waits until the latest view shows that.
+            disk.remove_unless(*key, || store.log.latest().state.tables().blobs.get(key).is_some())?;
+        }
+    }
+    Ok(by_tenant(
+        view.state.stored_blobs().filter(|(tenant, blob)| !files.complete.contains(&(*tenant, blob.digest))),
+    ))
+}

@@ -1,0 +1,140 @@
+//! Serves requests for this member's own copies of blobs, whether they come from a peer or from this server.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use berth_proto::convert::blob as convert;
+use berth_proto::peer::blob_request::Operation;
+use berth_proto::peer::{BlobReply, BlobRequest};
+use berth_proto::v1::BlobPart;
+use berth_types::blob::{Blob, BlobKey, BlobRange};
+use berth_types::id::TenantHandle;
+use prometheus_client::metrics::counter::Counter;
+use tokio::sync::Semaphore;
+
+use super::{Disk, Error};
+use crate::raft_log::Log;
+use crate::raft_log::disk_space::DiskSpace;
+
+/// The number of threads that access the disk for one top-level tenant. Further requests wait, within their shares.
+const THREADS_PER_TENANT: usize = 4;
+
+#[derive(Debug)]
+pub(super) struct Replica {
+    pub(super) disk: Arc<Disk>,
+    log: Log,
+    /// Entries are never removed, but only operators can add top-level tenants.
+    threads: Mutex<BTreeMap<TenantHandle, Arc<Semaphore>>>,
+    /// Counts the copies that were deleted because they were corrupt.
+    pub(super) corrupt: Counter,
+}
+
+impl Replica {
+    pub(super) fn new(disk: Disk, log: Log, corrupt: Counter) -> Replica {
+        Replica { disk: Arc::new(disk), log, threads: Mutex::default(), corrupt }
+    }
+
+    pub(super) async fn serve(&self, request: BlobRequest) -> Result<BlobReply, Error> {
+        self.log.views().at_least(request.min_index).await.ok_or(Error::Unavailable)?;
+        let tenant = TenantHandle(request.tenant);
+        let present = match request.operation {
+            Some(Operation::Confirm(confirm)) => {
+                let blobs = convert::from_proto(&confirm.blobs)?;
+                self.on_disk(tenant, move |disk| disk.confirm(tenant, &blobs)).await?
+            }
+            Some(Operation::Write(write)) => self.write(tenant, write.parts).await?,
+            Some(Operation::Read(read)) => {
+                return self.read(tenant, convert::ranges_from_proto(&read.ranges)?, read.verify).await;
+            }
+            None => Vec::new(),
+        };
+        Ok(BlobReply { present, data: Vec::new() })
+    }
+
+    /// Writes parts of blobs. Only reserved bytes reach the disk, so the tenants' shares bound its use.
+    pub(super) async fn write(&self, tenant: TenantHandle, parts: Vec<BlobPart>) -> Result<Vec<bool>, Error> {
+        // Leave the last of the disk to the Raft log.
+        if self.log.disk_space() != DiskSpace::Enough {
+            return Err(Error::DiskFull);
+        }
+        let (view, mut blobs) = (self.log.latest(), Vec::new());
+        for range in convert::ranges_of_parts(&parts)? {
+            let record = view.state.tables().blobs.get(&(tenant, range.digest));
+            let record = record.filter(|record| range.end() <= record.size);
+            blobs.push(Blob {
+                digest: range.digest,
+                size: record.ok_or(Error::NotReserved(range.digest))?.size,
+            });
+        }
+        self.on_disk(tenant, move |disk| {
+            parts
+                .iter()
+                .zip(blobs)
+                .map(|(part, blob)| disk.write(tenant, blob, part.offset, &part.data))
+                .collect()
+        })
+        .await
+    }
+
+    async fn read(
+        &self,
+        tenant: TenantHandle,
+        ranges: Vec<BlobRange>,
+        verify: bool,
+    ) -> Result<BlobReply, Error> {
+        for range in &ranges {
+            if verify && range.offset == 0 {
+                self.verify((tenant, range.digest)).await?;
+            }
+        }
+        self.on_disk(tenant, move |disk| {
+            let mut reply = BlobReply::default();
+            for range in ranges {
+                let data = disk.read(tenant, range)?;
+                reply.present.push(data.is_some());
+                reply.data.push(data.unwrap_or_default().into());
+            }
+            Ok(reply)
+        })
+        .await
+    }
+
+    /// Deletes this member's copy of a blob if it is corrupt.
+    pub(super) async fn verify(&self, key: BlobKey) -> Result<(), Error> {
+        if self.on_disk(key.0, move |disk| disk.remove_if_corrupt(key)).await? {
+            tracing::error!(digest = %key.1, "deleted a corrupt copy of a blob; check this server's disk");
+            self.corrupt.inc();
+        }
+        Ok(())
+    }
+
+    /// Runs blocking work on one of the tenant's threads.
+    pub(super) async fn on_disk<T: Send + 'static>(
+        &self,
+        tenant: TenantHandle,
+        work: impl FnOnce(&Disk) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let permit = self.threads_of(tenant).acquire_owned().await;
+        let disk = Arc::clone(&self.disk);
+        let done = tokio::task::spawn_blocking(move || {
+            // The permit moves here, so that a client cannot free it early by cancelling its request.
+            let _permit = permit;
+            work(&disk)
+        });
+        Ok(done.await.map_err(|_| Error::Unavailable)??)
+    }
+
+    fn threads_of(&self, tenant: TenantHandle) -> Arc<Semaphore> {
+        let view = self.log.latest();
+        // A peer that is ahead may read the blobs of a tenant that this member does not know yet.
+        let top = view
+            .state
+            .tables()
+            .tenants
+            .get(&tenant)
+            .map_or(tenant, |_| view.state.index().quotas.top(tenant));
+        let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);
+        Arc::clone(threads.entry(top).or_insert_with(|| Arc::new(Semaphore::new(THREADS_PER_TENANT))))
+    }
+}
