@@ -2,6 +2,7 @@
 //! reports results.
 
 mod access;
+mod blobs;
 mod bounds;
 mod fuzz;
 mod rejections;

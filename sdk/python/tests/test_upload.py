@@ -5,10 +5,11 @@ from pathlib import Path
 import pytest
 
 import berth
+from berth._upload import Upload
 
 
 def test_multipart_upload_reaches_task(client: berth.Client, tmp_path: Path) -> None:
-    data = os.urandom(600_000)
+    data = os.urandom(2_500_000)
     script = b'#!/bin/sh\ncd "$(dirname "$0")"; pwd; echo $(ls -A); sha256sum data/*\n'
     for name, content in {"list": script, "data/größe": data, "empty": b"", ".git/config": b"x"}.items():
         (tmp_path / name).parent.mkdir(exist_ok=True)
@@ -41,6 +42,13 @@ def test_rejects_directory_that_cannot_be_uploaded(client: berth.Client, tmp_pat
     (directory / "up").symlink_to(tmp_path)
     with pytest.raises(berth.Invalid, match="only symlinks to files"):
         client.apply(job)
-    (directory / "large").write_bytes(bytes(16 << 20))
-    with pytest.raises(berth.Invalid, match="large: the directory exceeds the limit of 16 MiB"):
+    (directory / "up").unlink()
+    (directory / "large").touch()
+    os.truncate(directory / "large", 2 << 30)
+    with pytest.raises(berth.Invalid, match="exceeds the limit of 1024 MiB; its largest file is large"):
         client.apply(job)
+
+
+def test_name_matches_the_rust_sdk() -> None:
+    upload = Upload(None, dict.fromkeys(["é", "a/b", "a.py", "a b"], "x"))
+    assert upload.name("t") == "t.3e783a1755a6707ae0177872089a7199ee9e779a632812d45a7ac32e7a942b36"

@@ -1,6 +1,7 @@
 //! Tests that no work is lost or duplicated when servers and agents crash, stall or are restored.
 
 mod agent_restart;
+mod blobs;
 mod busy_agent;
 mod disconnect;
 mod membership;

@@ -6,13 +6,10 @@ use std::time::Duration;
 use berth_proto::convert::status;
 use berth_proto::v1::jobs_client::JobsClient;
 use berth_proto::v1::operator_client::OperatorClient;
-use berth_proto::v1::{
-    AddMemberRequest, ErrorCode, GetJobRequest, ListJobsRequest, MembersRequest, UploadRequest,
-};
+use berth_proto::v1::{AddMemberRequest, ErrorCode, GetJobRequest, ListJobsRequest, MembersRequest};
 use berth_raft::config::Settings;
 use berth_scheduler::config::Config;
 use berth_scheduler::raft_log::rate_limit::RateLimit;
-use berth_types::job_spec::upload::{self, Bytes, UploadedFile};
 use berth_types::job_spec::{Overlap, Pattern, Recurrence, Schedule};
 use tokio::task::JoinSet;
 use tonic::{Code, Status};
@@ -128,28 +125,4 @@ async fn rejects_invalid_schedule_and_lists_next_times() {
     let job = jobs.get(request).await.unwrap().into_inner().job.unwrap();
     assert_eq!(job.next_ms.len(), 3, "the schedule ends after three runs");
     assert!(job.next_ms.is_sorted());
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn upload_that_nodes_cannot_unpack_is_never_completed() {
-    let cluster = cluster().await;
-    wait_for_leader(&cluster).await;
-    let mut jobs = JobsClient::new(cluster.channel.clone());
-    for (path, is_valid) in [("../../../x", false), ("bin/x", true)] {
-        let file = UploadedFile { path: path.into(), executable: false, content: Bytes::default() };
-        let packed = upload::pack(&vec![file]);
-        let request = |part, data: &[u8]| UploadRequest {
-            tenant: "default".into(),
-            name: upload::name("default", &packed),
-            parts: 2,
-            part,
-            data: data.to_vec().into(),
-        };
-        jobs.upload(request(0, &packed[..4])).await.unwrap();
-        match jobs.upload(request(1, &packed[4..])).await {
-            Ok(_) => assert!(is_valid, "{path}"),
-            Err(error) => assert!(!is_valid && error.message().contains(path), "{error}"),
-        }
-    }
-    cluster.tasks.begin_shutdown();
 }

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from datetime import date, datetime
 from typing import Any, Self
 
-from . import _config, _context, _results, _runs, _upload
+from . import _blobs, _config, _context, _results, _runs, _upload
 from ._errors import Error, GraphError, Invalid, OutcomeUnknown, RunFailed, SpecWarning, Unavailable
 from ._logs import LogLine, LogReader
 from ._pool import Pool, Reply
@@ -69,8 +69,8 @@ class AsyncClient:
 
     async def validate(self, spec: Spec | Job) -> None:
         """Raises `Invalid`, listing all errors, if the cluster would reject the spec."""
-        parsed = await self._parse_and_validate(spec)
-        await _upload_parts(spec, parsed.tenant)
+        await self._parse_and_validate(spec)
+        await _read_upload(spec)
 
     async def apply(self, spec: Spec | Job, *, idempotency_key: str | None = None) -> Applied:
         """Registers a job and activates its schedule, without starting a run."""
@@ -348,9 +348,8 @@ class AsyncClient:
             tenant, name = await self._split_name(job)
             return jobs_pb2.SubmitRequest(tenant=tenant, job=name)
         spec = await self._parse_and_validate(job)
-        for part in await _upload_parts(job, spec.tenant):
-            await self._pool.call("Jobs/Upload", part, jobs_pb2.UploadReply)
-            spec.upload = part.name
+        if upload := await _read_upload(job):
+            spec.upload = await _blobs.upload(self._pool, spec.tenant, upload)
         return jobs_pb2.SubmitRequest(tenant=spec.tenant, job=spec.name, spec=spec)
 
     async def _parse_and_validate(self, spec: Spec | Job) -> JobSpec:
@@ -382,8 +381,11 @@ def _maybe_repeated(key: str | None) -> Iterator[None]:
         raise OutcomeUnknown(message, key) from error
 
 
-async def _upload_parts(spec: Spec | Job, tenant: str) -> list[jobs_pb2.UploadRequest]:
-    return await asyncio.to_thread(_upload.parts, spec.upload, tenant) if spec.upload else []
+async def _read_upload(spec: Spec | Job) -> _upload.Upload | None:
+    extra_files = spec.extra_files if isinstance(spec, Job) else {}
+    if spec.upload is None and not extra_files:
+        return None
+    return await asyncio.to_thread(_upload.Upload, spec.upload, extra_files)
 
 
 def _id(run: Run | str) -> str:

@@ -159,6 +159,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn name_matches_the_python_sdk() {
+        let mut upload = Upload::default();
+        for path in ["é", "a/b", "a.py", "a b"] {
+            upload.add_file(path, b"x".to_vec()).unwrap();
+        }
+        assert_eq!(upload.name("t"), "t.3e783a1755a6707ae0177872089a7199ee9e779a632812d45a7ac32e7a942b36");
+    }
+
+    #[test]
     fn skips_credentials_and_environments_and_adds_files() {
         let dir = tempfile::tempdir().unwrap();
         fs::create_dir(dir.path().join("env")).unwrap();

@@ -174,7 +174,7 @@ fn restore_repeats_no_work_and_fences_former_servers() {
             fixture.run_ok(line, &[])?;
         }
         fixture.wait_for_starts("early", 2).await?;
-        fixture.run_ok("operator snapshot save backup", &["jobs 5", "uploads 1"])?;
+        fixture.run_ok("operator snapshot save backup", &["jobs 5", "uploads 1", "blobs 3"])?;
 
         let restore = "operator snapshot restore backup --address 10.99.0.1";
         check_output(

@@ -39,7 +39,7 @@ fn uploaded_scripts_reach_every_node() {
         fs::write(jobs.join("bin/say.sh"), "#!/bin/sh\ncat \"$WORDS\" && ! touch \"$WORDS\" 2> /dev/null\n")?;
         fs::set_permissions(jobs.join("bin/say.sh"), fs::Permissions::from_mode(0o755))?;
         // Large enough to need several upload parts.
-        fs::write(jobs.join("large"), vec![7; 1 << 20])?;
+        fs::write(jobs.join("large"), vec![7; 3 << 20])?;
         fs::write(jobs.join("scripts.yaml"), SPEC)?;
         let file = jobs.join("scripts.yaml").display().to_string();
         for words in ["first", "second"] {

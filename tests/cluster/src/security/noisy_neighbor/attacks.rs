@@ -4,11 +4,12 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::api::UploadRequest;
-use berth_client::api::jobs_client::JobsClient;
+use berth_client::api::blobs_client::BlobsClient;
+use berth_client::api::{CommitBlobsRequest, ReserveBlobsRequest, WriteBlobsRequest};
 use berth_client::{Client, Config, Error, JobSpec, Submit, WatchFilter};
+use berth_proto::convert::blob::{part_to_proto, to_proto};
+use berth_types::blob::{Blob, Digest};
 use berth_types::job_spec::template::Template;
-use berth_types::job_spec::upload::{self, Bytes, UploadedFile};
 use berth_types::job_spec::{ProgramSpec, TaskSpec};
 use berth_types::time::Millis;
 use tokio::net::TcpStream;
@@ -161,16 +162,25 @@ impl Attacker {
     }
 
     async fn upload_escaping_path(&self) -> Result<()> {
-        let file =
-            UploadedFile { path: "../../../x".to_owned(), executable: false, content: Bytes(Vec::new()) };
-        let packed = upload::pack(&vec![file]);
-        let name = upload::name(TENANT, &packed);
-        let (tenant, data) = (TENANT.to_owned(), packed.into());
-        let mut request = tonic::Request::new(UploadRequest { tenant, name, parts: 1, part: 0, data });
-        let (secret, _) = berth_proto::bearer::split_token(&self.token);
-        request.metadata_mut().insert("authorization", format!("Bearer {secret}").parse()?);
-        JobsClient::connect(format!("http://{}", self.address)).await?.upload(request).await?;
+        let text = format!("berth upload 1\n{} 0 644 ../../../x\0", Digest::of(b""));
+        let manifest = Blob::of(text.as_bytes());
+        let (blobs, parts) = (to_proto(&[manifest]), vec![part_to_proto(manifest.range_at(0), text.into())]);
+        let mut client = BlobsClient::connect(format!("http://{}", self.address)).await?;
+        client
+            .reserve(self.request(ReserveBlobsRequest { tenant: TENANT.into(), blobs: blobs.clone() })?)
+            .await?;
+        client.write(self.request(WriteBlobsRequest { tenant: TENANT.into(), parts })?).await?;
+        let commit =
+            CommitBlobsRequest { tenant: TENANT.into(), blobs, manifest: manifest.digest.to_string() };
+        client.commit(self.request(commit)?).await?;
         Ok(())
+    }
+
+    fn request<T>(&self, message: T) -> Result<tonic::Request<T>> {
+        let (mut request, (secret, _)) =
+            (tonic::Request::new(message), berth_proto::bearer::split_token(&self.token));
+        request.metadata_mut().insert("authorization", format!("Bearer {secret}").parse()?);
+        Ok(request)
     }
 }
 
