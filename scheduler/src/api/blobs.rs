@@ -19,7 +19,7 @@ use tonic::{Request, Response, Status};
 use super::agents::own_attempt;
 use super::authorize::Authorized;
 use super::{Api, error_status, find_tenant, invalid, malformed};
-use crate::auth::Resource;
+use crate::auth::{Action, Resource};
 use crate::blobs::Error;
 use crate::raft_log::views::View;
 
@@ -172,6 +172,10 @@ impl Blobs for Api {
             TenantBlobs::of_tenant(admitted, &request.tenant).await?;
         let digest = convert::digest_from_proto(&request.digest, "digest").map_err(malformed)?;
         let blob = view.state.stored_blob((tenant, digest)).ok_or(Error::NotFound(digest))?;
+        // Viewers see the manifest's digest in the spec, and it would lead them to all uploaded files.
+        if view.state.tables().manifests.get(&(tenant, digest)).is_some() && !admitted.may(Action::Submit) {
+            return Err(error_status(ErrorCode::Denied, "reading an upload requires the submitter role"));
+        }
         let mut data = admitted.server.blobs.read(tenant, &[blob.range_at(request.offset)], false).await?;
         Ok(Response::new(v1::ReadBlobReply { data: data.pop().unwrap_or_default(), size: blob.size }))
     }

@@ -19,9 +19,11 @@ use crate::raft_log::Request;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval between scans of the disk while nothing changes.
 const SCAN_INTERVAL: Duration = Duration::from_secs(600);
+/// The pause between two verifications of all blobs.
+const SCRUB_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The delay after a failed repair.
 const RETRY_DELAY: Duration = Duration::from_secs(5);
-/// A scan is followed by a pause that is this many times as long, so that large stores are scanned less often.
+/// A scan or verification is followed by a pause that is this many times as long, which bounds its share of the disk.
 const PAUSE_FACTOR: u32 = 20;
 
 #[derive(Debug)]
@@ -37,7 +39,22 @@ impl Maintenance {
     }
 
     pub(crate) async fn run(self) {
-        tokio::join!(self.collect(), self.reconcile());
+        tokio::join!(self.collect(), self.reconcile(), self.scrub());
+    }
+
+    /// Deletes corrupt copies, so that they are repaired while the peers still have intact ones.
+    async fn scrub(&self) {
+        loop {
+            sleep(SCRUB_INTERVAL).await;
+            let stored: Vec<_> = self.store.log.latest().state.stored_blobs().collect();
+            for (tenant, blob) in stored {
+                let started = Instant::now();
+                if let Err(error) = self.store.replica.verify((tenant, blob.digest)).await {
+                    tracing::warn!(digest = %blob.digest, %error, "cannot verify a blob");
+                }
+                sleep(started.elapsed() * PAUSE_FACTOR).await;
+            }
+        }
     }
 
     async fn collect(&self) {
