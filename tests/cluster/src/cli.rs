@@ -6,3 +6,4 @@ pub(crate) mod dev;
 mod guides;
 mod imports;
 mod inspect;
+mod interpreter;

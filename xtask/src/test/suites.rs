@@ -214,6 +214,7 @@ pub(super) const SUITES: &[Suite] = &[
         about: "`python` tasks with uv, and the Python SDK: lints, types and tests of the installed wheel",
         steps: &[
             tests("python environments", &[Uv], "exec", &["python::"]),
+            tests("python job files", &[Uv], "cluster", &["cli::interpreter::"]),
             other("python", &[Python, Uv], python::test_sdk),
         ],
     },

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
+use serde_json::Value;
 use tempfile::TempDir;
 
 use super::run;
@@ -50,8 +51,11 @@ pub(super) fn existing_interpreter(file: &str) -> Result<PathBuf, Failure> {
     Ok(configured_interpreter(&resolve(file)?).unwrap_or_else(|| SYSTEM_PYTHON.into()))
 }
 
+/// Makes a path absolute. A symlink to a file belongs to the project that contains the link.
 fn resolve(file: &str) -> Result<PathBuf, Failure> {
-    fs::canonicalize(file).map_err(|error| cannot_read(file, &error))
+    let path = Path::new(".").join(file);
+    let dir = fs::metadata(&path).and_then(|_| path.parent().unwrap_or(&path).canonicalize());
+    Ok(dir.map_err(|error| cannot_read(file, &error))?.join(path.file_name().unwrap_or_default()))
 }
 
 fn configured_interpreter(file: &Path) -> Option<PathBuf> {
@@ -61,9 +65,11 @@ fn configured_interpreter(file: &Path) -> Option<PathBuf> {
     variable("BERTH_PYTHON").or_else(|| Some(variable("VIRTUAL_ENV")?.join(VENV_PYTHON))).or_else(in_project)
 }
 
-/// Returns the file's directory, and its ancestors within the Git work tree, as the SDK's `find_root` does.
+/// Returns the directories that the SDK's `find_root` searches: the file's ancestors within the Git work tree, or
+/// without one, up to the parent of its package and of `src`.
 fn project_dirs(file: &Path) -> impl Iterator<Item = &Path> {
-    let top = work_tree(file).or(file.parent()).unwrap_or(file);
+    let is_inner = |dir: &Path| dir.join("__init__.py").is_file() || dir.ends_with("src");
+    let top = work_tree(file).or_else(|| file.ancestors().skip(1).find(|dir| !is_inner(dir))).unwrap_or(file);
     file.ancestors().skip(1).take_while(move |dir| dir.starts_with(top))
 }
 
@@ -71,13 +77,18 @@ fn project_dirs(file: &Path) -> impl Iterator<Item = &Path> {
 fn project_file(file: &Path) -> Option<PathBuf> {
     let mut candidates = project_dirs(file).map(|dir| [dir.join(PYPROJECT), dir.join("requirements.txt")]);
     let in_root = candidates.find(|paths| paths.iter().any(|path| path.is_file()))?;
-    in_root.into_iter().find(|path| path.is_file() && !only_configures_tools(path))
+    in_root.into_iter().find(|path| path.is_file() && !lacks_dependencies(path))
 }
 
-fn only_configures_tools(path: &Path) -> bool {
-    let table = || toml::from_str::<toml::Table>(&fs::read_to_string(path).ok()?).ok();
-    path.ends_with(PYPROJECT)
-        && table().is_some_and(|table| !table.contains_key("project") && !table.contains_key("build-system"))
+/// Returns true for a valid pyproject.toml that declares no dependencies, such as one that only configures tools.
+fn lacks_dependencies(path: &Path) -> bool {
+    let declares = |document: Value| {
+        let dynamic = document["project"]["dynamic"].as_array();
+        ["/project/dependencies", "/tool/poetry"].iter().any(|key| document.pointer(key).is_some())
+            || dynamic.is_some_and(|fields| fields.iter().any(|field| field == "dependencies"))
+    };
+    let parse = || toml::from_str::<Value>(&fs::read_to_string(path).ok()?).ok();
+    path.ends_with(PYPROJECT) && !parse().is_none_or(declares)
 }
 
 fn has_uv() -> bool {

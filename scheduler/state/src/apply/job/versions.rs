@@ -86,8 +86,13 @@ impl Change<'_> {
             self.state.earlier_versions(job).filter(|(_, old)| old.spec != *self.state.spec(spec));
         let evictable: Vec<u64> = evictable.map(|(number, _)| number).collect();
         for number in evictable {
-            let share = self.state.share(tenant, SharedResource::Memory);
-            if count <= EARLIER_VERSIONS_MAX && share.room >= share.limit() / 4 {
+            let is_low = |resource| {
+                let share = self.state.share(tenant, resource);
+                share.room < share.limit() / 4
+            };
+            // Blobs are freed only later, so their share cannot tell when to stop.
+            let limit = if is_low(SharedResource::Blobs) { 1 } else { EARLIER_VERSIONS_MAX };
+            if count <= limit && !is_low(SharedResource::Memory) {
                 break;
             }
             self.delete_version(job, number);

@@ -1,0 +1,59 @@
+//! Tests that the CLI evaluates a Python job file with the project's dependencies.
+
+use std::process::Command;
+use std::{env, fs};
+
+use anyhow::{Context as _, Result, ensure};
+
+use crate::cli::command_line::check_output;
+use crate::harness::programs;
+
+const BUILD_WHEEL: &str = r#"
+import zipfile
+with zipfile.ZipFile("greeting-1.0-py3-none-any.whl", "w") as wheel:
+    wheel.writestr("greeting.py", "")
+    wheel.writestr("greeting-1.0.dist-info/METADATA", "Metadata-Version: 2.1\nName: greeting\nVersion: 1.0\n")
+    wheel.writestr("greeting-1.0.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+    wheel.writestr("greeting-1.0.dist-info/RECORD", "")
+"#;
+const FLOWS: &str = "import berth, greeting\n@berth.task\ndef work(): pass\n@berth.job\ndef flow(): work()\n";
+
+#[test]
+fn uv_installs_declared_dependencies_unless_there_is_a_virtualenv() -> Result<()> {
+    let Ok(uv_dir) = env::var("BERTH_TEST_UV") else {
+        eprintln!("SKIPPED: BERTH_TEST_UV is not set; run `cargo xtask setup python`");
+        return Ok(());
+    };
+    let home = tempfile::tempdir()?;
+    let (project, config) = (home.path().join("project"), home.path().join("uv.toml"));
+    fs::create_dir(&project)?;
+    fs::write(&config, format!("no-index = true\nfind-links = [{:?}]\n", home.path()))?;
+    ensure!(Command::new("python3").args(["-c", BUILD_WHEEL]).current_dir(&home).status()?.success());
+    let path = format!("{uv_dir}:{}", env::var("PATH")?);
+    let run = |command: &mut Command| {
+        command.current_dir(&project).env("PATH", &path).env_remove("VIRTUAL_ENV");
+        command.env("UV_CONFIG_FILE", &config).env("UV_CACHE_DIR", home.path().join("cache")).output()
+    };
+    let validate = |exit: i32, expected: &str| {
+        let files = fs::read_dir(&project)?.count();
+        let output = run(programs::command("berth").args(["job", "validate", "--offline", "flows.py"]))?;
+        ensure!(fs::read_dir(&project)?.count() == files, "the project was modified");
+        check_output(&output, exit, &[expected])
+    };
+    let script = format!("# /// script\n# dependencies = ['greeting', 'berth']\n# ///\n{FLOWS}");
+    for (file, text, exit, expected) in [
+        ("flows.py", script.as_str(), 0, "valid"),
+        ("flows.py", FLOWS, 3, "No module named 'greeting'"),
+        ("requirements.txt", "greeting\nberth", 0, "valid"),
+        ("pyproject.toml", "[tool.ruff]", 0, "valid"),
+        ("requirements.txt", "greeting==2", 3, "greeting==2"),
+        ("pyproject.toml", "[project]\nname = 'p'\nversion = '1'\ndependencies = ['greeting']", 0, "valid"),
+    ] {
+        fs::write(project.join(file), text)?;
+        validate(exit, expected).with_context(|| format!("{file}: {text}"))?;
+    }
+    check_output(&run(Command::new("uv").arg("lock"))?, 0, &[])?;
+    validate(0, "valid")?;
+    check_output(&run(Command::new("uv").arg("venv"))?, 0, &[])?;
+    validate(3, ".venv/bin/python failed")
+}
