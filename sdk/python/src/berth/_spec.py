@@ -108,6 +108,7 @@ class TaskFields(SharedFields, total=False):
     wait: str | Table | Sequence[str | Table]
     remote: Table
     sql: Table
+    duckdb: Table
     approval: Table
     job: Table
     fake: Table
