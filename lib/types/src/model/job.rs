@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::encoding::canonical::{Digested, canonical, digest};
 use crate::encoding::hash;
 use crate::encoding::stored::{self, Error, Reader, Stored, Writer};
-use crate::id::{ClassHandle, RunHandle, RunId, SpecHandle, TenantHandle};
+use crate::id::{ClassHandle, JobHandle, RunHandle, RunId, SpecHandle, TenantHandle};
 use crate::job_spec::rules::TaskSet;
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{Count, JobSpec, Predicate, Recurrence, TaskSpec, Values};
