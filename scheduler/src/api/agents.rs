@@ -1,5 +1,6 @@
 //! The `Agents` service: sessions, log streams and other calls from agents.
 
+mod inputs;
 pub(super) mod masking;
 
 use std::pin::pin;
@@ -76,6 +77,7 @@ pub(super) fn own_attempt<'a>(
 impl Agents for Api {
     type SessionStream = ReplyStream<agent::ToAgent>;
     type LogsStream = ReplyStream<agent::LogRequest>;
+    type InputsStream = ReplyStream<agent::InputPart>;
     type InspectStream = ReplyStream<ExecInput>;
 
     async fn session(
@@ -215,6 +217,20 @@ impl Agents for Api {
         let values = values.map_err(Status::failed_precondition)?;
         let secrets = values.into_iter().map(|(name, value)| agent::SecretValue { name, value }).collect();
         Ok(Response::new(agent::SecretsReply { secrets }))
+    }
+
+    async fn inputs(
+        &self,
+        request: Request<agent::InputsRequest>,
+    ) -> Result<Response<Self::InputsStream>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let (view, attempt) = (admitted.read(false).await?, AttemptHandle(request.attempt));
+        let tenant = view.state.tenant_of_step(own_attempt(&admitted, &view.state, attempt)?);
+        let (parts, queue) = mpsc::channel(inputs::QUEUE_MAX);
+        let sender = inputs::InputSender { blobs: admitted.server.blobs.clone(), tenant, parts };
+        let send = async move { sender.run(&view.state, attempt).await };
+        admitted.server.tasks.spawn_until_stop("agent-inputs", OnFailure::Log, send);
+        Ok(Response::new(Box::pin(ReceiverStream::new(queue))))
     }
 
     async fn unused_run_dirs(

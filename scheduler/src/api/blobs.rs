@@ -14,11 +14,14 @@ use berth_types::id::{AttemptHandle, RunHandle, TenantHandle};
 use berth_types::job_spec::upload::{self, MANIFEST_BYTES_MAX, Manifest};
 use berth_types::model::{BlobHolder, BlobRecord};
 use berth_types::time::Millis;
+use tokio::task::spawn_blocking;
 use tonic::{Request, Response, Status};
 
+use super::agents::masking::CONTAINS_SECRET;
 use super::agents::own_attempt;
 use super::authorize::Authorized;
 use super::{Api, error_status, find_tenant, invalid, malformed};
+use crate::auth::vault::Mask;
 use crate::auth::{Action, Resource};
 use crate::blobs::Error;
 use crate::raft_log::views::View;
@@ -79,6 +82,9 @@ impl<'a> TenantBlobs<'a> {
             if let Some(manifest) = manifest {
                 self.check_manifest(manifest, &blobs).await?;
             }
+            if let Some(run) = self.run {
+                self.check_for_secrets(run, &blobs).await?;
+            }
             let digests = blobs.iter().map(|blob| blob.digest).collect();
             let commit =
                 CommitBlobs { tenant: self.tenant_name(), digests, confirmed_index, manifest, run: self.run };
@@ -96,6 +102,25 @@ impl<'a> TenantBlobs<'a> {
         };
         manifest.is_none_or(|manifest| state.tables().manifests.get(&(self.tenant, manifest)).is_some())
             && blobs.iter().all(|blob| is_committed((self.tenant, blob.digest)))
+    }
+
+    /// Rejects outputs that contain a secret of their run. No client can read them before they are committed.
+    async fn check_for_secrets(&self, run: RunHandle, blobs: &[Blob]) -> Result<(), Status> {
+        let (view, vault) = (Arc::clone(&self.view), self.admitted.server.vault.clone());
+        let busy = || Status::unavailable("cannot check the outputs for secrets now");
+        let mask = spawn_blocking(move || Mask::for_stream(&view.state, run, vault.as_deref())).await;
+        let mask = mask.ok().flatten().ok_or_else(busy)?;
+        if mask.is_empty() {
+            return Ok(());
+        }
+        for blob in blobs {
+            let (file, mask) =
+                (self.admitted.server.blobs.open((self.tenant, blob.digest)).await?, mask.clone());
+            if spawn_blocking(move || mask.is_found_in(file)).await.map_err(|_| busy())?? {
+                return Err(error_status(ErrorCode::Invalid, format!("a file or list {CONTAINS_SECRET}")));
+            }
+        }
+        Ok(())
     }
 
     /// Checks that nodes can unpack an upload, and that it consists of exactly these blobs.

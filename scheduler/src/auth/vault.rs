@@ -6,6 +6,7 @@ mod values;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read};
 use std::sync::{Arc, OnceLock};
 use std::{fmt, iter};
 
@@ -284,6 +285,21 @@ impl Mask {
             self.matcher().find(&plain).into_iter().flatten().for_each(|at| bytes[offsets[at]] = b'*');
         }
         cut
+    }
+
+    /// Returns whether a stream of any length contains a secret.
+    pub(crate) fn is_found_in(&self, mut reader: impl Read) -> io::Result<bool> {
+        const CHUNK_BYTES: u64 = 256 << 10;
+        let mut window = Vec::new();
+        while reader.by_ref().take(CHUNK_BYTES).read_to_end(&mut window)? > 0 {
+            let mut masked = window.clone();
+            self.apply(&mut masked);
+            if masked != window {
+                return Ok(true);
+            }
+            window.drain(..window.len().saturating_sub(self.lookbehind()));
+        }
+        Ok(false)
     }
 
     /// Returns `text` with all secrets masked.

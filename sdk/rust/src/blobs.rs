@@ -3,7 +3,7 @@
 use berth_proto::convert::blob as convert;
 use berth_proto::v1::blobs_client::BlobsClient;
 use berth_proto::v1::{
-    CommitBlobsRequest, MissingBlobs, ReadBlobRequest, ReserveBlobsRequest, WriteBlobsRequest,
+    CommitBlobsRequest, MissingBlobs, ReadBlobRequest, ReserveBlobsRequest, TaskView, WriteBlobsRequest,
 };
 use berth_types::blob::{BLOB_BYTES_MAX, Blob, BlobRange, Digest, batches};
 
@@ -34,6 +34,32 @@ impl Client {
         } else {
             Err(Error::Malformed { what: "an intact copy of the blob" })
         }
+    }
+
+    /// Returns the values of a task's output, including those of a large list, or `None` if it has no such key. The
+    /// task must have been listed with its outputs.
+    ///
+    /// # Errors
+    /// See [`Client::read_blob`].
+    pub async fn output(
+        &self,
+        tenant: &str,
+        task: &TaskView,
+        key: &str,
+    ) -> Result<Option<Vec<String>>, Error> {
+        let Some(large) = task.large_outputs.get(key) else {
+            // `key=` on its own is an empty list.
+            let inline = task.outputs.get(key).map(|output| output.values.clone());
+            return Ok(inline.map(|values| if values == [""] { Vec::new() } else { values }));
+        };
+        let malformed = || Error::Malformed { what: "a page of values" };
+        let mut values = Vec::new();
+        for page in &large.pages {
+            let digest = page.parse().map_err(|_| malformed())?;
+            let text = String::from_utf8(self.read_blob(tenant, digest).await?).map_err(|_| malformed())?;
+            values.extend(text.split_terminator('\n').map(str::to_owned));
+        }
+        Ok(Some(values))
     }
 
     /// Stores a manifest and its files. `read` is called only for what the servers do not have yet.

@@ -18,6 +18,8 @@ use crate::task_files;
 const FILES_MAX: usize = 500;
 /// The maximum number of an attempt's files that are open at once.
 const OPEN_FILES_MAX: usize = 32;
+/// A server searches a batch of files for secrets within one request, which must not time out.
+const BATCH_BYTES: u64 = 64 << 20;
 /// No report has room for more keys.
 const KEYS_MAX: usize = OUTPUT_BYTES_MAX / "k=\n".len();
 /// The maximum size of a value in a large list, in bytes.
@@ -54,9 +56,10 @@ pub(super) async fn store(
     })
     .await?;
     let mut files = BTreeMap::new();
-    for batch in paths.chunks(OPEN_FILES_MAX) {
-        let (dir, paths) = (dir.to_owned(), batch.to_vec());
-        let contents = blocking(move || open_all(&dir, &paths)).await?;
+    while files.len() < paths.len() {
+        let batch = &paths[files.len()..paths.len().min(files.len() + OPEN_FILES_MAX)];
+        let (dir, wanted) = (dir.to_owned(), batch.to_vec());
+        let contents = blocking(move || open_batch(&dir, &wanted)).await?;
         let stored = blobs.put(attempt, contents).await?;
         files.extend(batch.iter().cloned().zip(stored.iter().map(|blob| blob.digest)));
     }
@@ -86,20 +89,32 @@ fn check_size(bytes: usize) -> Result<(), String> {
     Ok(())
 }
 
-fn open_all(dir: &Path, paths: &[String]) -> Result<Vec<Content>, Error> {
-    let open = |path: &String| match task_files::open(dir, path) {
-        Ok(file) if file.metadata().is_ok_and(|found| found.len() > BLOB_BYTES_MAX) => Err(Error::Refused(
-            format!("`{path}` exceeds {} GiB; copy it to a store with a transfer", BLOB_BYTES_MAX >> 30),
-        )),
-        Ok(file) => Ok(Content::File(file)),
-        Err(task_files::Error::NotFound(_)) => Err(Error::Refused(format!(
-            "`{path}` does not exist; in a container with its own working directory, write the file to /tmp"
-        ))),
-        Err(error) => {
-            Err(Error::Refused(format!("{error}; output a regular file in the working directory or in /tmp")))
+/// Opens the first of `paths`, and further ones until they exceed [`BATCH_BYTES`].
+fn open_batch(dir: &Path, paths: &[String]) -> Result<Vec<Content>, Error> {
+    let (mut contents, mut bytes) = (Vec::new(), 0);
+    for path in paths {
+        let file = task_files::open(dir, path).map_err(|error| Error::Refused(describe(&error)))?;
+        let (size, limit) = (file.metadata()?.len(), BLOB_BYTES_MAX >> 30);
+        if size > BLOB_BYTES_MAX {
+            return Err(Error::Refused(format!(
+                "`{path}` exceeds {limit} GiB; copy it with a transfer instead"
+            )));
         }
-    };
-    paths.iter().map(open).collect()
+        contents.push(Content::File(file));
+        bytes += size;
+        if bytes > BATCH_BYTES {
+            break;
+        }
+    }
+    Ok(contents)
+}
+
+fn describe(error: &task_files::Error) -> String {
+    if let task_files::Error::NotFound(path) = error {
+        format!("`{path}` does not exist; in a container with its own working directory, write it to /tmp")
+    } else {
+        format!("{error}; output a regular file in the working directory or in /tmp")
+    }
 }
 
 /// Returns the distinct paths of the `KEY<PATH` lines.

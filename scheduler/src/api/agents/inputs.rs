@@ -106,7 +106,7 @@ impl InputSender {
     }
 
     async fn send_blob(&self, digest: Digest) -> Result<(), Status> {
-        let file = self.blobs.open((self.tenant, digest)).await?;
+        let file = self.blobs.open_verified((self.tenant, digest)).await?;
         loop {
             let data = read(&file, PART_BYTES).await?;
             if data.is_empty() {
@@ -117,7 +117,7 @@ impl InputSender {
     }
 
     async fn read_page(&self, digest: Digest) -> Result<String, Status> {
-        let file = self.blobs.open((self.tenant, digest)).await?;
+        let file = self.blobs.open_verified((self.tenant, digest)).await?;
         let bytes = read(&file, OutputPage::BYTES_MAX + 1).await?;
         String::from_utf8(bytes)
             .ok()

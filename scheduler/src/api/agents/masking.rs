@@ -22,6 +22,10 @@ use crate::auth::Identity;
 use crate::auth::vault::{Mask, Vault};
 use crate::raft_log::Log;
 
+/// The end of the message for an output that is rejected.
+pub(in crate::api) const CONTAINS_SECRET: &str =
+    "contains the value of a secret, which viewers could read; use the secret in the downstream task instead";
+
 /// Masks the reports of one agent session on the blocking pool, so that a tenant with large secrets cannot
 /// delay the node's heartbeats.
 pub(super) struct ReportMasker {
@@ -227,11 +231,7 @@ fn mask_update(update: &mut AttemptUpdate, mask: &Mask) {
     mask.apply(&mut masked);
     if let Some(at) = output.iter().zip(&masked).position(|(plain, masked)| plain != masked) {
         let line = output[..at].split(|byte| *byte == b'\n').count();
-        let cause = format!(
-            "line {line} contains the value of a secret, which viewers could read; use the secret in the \
-             downstream task instead"
-        );
-        discard_output(update, &cause);
+        discard_output(update, &format!("line {line} {CONTAINS_SECRET}"));
     }
 }
 
