@@ -95,6 +95,7 @@ def test_functions_mix_with_other_tasks(berth_run: RunJob, client: berth.Client)
     results = berth_run(flows.steps)
     assert (results["collect"], results["custom"]) == ("a b 2", "hello")
     assert client.result(next(client.runs("child")), "times") == 8
+    assert results["label"] == ["<1>", "<2>"]
     assert results["with-dir"] and not results["without-dir"]
     assert not {"json", "logging", "berth._authoring.job", "berth._values.tagged"} & set(results["modules"])
 

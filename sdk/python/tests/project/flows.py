@@ -168,6 +168,8 @@ def steps() -> None:
     getenv.options("with-dir")("BERTH_RUN_DIR", same(same("${run.dir}/a")))
     getenv.options("without-dir")("BERTH_RUN_DIR", value)
     modules(value)
+    label = berth.group("labels")(lambda item: same.options("label")(f"<{item['id']}>"))
+    label.map(same([{"id": "1"}, {"id": 2}]))
 
 
 @berth.job

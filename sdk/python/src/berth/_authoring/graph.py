@@ -273,7 +273,7 @@ def _items_of(values: Any) -> tuple[Items, Value]:
         item._path = values._path[0][1]
         return Items(values._items.count, follows=values._producer), item
     if isinstance(values, Result):
-        return Items(f"${{{values._reference('items')}}}"), Item()
+        return Items(f"${{{values._reference('items')}}}"), Item(source=values)
     if isinstance(values, Variable) and values._item_kind:
         return Items(values._template()), Variable("task.value", values._item_kind)
     if isinstance(values, (Placeholder, str, bytes, Mapping, set, frozenset)):
@@ -282,8 +282,10 @@ def _items_of(values: Any) -> tuple[Items, Value]:
     if isinstance(values, range) and values == range(len(values)):
         return Items(len(values)), Variable("task.index", "integer")
     values = list(values)
+    if not values:
+        return Items(0), Variable("task.index", "text")
     if all(type(value) is str and _SIMPLE_ITEM.fullmatch(value) for value in values):
-        return Items(values), Variable("task.value", "text") if values else Item([None])
+        return Items(values), Variable("task.value", "text")
     if all(type(value) is int for value in values):
         return Items(list(map(str, values))), Variable("task.value", "integer")
     return Items(len(values)), Item(values)

@@ -215,10 +215,18 @@ RUN_DATE = cast(date, _RunDate("run.date", "date"))
 
 
 class Item(Value):
-    """The current item of a `map` over a result, or over `values`, a list that the job function built."""
+    """The current item of a `map` over the result `source`, or over `values`, a literal list."""
 
-    def __init__(self, values: list[Any] | None = None) -> None:
-        self._values, self._label = values, "the item"
+    def __init__(self, values: list[Any] | None = None, source: Result | None = None) -> None:
+        self._values, self._source, self._label = values, source, "the item"
+
+    def _template(self) -> str:
+        if self._source is None:
+            raise GraphError("a field cannot use an item of this list; return the list from a task")
+        return f"${{{self._source._select('each', self._path, '[...]')._reference('text')}[index]}}"
+
+    def __format__(self, format_spec: str) -> str:
+        return self._reject() if format_spec else self._template()
 
     def _compare(self, operator: str, other: object) -> Condition:
         if self._values or self._path or operator not in ("eq", "ne") or type(other) is not str:
