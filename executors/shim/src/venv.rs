@@ -23,10 +23,13 @@ use crate::record::{LaunchSpec, SandboxSpec, StopSpec, VenvSpec};
 pub const VENV_DIR: &str = "venv";
 /// The mount point of the environment in a sandbox.
 pub const VENV_IN_SANDBOX: &str = "/berth/venv";
+/// The builder's own attempt directory, relative to the task's. If it could write to the task's directories, it could
+/// replace them with symlinks before they are mounted.
+pub(crate) const BUILDER_DIR: &str = "task/builder";
 /// The builder's result, relative to the attempt directory.
-pub const BUILD_DIR: &str = "task/venv";
+pub const BUILD_DIR: &str = "task/builder/task/venv";
 /// The builder's explanation of its failure, relative to the attempt directory.
-pub const ERROR_FILE: &str = "task/venv.error";
+pub const ERROR_FILE: &str = "task/builder/task/error";
 const BUILD_LOCK: &str = "build.lock";
 /// The number of bytes of [`ERROR_FILE`] that fit in an attempt's result.
 const ERROR_BYTES_MAX: u64 = 960;
@@ -94,7 +97,7 @@ impl Build {
     pub(crate) fn publish(self) -> io::Result<()> {
         let venv = self.entry.join(VENV_DIR);
         if !venv.exists() {
-            // Check the result only once it is out of the task's reach. A symlink would mount a host directory.
+            // Check the result only once it is out of the builder's reach. A symlink would mount a host directory.
             fs::rename(BUILD_DIR, VENV_DIR)?;
             if !fs::symlink_metadata(VENV_DIR)?.is_dir() {
                 return Err(io::ErrorKind::NotADirectory.into());

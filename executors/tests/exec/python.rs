@@ -274,18 +274,21 @@ fn index_password_reaches_only_the_index() {
 }
 
 #[test]
-fn hostile_build_can_neither_see_the_cache_nor_publish_a_symlink() {
+fn hostile_build_sees_neither_cache_nor_task_and_cannot_publish_a_symlink() {
     let Some(mut node) = Node::sandboxed() else { return };
     // A package's build backend can do whatever uv can. With `sh` as uv, `uv venv` runs the project's file `venv`.
     let tools = node.path("tools");
     fs::create_dir(&tools).unwrap();
     fs::copy("/bin/sh", tools.join("uv")).unwrap();
     node.fixture.python.search_path = vec![tools];
-    let attack =
-        format!("for output; do :; done; ! ls {} && ln -s work \"$output\"", node.path("venvs").display());
-    node.upload("hostile", &[("requirements.txt", "."), ("venv", attack.as_str()), ("pip", "")]);
     let mut launch = node.launch(code("pass", &[]));
     launch.params.upload = Some("hostile".to_owned());
+    let attack = format!(
+        "for output; do :; done; ! ls {} && ! ls {} && ln -s work \"$output\"",
+        node.path("venvs").display(),
+        launch.dir.join(berth_shim::TMP_DIR).display()
+    );
+    node.upload("hostile", &[("requirements.txt", "."), ("venv", attack.as_str()), ("pip", "")]);
     let message = start_failure(&mut node.fixture.start(), launch, FailureSource::Task);
     assert!(message.contains("cannot add it to the cache: not a directory"), "{message}");
 }

@@ -3,7 +3,7 @@
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::{DirBuilderExt, FileExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, symlink};
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
@@ -18,14 +18,14 @@ use nix::unistd::{dup2_stdout, setsid};
 use crate::launch::secrets::SecretDir;
 use crate::launch::{self, Task, WORK_DIR, files, run_dir};
 use crate::process::Process;
-use crate::progress::socket::{self, ProgressSocket};
+use crate::progress::socket::{self, PROGRESS_SOCKET, ProgressSocket};
 use crate::record::preallocated::PreallocatedRecord;
 use crate::record::{EXIT_FILE, ExitRecord, LaunchSpec, Outcome, RUN_FILE, Record, RunRecord, format, fsync};
 use crate::sandbox::rootfs::{TASK_DIR, TMP_DIR};
 use crate::sandbox::warm::WarmSandbox;
 use crate::supervisor::control::Server;
 use crate::supervisor::{self, Supervisor, TaskResult, fork_server};
-use crate::venv::{Build, Lease};
+use crate::venv::{BUILDER_DIR, Build, Lease};
 use crate::{clock, sys};
 
 /// The shim's own log file in the attempt directory.
@@ -90,11 +90,8 @@ struct Shim<'a> {
 impl Shim<'_> {
     /// Runs the attempt in the current directory and records its result.
     fn serve(&mut self, mut spec: LaunchSpec) -> io::Result<()> {
-        let (dir, user) = (std::env::current_dir()?, spec.sandbox.as_ref().and_then(|sandbox| sandbox.user));
-        for dir in [TASK_DIR, WORK_DIR, TMP_DIR] {
-            create_dir(dir)?;
-            run_dir::chown_to(Path::new(dir), user)?;
-        }
+        let dir = std::env::current_dir()?;
+        create_task_dirs(Path::new("."), &spec)?;
         // Prepare the files and secrets before creating the run record, whose existence suggests that the
         // task has started.
         let prepared = prepare_files(&spec).and_then(|()| substitute_secrets(&mut spec));
@@ -140,7 +137,14 @@ impl Shim<'_> {
         };
         let mut builder = venv.builder(spec);
         substitute_secrets(&mut builder)?;
-        launch::launch(&builder, dir, None, Some(&build.lock), control)
+        // The task's secret files are not mounted.
+        builder.secrets = None;
+        let own_dir = dir.join(BUILDER_DIR);
+        create_dir(&own_dir)
+            .and_then(|()| create_task_dirs(&own_dir, spec))
+            .and_then(|()| symlink(dir.join(PROGRESS_SOCKET), own_dir.join(PROGRESS_SOCKET)))
+            .map_err(launch::Error::Files)?;
+        launch::launch(&builder, &own_dir, None, Some(&build.lock), control)
     }
 
     /// Supervises a started task and records its result. Returns true if the task has no processes left and
@@ -355,8 +359,18 @@ fn leave_agent_cgroups(spec: &LaunchSpec) {
     }
 }
 
-fn create_dir(name: &str) -> io::Result<()> {
-    match fs::DirBuilder::new().mode(0o755).create(name) {
+/// Creates the directories that the task's user owns in the attempt directory `dir`.
+fn create_task_dirs(dir: &Path, spec: &LaunchSpec) -> io::Result<()> {
+    let user = spec.sandbox.as_ref().and_then(|sandbox| sandbox.user);
+    for path in [TASK_DIR, WORK_DIR, TMP_DIR].map(|name| dir.join(name)) {
+        create_dir(&path)?;
+        run_dir::chown_to(&path, user)?;
+    }
+    Ok(())
+}
+
+fn create_dir(path: &Path) -> io::Result<()> {
+    match fs::DirBuilder::new().mode(0o755).create(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
         _ => Ok(()),
     }
