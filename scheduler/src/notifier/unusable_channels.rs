@@ -70,8 +70,16 @@ pub(crate) fn spec_warnings(state: &State, spec: &JobSpec, file: Option<&Path>) 
         Ok(channels) => channels.get(name).err().map(|error| with_causes(&error)),
         Err(error) => Some(with_causes(error)),
     };
+    // Instances notify the channels of their own tenants.
+    let tenants: Vec<&String> = match spec.for_each_tenant().zip(state.tenant_named(&spec.tenant)) {
+        Some((each, parent)) => {
+            let children = state.index().quotas.children(parent).map(|child| &state.tenant(child).name);
+            children.filter(|child| !each.except.contains(*child)).collect()
+        }
+        None => vec![&spec.tenant],
+    };
     named
-        .filter(|(_, name)| !is_tenant_channel(state, &spec.tenant, name))
+        .filter(|(_, name)| !tenants.iter().all(|tenant| is_tenant_channel(state, tenant, name)))
         .filter_map(|(index, name)| Some((index, check(name)?)))
         .collect()
 }
@@ -95,7 +103,7 @@ fn users<'a>(state: &'a State, channels: &BTreeSet<&'a str>) -> BTreeMap<&'a str
             users.entry(&*notify.channel).or_insert_with(|| format!("tenant {}", tenant.name));
         }
     }
-    for ((tenant, name), job) in &state.index().jobs {
+    for ((tenant, name), job) in state.index().jobs.iter().filter(|(_, job)| !state.is_template(**job)) {
         let notify = state.spec(state.job(*job).spec).notify.iter().flatten();
         for notify in notify.filter(|notify| needs_file(&state.tenant(*tenant).name, &notify.channel)) {
             let job = || format!("job {}/{name}", state.tenant(*tenant).name);

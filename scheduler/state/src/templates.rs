@@ -115,13 +115,14 @@ impl State {
         )))
     }
 
+    /// Rejects a request that only the template can make of an instance or its poller.
     pub(crate) fn check_not_instance(
         &self,
         job: JobHandle,
         verb: &str,
         remedy: &str,
     ) -> Result<(), Rejection> {
-        let job = self.job(job);
+        let job = self.job(self.owner_of_poller(job).unwrap_or(job));
         let Some(parent) = self.spec(job.spec).template_tenant() else { return Ok(()) };
         let (name, parent) = (&job.name, &self.tenant(parent).name);
         Err(Rejection::Invalid(format!(

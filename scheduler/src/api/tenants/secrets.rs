@@ -25,7 +25,7 @@ const VALUE_BYTES_MAX: usize = 64 << 10;
 /// Returns up to [`USERS_MAX`] of the tenant's jobs that use a secret.
 fn users(state: &State, tenant: &str, name: &str) -> Vec<String> {
     let Some(owner) = state.tenant_named(tenant) else { return Vec::new() };
-    let uses = jobs_of(state, owner, "").filter(|job| {
+    let uses = jobs_of(state, owner, "").filter(|job| !state.is_template(*job)).filter(|job| {
         let spec = state.spec(state.job(*job).spec);
         let rules = spec.notify.as_ref().unwrap_or(&state.tenant(owner).notify);
         rules.iter().any(|rule| name.strip_prefix(CHANNEL_PREFIX) == Some(&rule.channel))

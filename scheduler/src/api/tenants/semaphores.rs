@@ -121,7 +121,7 @@ fn holders(state: &State, tenant: TenantHandle, name: &str) -> Vec<v1::Semaphore
 /// Returns up to [`USERS_MAX`] jobs whose current version or unfinished runs use a semaphore.
 fn users(state: &State, tenant: &str, name: &str) -> Vec<String> {
     let Some(owner) = state.tenant_named(tenant) else { return Vec::new() };
-    let users = jobs_of(state, owner, "").filter(|job| {
+    let users = jobs_of(state, owner, "").filter(|job| !state.is_template(*job)).filter(|job| {
         let of_runs = state.index().active_runs_of(*job).map(|run| state.run(run).spec);
         let specs: BTreeSet<_> = of_runs.chain([state.job(*job).spec]).collect();
         specs.into_iter().any(|spec| state.spec(spec).all_semaphores().any(|(used, _)| used == name))

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use berth_types::command::reply::Rejection;
 use berth_types::command::{Command, PauseRequest, Submit};
 use berth_types::id::{EntryId, JobHandle, TenantHandle};
-use berth_types::job_spec::{CONNECTION_PREFIX, JobSpec};
+use berth_types::job_spec::{CONNECTION_PREFIX, JobSpec, Tenancy};
 use berth_types::model::{SpecRecord, TemplateLink, Timer, WorkItem};
 use berth_types::time::{Millis, Timestamp};
 
@@ -131,7 +131,11 @@ impl Change<'_> {
         let (parent, version, source) =
             (source.tenant, source.version, Arc::clone(self.state.spec(source.spec)));
         let spec = source.instantiate(parent, &child, name);
-        let bytes = SpecRecord::memory_of(spec.as_ref().unwrap_or(&*source));
+        let bytes = match &spec {
+            Ok(spec) => SpecRecord::memory_of(spec),
+            // Leave out the other tenants' values, which would make a pass over all tenants quadratic.
+            Err(_) => SpecRecord::memory_of(&JobSpec { tenancy: Tenancy::Own, ..JobSpec::clone(&source) }),
+        };
         self.spend_on_reads(usize::try_from(bytes / SPEC_BYTES_PER_READ).unwrap_or(usize::MAX));
         let spec = spec.map_err(Rejection::Invalid)?;
         check_references(self.state, tenant, &spec)?;

@@ -179,6 +179,10 @@ impl Change<'_> {
             cause, logical_date, params, no_downstream, upstream, version, timezone, ad_hoc, ..
         } = recovered.origin.clone()?;
         let job = self.state.job_named(self.state.tenant_named(&labels.tenant)?, &labels.job)?;
+        // An ordinary job may have replaced the template after the backup.
+        if self.state.is_template(job) {
+            return None;
+        }
         let upstream = upstream.and_then(|id| self.state.run_with_id(id));
         let request = RunRequest {
             params,

@@ -274,6 +274,7 @@ fn each_instance_has_its_own_poller_and_dataset() {
         assert!(family.0.state.poller_of(family.instance(child, "events").unwrap()).is_some());
         assert!(family.0.state.dataset_of(family.instance(child, "data").unwrap()).is_some());
     }
+    family.reject(stop("acme", "events-files"), "instance of the template");
     family.accept(delete("default", "events"));
     family.accept(delete("default", "data"));
     assert!(family.0.state.index.jobs.is_empty());
