@@ -76,7 +76,7 @@ impl LaunchContext<'_> {
                 )
         });
         let tasks = failed.map(|step| self.state.task_spec(step)).filter(|task| task.role < self.spec.role);
-        join(tasks.map(|task| &task.name))
+        Ok(tasks.map(|task| task.name.as_str()).collect::<Vec<_>>().join(" "))
     }
 
     fn param_items(&self, name: &str) -> Result<Vec<String>, Error> {
