@@ -36,6 +36,7 @@ fn test_host() -> Host {
     let isolation = Isolation::probe(&config);
     Host {
         identities: crate::exec::Identities::new(&config.policy, None),
+        python: crate::exec::PythonTasks::new(Default::default()),
         config,
         isolation,
         boot_id: boot_id().unwrap(),
