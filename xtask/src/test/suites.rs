@@ -159,7 +159,7 @@ pub(super) const SUITES: &[Suite] = &[
             ),
             tests(
                 "connectors: SQL across sources",
-                &[Cassandra, MariaDb, MongoDb, Postgres, ConnectorClients],
+                &[Cassandra, MariaDb, MongoDb, Postgres, ConnectorClients, Uv],
                 "cluster",
                 &["stores::report::"],
             ),

@@ -41,6 +41,7 @@ fn four_databases_are_aggregated_exactly() {
     with_cluster(0, async |cluster| {
         let Some(tools) = path_from_env("BERTH_TEST_POSTGRES")? else { return Ok(()) };
         let Some(python) = path_from_env("BERTH_TEST_CLIENTS")? else { return Ok(()) };
+        let Some(uv) = path_from_env("BERTH_TEST_UV")? else { return Ok(()) };
         let Some(mariadb) = StoreServer::mariadb(cluster.path()).await? else { return Ok(()) };
         let Some(mongodb) = StoreServer::mongodb(cluster.path()).await? else { return Ok(()) };
         let Some(cassandra) = StoreServer::cassandra(cluster.path()).await? else { return Ok(()) };
@@ -70,7 +71,8 @@ fn four_databases_are_aggregated_exactly() {
         ] {
             berth(&format!("connection set {settings} --auth anonymous --tenant acme"))?;
         }
-        let _node = secure.node("a").await?;
+        let path = format!("{}:{}", uv.display(), std::env::var("PATH")?);
+        let _node = secure.node_with("a", &[("PATH", &path)]).await?;
         // The stores run on this host, which tasks cannot reach by default.
         let spec = fs::read_to_string(programs::repository().join("examples/cross-source-report.yaml"))?;
         fs::write(
