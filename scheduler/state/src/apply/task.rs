@@ -419,6 +419,15 @@ impl Change<'_> {
             self.state.check_share(tenant, SharedResource::Memory, memory)
         };
         room.map_err(|error| error.to_string())?;
+        // A `job` task takes over its child's blobs. A node can name only those that were stored for this run.
+        let takes_over = self.state.task_spec(self.state.step(step)).child_job().is_some();
+        self.spend_on_reads(outputs.blobs().count());
+        for digest in outputs.blobs() {
+            let (holder, key) = (BlobHolder::Run(run), (tenant, digest));
+            if !(self.state.holds_blob(holder, key) || (takes_over && self.state.hold_blob(holder, key))) {
+                return Err(format!("the servers do not have blob {digest}; retry the task"));
+            }
+        }
         self.state.index.charge(tenant, memory);
         self.state.tables.runs.update(run, |run| {
             run.output_bytes = total;
