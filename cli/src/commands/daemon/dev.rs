@@ -1,5 +1,7 @@
 //! `berth dev`: a cluster with one server and one agent in this process. It leaves no files or processes
-//! behind.
+//! behind, except for cached Python environments.
+
+mod venv_cache;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -27,6 +29,7 @@ use crate::output::{info, warn};
 use crate::session::Session;
 use crate::session::local_socket;
 use crate::spec_file::{Loader, Spec, UploadArgs};
+use venv_cache::VenvCache;
 
 /// Timeout for the node to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -74,6 +77,8 @@ impl Dev {
         let log = telemetry::Config { filter: self.log.clone(), ..telemetry::Config::default() };
         telemetry::init(&log).map_err(|error| Failure::new(Exit::Usage, None, error.to_string()))?;
         let dir = tempfile::Builder::new().prefix("berth-dev-").tempdir()?;
+        let _venvs = VenvCache::link(&std::env::temp_dir(), &dir.path().join("agent"))
+            .inspect_err(|error| warn(&format!("cannot keep Python environments after exiting: {error}")));
         let tasks = Tasks::new();
         let agents = tasks.group();
         let cgroup = daemons::unique_cgroup_name();
