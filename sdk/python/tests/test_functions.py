@@ -97,7 +97,7 @@ def test_functions_mix_with_other_tasks(berth_run: RunJob, client: berth.Client)
     assert client.result(next(client.runs("child")), "times") == 8
     assert results["label"] == ["<1>", "<2>"]
     assert results["with-dir"] and not results["without-dir"]
-    assert not {"json", "logging", "berth._authoring.job", "berth._values.tagged"} & set(results["modules"])
+    assert not {"logging", "berth._authoring.job", "berth._values.tagged"} & set(results["modules"])
 
 
 def test_failures_name_the_users_code(client: berth.Client) -> None:

@@ -65,6 +65,9 @@ class Node:
         """Returns a field of this node, or else of the groups around it."""
         return self.fields.get(name, self.scope.group and self.scope.group.setting(name))
 
+    def contains(self, other: Node) -> bool:
+        return other is self or (other.scope.group is not None and self.contains(other.scope.group))
+
     def read(self, result: Result) -> None:
         producer = result._producer
         if producer.graph is not self.graph or producer.scope.section != self.scope.section:
@@ -228,7 +231,9 @@ class Graph:
             )
         # As in Airflow, a join is not skipped for also being directly downstream of the branch.
         enabled = {
-            choice.name: [other.name for other in choices if other is choice or choice in choices[other]]
+            choice.name: [
+                other.name for other in choices if any(map(choice.contains, [other, *choices[other]]))
+            ]
             for choice in choices
         }
         key = Result(branch)._derive("branch", enabled)
