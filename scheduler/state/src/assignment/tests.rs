@@ -350,7 +350,7 @@ fn rejects_oversized_argument() {
     assert_eq!(
         scenario.failure(1, 0),
         "start_failed(an argument, variable or file exceeds 131072 bytes after substitution; pass large values \
-         in `${run.dir}`)"
+         in `files` with `output` or `outputs`)"
     );
 }
 
