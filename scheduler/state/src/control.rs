@@ -28,7 +28,6 @@ pub fn starts(state: &State, format_date: DateFormatter) -> Vec<ControlStart> {
     };
     let mut tenants: Vec<TenantHandle> =
         std::iter::successors(first_from(TenantHandle(0)), |tenant| first_from(TenantHandle(tenant.0 + 1)))
-            .filter(|tenant| state.check_overdraft(*tenant).is_ok())
             .collect();
     let Some(share) = COMMAND_COST_MAX.checked_div(tenants.len() as u64) else { return Vec::new() };
     // One task can exceed a share, so no tenant may always go first.
@@ -94,12 +93,7 @@ impl State {
 
     /// Explains why a control task that is ready has not started. Returns `None` if it is about to.
     pub fn control_start_wait_reason(&self, step: &Step) -> Option<WaitReason> {
-        let tenant = self.tenant_of_step(step);
-        let what = match self.check_overdraft(tenant) {
-            Ok(()) => self.child_hold(tenant, step)?,
-            Err(rejection) => rejection.to_string(),
-        };
-        Some(WaitReason::Quota { what })
+        self.child_hold(self.tenant_of_step(step), step).map(|what| WaitReason::Quota { what })
     }
 
     /// Explains why a step cannot start another child run yet (`docs/adr/0109`).

@@ -201,9 +201,9 @@ impl State {
     }
 
     /// Checks that a tenant may add a control task to a run. Only finishing its runs frees memory, so it may exceed its
-    /// share as if the capacity were an eighth larger.
+    /// share as if the capacity were a quarter larger.
     pub(crate) fn check_overdraft(&self, tenant: TenantHandle) -> Result<(), Rejection> {
-        let capacity = self.state_memory().saturating_add(self.state_memory() / 8);
+        let capacity = self.state_memory().saturating_add(self.state_memory() / 4);
         if self.index.ledger.memory.share(&self.index.quotas, tenant, capacity).room > 0 {
             return Ok(());
         }

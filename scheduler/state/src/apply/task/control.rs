@@ -35,10 +35,11 @@ impl Change<'_> {
             }
         }
         self.take_turns(queues.into_values().collect(), |change, queue| {
-            while change.try_spend()
+            while change.has_budget()
                 && let Some((step, start)) = queue.pop_front()
             {
                 change.start_control_task(step, start);
+                change.spend_saturating(1);
             }
             !queue.is_empty()
         });
@@ -55,6 +56,12 @@ impl Change<'_> {
             || self.check_ready(task, step).is_err()
             || self.state.control_start_wait_reason(step).is_some()
         {
+            return;
+        }
+        if let Err(rejection) = self.state.check_overdraft(self.state.tenant_of_step(step)) {
+            // Waiting could deadlock, and failing tasks one by one would add a record for each. If the budget runs out, the
+            // leader proposes the remaining tasks again.
+            self.sweep_step(handle, &EndReason::StartFailed(rejection.to_string().into()));
             return;
         }
         self.enter_attempt(handle, task, Task::NO_ATTEMPT);

@@ -456,13 +456,14 @@ fn runs_that_fill_the_memory_share_can_finish() {
 }
 
 #[test]
-fn approvals_cannot_fill_the_state() {
+fn approvals_fail_instead_of_filling_the_state() {
     let mut fixture = Fixture::new(child(), []);
     fixture.execute(Command::SetStateMemory { bytes: 1 << 20 }).unwrap();
     let task = TaskSpec { count: Count::Fixed(10_000), ..approval("a", ApprovalTimeout::Fail) };
-    fixture.cluster.run(test_job("parent", vec![task]));
+    fixture.run = fixture.cluster.run(test_job("parent", vec![task]));
     fixture.cluster.start_control_tasks();
-    assert!(fixture.cluster.state.state_memory_used() < 600 << 10);
+    assert!(fixture.cluster.state.tables().control_attempts.len() < 2_000);
+    assert!(fixture.result().contains("state memory"), "{}", fixture.result());
 }
 
 #[test]
