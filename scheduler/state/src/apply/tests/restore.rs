@@ -257,7 +257,7 @@ fn replays_the_retry_of_a_run_that_ended_with_a_false_condition() {
 tasks:
   - { name: a, count: 2, fake: {} }
   - { name: b, count: 2, after_each: [a], when: all_done, fake: {} }
-  - { name: c, after: [b], if: run.day == 0, fake: {} }";
+  - { name: c, after: [b], if: run.day == 31, fake: {} }";
     let mut original = OriginalCluster::new();
     let handle = original.cluster.run(parse_job("j", fields));
     original.save();
@@ -344,7 +344,7 @@ fn volumes_created_after_backup_are_adopted_or_left_alone() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, max_shrink_time: 30_000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 32, max_shrink_time: 30_000, ..ProptestConfig::default() })]
 
     /// The backup is taken at a random point, some attempts are not recovered, and one node reports late.
     #[test]

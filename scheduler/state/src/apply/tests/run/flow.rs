@@ -20,7 +20,8 @@ use crate::state::DETAILS_RETENTION_MIN;
 use crate::testing::{Cluster, parse_job};
 
 const OK: EndReason = EndReason::Succeeded;
-const BAD: EndReason = EndReason::FailedExit(1);
+/// A failure that not even a `wait` task retries.
+const BAD: EndReason = EndReason::FailedExit(64);
 const SKIP: EndReason = EndReason::FailedExit(99);
 
 struct Scenario {

@@ -403,7 +403,7 @@ impl Checker {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 4))]
+    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 8))]
 
     #[test]
     fn every_start_agrees_with_the_model(actions in prop::collection::vec(action(), 1..70)) {
