@@ -32,6 +32,11 @@ impl Change<'_> {
                 request.task, request.run
             ))
         })?;
+        if request.approved {
+            // Without room for its outputs, the task would fail although the user was told that it is approved.
+            let tenant = self.state.job(self.state.run_of_task(task).job).tenant;
+            self.state.check_overdraft(tenant)?;
+        }
         if let ControlSubject::Approval { decision, .. } = &mut attempt.subject {
             *decision = Some(Decision { by: self.actor.clone(), comment: request.comment.clone() });
         }

@@ -562,3 +562,20 @@ fn retry_cannot_bypass_an_approval_that_expired() {
     fixture.retry_from("a").unwrap();
     assert_eq!((fixture.requests().len(), fixture.next()), (2, StepState::Waiting));
 }
+
+#[test]
+fn approval_stays_pending_if_its_outputs_do_not_fit() {
+    let mut fixture = Fixture::new(parent(approval("a", ApprovalTimeout::Fail)), []);
+    let spec = JobSpec { params: vec![Param { name: "ballast".into(), ..Param::default() }], ..child() };
+    for id in 1_000..1_100 {
+        let mut command = submit(spec.clone(), Some(RequestId(id)));
+        let Command::Submit(request) = &mut command else { unreachable!() };
+        request.params.insert("ballast".into(), "x".repeat(16_000));
+        fixture.execute(command).unwrap();
+    }
+    fixture.execute(Command::SetStateMemory { bytes: 1 << 20 }).unwrap();
+    assert!(fixture.decide(None, true).unwrap_err().contains("state memory"));
+    fixture.execute(Command::SetStateMemory { bytes: 1 << 30 }).unwrap();
+    fixture.decide(None, true).unwrap();
+    assert_eq!(fixture.next(), StepState::Open);
+}
