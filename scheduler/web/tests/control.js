@@ -23,6 +23,9 @@ describe("semaphores, approvals and child runs", () => {
     const page = await suite.visit("semaphores");
     await submitDialog(page, "Add semaphore", { name: "db", permits: "1", description: "the warehouse" });
     await waitForText(page, "0 of 1");
+    await submitDialog(page, "Add semaphore", { name: "db", permits: "9" });
+    await waitForText(page.getByRole("dialog"), "this name is taken");
+    await clickButton(page, "Close");
     const tasks = [fake("load", { runs_for: "1h" }, { count: 3, semaphores: ["db"] })];
     const run = await cluster.submit("default/nightly", { tasks });
     await waitForText(page, "1 of 1");

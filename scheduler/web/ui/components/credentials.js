@@ -70,7 +70,7 @@ export const SecretField = (field) =>
 /** Setting a secret overwrites it, which a user who adds one does not expect. */
 export async function checkIsNew(tenant, name) {
   const { items } = await request("GET", api(["secrets"], { tenant }));
-  if (items.some((secret) => secret.name === name))
+  if (items.some((secret) => secret.tenant === tenant && secret.name === name))
     throw new Error("this name is taken; update it in the list instead");
 }
 

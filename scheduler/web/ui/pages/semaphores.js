@@ -12,6 +12,18 @@ import { html } from "../ui.js";
 const save = ({ tenant, name, permits, description }) =>
   request("PUT", api(["semaphores", tenant, name]), { permits: Number(permits), description });
 
+/** Setting a semaphore resizes an existing one, which a user who adds one does not expect. */
+async function add(semaphore) {
+  const { tenant, name } = semaphore;
+  let page;
+  do {
+    page = await request("GET", api(["semaphores"], { tenant, page_token: page?.next_page_token }));
+    if (page.items.some((other) => other.tenant === tenant && other.name === name))
+      throw new Error("this name is taken; update it in the list instead");
+  } while (page.next_page_token);
+  await save(semaphore);
+}
+
 const Settings = ({ permits = 1, description }) => html`
   <${Field} label="Permits" name="permits" type="number" min="0" required defaultValue=${String(permits)}
     hint="1 makes it a mutex, and 0 blocks all new holders. Current holders are never stopped." />
@@ -50,7 +62,7 @@ export function Semaphores() {
   const { tenant } = useCaller();
   return html`
     <${Heading} title="Semaphores">
-      <${Action} label="Add semaphore" kind="primary" title="Add a semaphore" perform=${save}>
+      <${Action} label="Add semaphore" kind="primary" title="Add a semaphore" perform=${add}>
         <${Field} label="Name" name="name" required />
         <${Field} label="Tenant" name="tenant" required defaultValue=${tenant ?? "default"} />
         <${Settings} />

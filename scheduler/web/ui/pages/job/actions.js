@@ -68,11 +68,17 @@ export function Pause({ job }) {
   <//>`;
 }
 
+function pauseSelected(job, values) {
+  // The new pause would replace the existing one, and its end would resume the job.
+  if (job.pause) throw new Error("the job is already paused, and its pause was kept");
+  return pause(job, values);
+}
+
 export const JOB_ACTIONS = {
   noun: "job",
   id: (job) => `${job.tenant}/${job.name}`,
   actions: [
-    { label: "Pause", form: html`<${PauseFields} />`, perform: pause },
+    { label: "Pause", form: html`<${PauseFields} />`, perform: pauseSelected },
     { label: "Resume", perform: resume },
   ],
 };
