@@ -195,6 +195,16 @@ impl BlobStore {
         self.open(key).await
     }
 
+    /// Passes a blob to `work` on one of its tenant's threads, which bounds the work that abandoned requests leave.
+    pub(crate) async fn with_file<T: Send + 'static>(
+        &self,
+        key: BlobKey,
+        work: impl FnOnce(File) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        let file = self.open(key).await?;
+        self.replica.on_disk(key.0, move |_| work(file)).await
+    }
+
     /// Copies blobs from the peers to this member's disk. One that cannot be read does not stop the others.
     async fn fetch(&self, tenant: TenantHandle, blobs: &[Blob]) -> Result<(), Error> {
         let (mut failed, mut result) = (BTreeSet::new(), Ok(()));
@@ -210,7 +220,9 @@ impl BlobStore {
                     }
                 }
             }
-            self.replica.write(tenant, parts).await?;
+            if !parts.is_empty() {
+                self.replica.write(tenant, parts).await?;
+            }
         }
         self.replica.on_disk(tenant, move |disk| disk.sync(tenant)).await.and(result)
     }

@@ -114,9 +114,8 @@ impl<'a> TenantBlobs<'a> {
             return Ok(());
         }
         for blob in blobs {
-            let (file, mask) =
-                (self.admitted.server.blobs.open((self.tenant, blob.digest)).await?, mask.clone());
-            if spawn_blocking(move || mask.is_found_in(file)).await.map_err(|_| busy())?? {
+            let (key, mask) = ((self.tenant, blob.digest), mask.clone());
+            if self.admitted.server.blobs.with_file(key, move |file| mask.is_found_in(file)).await? {
                 return Err(error_status(ErrorCode::Invalid, format!("a file or list {CONTAINS_SECRET}")));
             }
         }

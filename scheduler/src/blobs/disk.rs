@@ -99,7 +99,7 @@ impl Disk {
     }
 
     /// Deletes a blob if its content no longer matches its digest, and then returns true.
-    pub(super) fn remove_if_corrupt(&self, key: BlobKey) -> io::Result<bool> {
+    pub(crate) fn remove_if_corrupt(&self, key: BlobKey) -> io::Result<bool> {
         let _lock = self.lock(key);
         let Some(file) = self.open(key)? else { return Ok(false) };
         let is_corrupt = Blob::of_reader(file)?.digest != key.1;

@@ -178,6 +178,10 @@ fn read_blobs(file: &mut impl Read, extract_to: Option<&Disk>) -> Result<BTreeSe
     let (mut blobs, mut tenants) = (BTreeSet::new(), BTreeSet::new());
     while let Some(header) = Some(next()?).filter(|header| !header.is_empty()) {
         let (tenant, blob): (TenantHandle, Blob) = stored::read(&header).map_err(corrupt)?;
+        if let Some(disk) = extract_to {
+            // A write keeps any existing copy of the right size.
+            disk.remove_if_corrupt((tenant, blob.digest)).map_err(Error::Extract)?;
+        }
         let mut hasher = Hasher::default();
         for range in blob.ranges() {
             let part = next()?;
@@ -231,6 +235,19 @@ mod tests {
     use berth_state::testing::Cluster;
 
     use super::*;
+
+    #[test]
+    fn extraction_replaces_a_corrupt_copy() {
+        let (dir, tenant, blob) = (tempfile::tempdir().unwrap(), TenantHandle(1), Blob::of(b"content"));
+        let disk = Disk::new(dir.path());
+        assert!(disk.write(tenant, blob, 0, b"content").unwrap());
+        let path = dir.path().join(format!("blobs/{tenant}/{}", blob.digest));
+        std::fs::write(&path, "corrupt").unwrap();
+        let pieces = [stored::write(&(tenant, blob), u32::MAX), b"content".to_vec(), Vec::new()];
+        let bytes = pieces.map(|piece| write_frame(&piece).unwrap()).concat();
+        read_blobs(&mut bytes.as_slice(), Some(&disk)).unwrap();
+        assert_eq!(std::fs::read_to_string(path).unwrap(), "content");
+    }
 
     #[test]
     fn detects_truncation_and_corruption() {

@@ -21,7 +21,7 @@ use berth_types::model::OutputPage;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::blobs::BlobStore;
+use crate::blobs::{BlobStore, Error};
 
 /// The number of parts that may be queued for an agent. The sender then waits for up to [`SEND_TIMEOUT`].
 pub(super) const QUEUE_MAX: usize = 2;
@@ -106,7 +106,7 @@ impl InputSender {
     }
 
     async fn send_blob(&self, digest: Digest) -> Result<(), Status> {
-        let file = self.blobs.open_verified((self.tenant, digest)).await?;
+        let file = self.open(digest).await?;
         loop {
             let data = read(&file, PART_BYTES).await?;
             if data.is_empty() {
@@ -117,12 +117,20 @@ impl InputSender {
     }
 
     async fn read_page(&self, digest: Digest) -> Result<String, Status> {
-        let file = self.blobs.open_verified((self.tenant, digest)).await?;
+        let file = self.open(digest).await?;
         let bytes = read(&file, OutputPage::BYTES_MAX + 1).await?;
         String::from_utf8(bytes)
             .ok()
             .filter(|page| page.len() <= OutputPage::BYTES_MAX)
             .ok_or_else(|| invalid_page(digest))
+    }
+
+    async fn open(&self, digest: Digest) -> Result<File, Status> {
+        match self.blobs.open_verified((self.tenant, digest)).await {
+            // Neither a retry nor another node would help.
+            Err(error @ (Error::NotFound(_) | Error::Lost(_))) => Err(refuse(error)),
+            result => result.map_err(Status::from),
+        }
     }
 
     async fn send(&self, part: Part) -> Result<(), Status> {
