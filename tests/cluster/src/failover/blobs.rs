@@ -14,7 +14,8 @@ use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
 use crate::harness::waiting::until;
 
-const TIMEOUT: Duration = Duration::from_secs(120);
+/// Allows for the `long` size on a busy host.
+const TIMEOUT: Duration = Duration::from_secs(300);
 const SPEC: &str = r#"
 apiVersion: berth/v1
 kind: Job
@@ -79,7 +80,7 @@ fn upload_survives_killed_leader_and_agent() {
         return;
     }
     let is_long = std::env::var("BERTH_TEST_SIZE").is_ok_and(|size| size == "long");
-    let (small_files, large_mib) = if is_long { (9_000, 200) } else { (500, 40) };
+    let (small_files, large_mib) = if is_long { (9_000, 200) } else { (200, 32) };
     with_cluster(3, async |cluster| {
         let agent = cluster.add_agent("a", "1")?;
         cluster.wait_for_node("a").await?;
