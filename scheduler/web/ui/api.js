@@ -9,8 +9,8 @@ const ATTEMPTS_MAX = 3;
 const RETRY_MS = 200;
 
 let clockOffset = 0;
-/** The last write and its idempotency key, kept while its outcome is unknown. */
-let pendingWrite = null;
+/** The idempotency keys of the writes whose outcome is unknown, by request. */
+const pendingWrites = new Map();
 
 /** Returns the server's time, because the local clock may be wrong. */
 export const now = () => Date.now() + clockOffset;
@@ -28,12 +28,12 @@ export const api = (parts, query) => path(["v1", ...parts], query);
 /** Reuses the key when the user repeats a write after a lost response, so that it applies only once. */
 function idempotencyKey(change) {
   const digits = Array.from(crypto.getRandomValues(new Uint8Array(32)), (byte) => (byte % 16).toString(16));
-  if (pendingWrite?.change !== change) pendingWrite = { change, key: digits.join("") };
-  return pendingWrite.key;
+  if (!pendingWrites.has(change)) pendingWrites.set(change, digits.join(""));
+  return pendingWrites.get(change);
 }
 
-/** Discards the pending write, so that an identical write counts as a new request. */
-export const discardPendingWrite = () => void (pendingWrite = null);
+/** Discards the pending writes, so that an identical write counts as a new request. */
+export const discardPendingWrites = () => pendingWrites.clear();
 
 /** Returns true if a retry may succeed. An error without a status means that there was no response. */
 export const isRetryable = (error) => Boolean(error) && (error.status === undefined || error.status >= 429);
@@ -50,9 +50,10 @@ async function fetchWithRetry(target, options) {
 /** Returns the response, or throws the API error. */
 export async function send(method, target, body) {
   const headers = { "berth-csrf": csrfToken(), "content-type": "application/json" };
-  if (method !== "GET") headers["idempotency-key"] = idempotencyKey(JSON.stringify([target, body]));
+  const change = JSON.stringify([method, target, body]);
+  if (method !== "GET") headers["idempotency-key"] = idempotencyKey(change);
   const response = await fetchWithRetry(target, { method, headers, body: JSON.stringify(body) });
-  if (method !== "GET" && response.status < 500) pendingWrite = null;
+  if (response.status < 500) pendingWrites.delete(change);
   // The Date header has a resolution of one second.
   const offset = Date.parse(response.headers.get("date")) - Date.now();
   clockOffset = Math.abs(offset) > 3000 ? offset : 0;

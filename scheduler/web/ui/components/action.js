@@ -1,6 +1,6 @@
 // Buttons and dialogs for write operations.
 
-import { discardPendingWrite } from "../api.js";
+import { discardPendingWrites } from "../api.js";
 import { hasRole, useCaller } from "../caller.js";
 import { refresh } from "../live/topics.js";
 import { html, useLayoutEffect, useRef, useState } from "../ui.js";
@@ -44,7 +44,7 @@ export function Action({ label, title, kind, requiredRole = "submitter", perform
     }
   };
   const onClick = () => {
-    discardPendingWrite();
+    discardPendingWrites();
     return title ? setState({ open: true }) : run({});
   };
   const submit = html`<button class=${kind ?? "primary"} disabled=${busy}>${label}</button>`;
