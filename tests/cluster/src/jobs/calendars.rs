@@ -45,6 +45,7 @@ fn backfill_follows_the_calendar_and_labels_select_the_job() {
         }
         ensure!(berth("job pause -l team=web").is_err());
         berth("job pause -l team=finance")?;
+        ensure!(berth("job pause -l team=finance --until 1s")?.contains("already paused"));
         ensure!(berth("job list")?.contains("paused"));
         berth("job resume -l team")?;
         berth("node drain a")?;

@@ -98,6 +98,15 @@ pub(crate) struct History {
 pub(crate) async fn pause(session: &Session, Pause { jobs, note, until }: Pause) -> Result<Exit, Failure> {
     let (client, until_ms, mut results) = (session.client()?, until.map(|until| until.0), Vec::new());
     for (tenant, name) in jobs.find(&client).await? {
+        // Otherwise, `--until` would resume a job that someone has paused for another reason.
+        if jobs.selector.is_some()
+            && let Some(pause) = client.job(&tenant, &name, 0).await?.pause
+            && pause.until_ms.unwrap_or(u64::MAX) >= until_ms.unwrap_or(u64::MAX)
+        {
+            let json = json!({ "tenant": tenant, "job": name, "paused": true, "until_ms": pause.until_ms });
+            results.push(Ok((format!("{tenant}/{name}: already paused; unchanged\n"), json)));
+            continue;
+        }
         let end = match until_ms {
             Some(until) => format!("until {}", units::timestamp(until)),
             None => format!("until `berth job resume {tenant}/{name}`"),
