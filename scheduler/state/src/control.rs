@@ -106,7 +106,12 @@ impl State {
         // Waiting is safe only for a run that can finish without this task.
         self.index.active_runs_of(job).next()?;
         let chain = || self.with_waiting_ancestors(self.run(step.run));
-        if chain().any(|run| run.job == job) {
+        let holds_semaphore = |run: &Run| {
+            let held = &self.spec(run.spec).semaphores;
+            !held.is_empty()
+                && self.spec(self.job(job).spec).all_semaphores().any(|(name, _)| held.contains_key(name))
+        };
+        if chain().any(|run| run.job == job || holds_semaphore(run)) {
             return None;
         }
         // Children leave a quarter of the share for their outputs and descendants, grandchildren an eighth, and so on.

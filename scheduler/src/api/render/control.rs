@@ -22,7 +22,7 @@ pub(super) fn child_runs(state: &State, run: RunHandle) -> Vec<v1::ChildRunView>
         .collect()
 }
 
-/// Returns up to [`LISTED_MAX`] of a run's control tasks that have started, live ones first.
+/// Returns up to [`LISTED_MAX`] of a run's control tasks that have started: live, then unsuccessful, then successful.
 fn listed_tasks(
     state: &State,
     run: RunHandle,
@@ -38,9 +38,15 @@ fn listed_tasks(
     let live = steps()
         .flat_map(|step| state.index().open_tasks_of(step))
         .filter(|task| state.live_control_attempt(*task).is_some());
-    let all =
-        steps().flat_map(|step| state.tables().control_attempts.range(step.task(0)..step.task(step.size)));
-    live.chain(all.filter(|(_, attempt)| attempt.ended.is_some()).map(|(task, _)| *task)).take(LISTED_MAX)
+    let ended = |succeeded: bool| {
+        steps()
+            .flat_map(|step| state.tables().control_attempts.range(step.task(0)..step.task(step.size)))
+            .filter(move |(_, attempt)| {
+                attempt.ended.as_ref().is_some_and(|(reason, _)| reason.is_success() == succeeded)
+            })
+            .map(|(task, _)| *task)
+    };
+    live.chain(ended(false)).chain(ended(true)).take(LISTED_MAX)
 }
 
 pub(super) fn approval(state: &State, task: TaskHandle) -> Option<v1::ApprovalView> {
