@@ -52,6 +52,21 @@ impl Checkout {
         let relative = Path::new(&source.path).strip_prefix(&self.prefix).ok()?;
         (source.repository == self.repository).then(|| self.dir.join(relative))
     }
+
+    /// Returns the paths that Git tracks but has not checked out: uninitialized submodules, and files outside a
+    /// sparse checkout.
+    pub(super) fn omitted_paths(&self) -> Vec<PathBuf> {
+        // This fails outside a work tree, where nothing is tracked.
+        let index = git(&self.dir, &["ls-files", "-t", "--stage", "-z"]).unwrap_or_default();
+        let omitted = index.split('\0').filter_map(|entry| {
+            let (attributes, path) = entry.split_once('\t')?;
+            let path = self.dir.join(path);
+            let is_sparse = attributes.starts_with("S ") && !path.exists();
+            let is_empty_submodule = attributes.contains(" 160000 ") && !path.join(".git").exists();
+            (is_sparse || is_empty_submodule).then_some(path)
+        });
+        omitted.collect()
+    }
 }
 
 /// Returns the URL of the remote `origin`, or else the work tree's path, which is the `origin` of its clones.
@@ -93,6 +108,21 @@ fn git(tree: &Path, arguments: &[&str]) -> Result<String, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn submodules_and_sparse_files_are_omitted_but_deleted_files_are_not() {
+        let home = tempfile::tempdir().unwrap();
+        let (tree, object) = (home.path(), "1".repeat(40));
+        git(tree, &["init", "--object-format=sha1"]).unwrap();
+        std::fs::create_dir_all(tree.join("jobs/module")).unwrap();
+        for (mode, name) in [("100644", "deleted.yaml"), ("160000", "module"), ("100644", "sparse.yaml")] {
+            let entry = format!("{mode},{object},jobs/{name}");
+            git(tree, &["update-index", "--add", "--cacheinfo", &entry]).unwrap();
+        }
+        git(tree, &["update-index", "--skip-worktree", "jobs/sparse.yaml"]).unwrap();
+        let checkout = Checkout::identify(&tree.join("jobs"), None).unwrap();
+        assert_eq!(checkout.omitted_paths(), [tree.join("jobs/module"), tree.join("jobs/sparse.yaml")]);
+    }
 
     #[test]
     fn all_urls_of_a_repository_have_one_name() {

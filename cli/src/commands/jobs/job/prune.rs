@@ -46,6 +46,7 @@ pub(super) async fn find(
             }
         }
     }
+    let omitted: Vec<PathBuf> = checkouts.iter().flat_map(Checkout::omitted_paths).collect();
     let mut orphans = Vec::new();
     for ((tenant, name), file) in gone {
         let job = client.job(&tenant, &name, 0).await?;
@@ -56,6 +57,8 @@ pub(super) async fn find(
                 "`{}` exists but was skipped; fix or remove it, or run `berth job delete {tenant}/{name}`",
                 file.display()
             ))
+        } else if let Some(path) = omitted.iter().find(|path| file.starts_with(path)) {
+            Some(format!("`{}` is not checked out; use a full checkout, with submodules", path.display()))
         } else if let Some(dependent) = dependent {
             Some(format!("`{}` lists it in `after`", dependent.file))
         } else if job.active_runs > 0 {
@@ -66,9 +69,22 @@ pub(super) async fn find(
         };
         orphans.push(Orphan { spec, file, obstacle });
     }
-    let mut orphans = specs::sort_by_dependencies(orphans, |orphan| &orphan.spec)?;
-    orphans.reverse();
-    Ok(orphans)
+    downstream_first(orphans)
+}
+
+/// Sorts orphans for deletion. One that has to stay is an obstacle for its upstream jobs.
+fn downstream_first(orphans: Vec<Orphan>) -> Result<Vec<Orphan>, Failure> {
+    let mut sorted: Vec<Orphan> = Vec::new();
+    for mut orphan in specs::sort_by_dependencies(orphans, |orphan| &orphan.spec)?.into_iter().rev() {
+        let dependent = sorted
+            .iter()
+            .find(|other| other.obstacle.is_some() && specs::is_upstream(&orphan.spec, &other.spec));
+        if orphan.obstacle.is_none() {
+            orphan.obstacle = dependent.map(|other| format!("job `{}` lists it in `after`", other.spec.name));
+        }
+        sorted.push(orphan);
+    }
+    Ok(sorted)
 }
 
 impl Orphan {
