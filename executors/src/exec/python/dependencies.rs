@@ -105,7 +105,12 @@ impl Upload<'_> {
 
     fn parse_script(self, path: &str, text: &str) -> Result<Option<Dependencies>, Error> {
         let lines = text.trim_start_matches('\u{feff}').lines().skip_while(|line| *line != "# /// script");
-        let comments: Vec<&str> = lines.take_while(|line| *line == "#" || line.starts_with("# ")).collect();
+        let comments = lines.take_while(|line| *line == "#" || line.starts_with("# "));
+        // A slice is eight times as large as the shortest line, so limit their number first.
+        let comments: Vec<&str> = comments.take(TOML_BYTES_MAX + 1).collect();
+        if comments.len() > TOML_BYTES_MAX {
+            return Err(Error::TooLarge { path: path.to_owned(), max: TOML_BYTES_MAX });
+        }
         let Some(end) = comments.iter().rposition(|line| *line == "# ///") else { return Ok(None) };
         let content: Vec<&str> =
             comments[1..end].iter().map(|line| line.get(2..).unwrap_or_default()).collect();
@@ -259,6 +264,12 @@ mod tests {
         }
         assert!(uses_upload(PYPROJECT, "project.dependencies = ['a']\ntool.uv.sources.a.path = 'a'"));
         assert!(uses_upload(PYPROJECT, "project.dynamic = ['dependencies']"));
+    }
+
+    #[test]
+    fn rejects_endless_metadata() {
+        let text = format!("# /// script\n{}", "#\n".repeat(TOML_BYTES_MAX));
+        assert!(matches!(find(&[("main.py", text.as_str())]), Err(Error::TooLarge { .. })));
     }
 
     #[test]
