@@ -4,6 +4,8 @@ import json
 import subprocess
 import sys
 from collections.abc import Callable
+from functools import partial
+from http import HTTPMethod
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +14,7 @@ import pytest
 from flows import same, times
 
 import berth
+from berth._runtime import Files, derived
 
 
 def matches(value: object) -> None:
@@ -24,6 +27,15 @@ def is_set(value: object) -> bool:
     return value is not False
 
 
+class Settings:
+    def is_full(self, value: object) -> bool:
+        return self._is_true(value)
+
+    @staticmethod
+    def _is_true(value: object) -> bool:
+        return value is True
+
+
 @pytest.mark.parametrize("source", ["parameter", "result", "part"])
 @pytest.mark.parametrize(
     "use",
@@ -32,6 +44,8 @@ def is_set(value: object) -> bool:
         lambda x: x is True,
         lambda x: None is x,
         lambda x: is_set(x),
+        lambda x: Settings().is_full(x),
+        partial(is_set),
         lambda x: isinstance(x, bool),
         lambda x: type(x),
         lambda x: 1 if x == 1 else 2,
@@ -64,6 +78,15 @@ def test_operators_order_tasks() -> None:
 
     after = ["".join(task.get("after", "")) for task in json.loads(job.text)["tasks"]]
     assert after == ["", "a", "a", "bca", "d", "e"]
+
+
+def test_condition_rejects_items_that_would_never_compare_equal() -> None:
+    job = berth.job(lambda: berth.group(lambda item: same.options(if_=item == "GET")()).map(same()))
+    files = json.loads(job.text)["tasks"][0]["files"]
+    uses = json.loads(files[".berth-call/call.json"])["derived"]
+    assert "berth_items=GET" in derived.output_lines(["GET"], uses, Files(""))
+    with pytest.raises(ValueError, match="plain strings"):
+        derived.output_lines([HTTPMethod.GET], uses, Files(""))
 
 
 def test_requirements_add_up() -> None:
@@ -108,6 +131,7 @@ def leaks_item() -> None:
         (lambda: berth.else_().__enter__(), "must directly follow"),
         (lambda: flows.choose("a"), "nothing to choose from"),
         (lambda: berth.task(lambda: 1)(), "nodes cannot import"),
+        (lambda: same(f"{berth.RUN_DATE:%b}".upper()), "changed the placeholder"),
         (priced, "escapes it"),
         (optional, "cannot be None"),
         (leaks_item, "if the mapped group returns it"),

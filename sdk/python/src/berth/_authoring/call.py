@@ -78,6 +78,8 @@ class Call(Encoder):
             if "$${params." in value:
                 raise CodecError(f"the `$` before the parameter in {value!r} escapes it; add it in the task")
             return self.text(value)
+        if type(value) is str and is_template(value.lower()):
+            raise CodecError(f"a string method has changed the placeholder in {value!r}; call it in the task")
         return super().encode(value)
 
     def attach(self, content: Any) -> int:

@@ -13,7 +13,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from types import CodeType, FunctionType, ModuleType
+from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
 from .._decorators import GroupFunction
@@ -58,6 +58,10 @@ def captured(function: Any) -> dict[str, Any]:
 
 
 def _swap(function: object, originals: dict[FunctionType, CodeType]) -> None:
+    if isinstance(function, functools.partial):
+        function = function.func
+    if isinstance(function, (MethodType, staticmethod, classmethod)):
+        function = function.__func__
     if isinstance(function, GroupFunction):
         function = function.__wrapped__
     if type(function) is not FunctionType or function in originals:
@@ -69,8 +73,10 @@ def _swap(function: object, originals: dict[FunctionType, CodeType]) -> None:
     function.__code__ = _rewritten(code.co_filename, file.read_bytes()).get(code, code)
     names = {name for inner in _walk(code) for name in inner.co_names}
     values = [*map(function.__globals__.get, names), *(c.cell_contents for c in captured(function).values())]
-    members = [vars(value).get(name) for value in values if type(value) is ModuleType for name in names]
-    for value in values + members:
+    values += [vars(value).get(name) for value in values if type(value) is ModuleType for name in names]
+    classes = [value if isinstance(value, type) else type(value) for value in values]
+    bases = {id(base): base for kind in classes for base in kind.__mro__}
+    for value in values + [member for base in bases.values() for member in vars(base).values()]:
         _swap(value, originals)
 
 

@@ -229,8 +229,9 @@ class Item(Value):
         return self._reject() if format_spec else self._template()
 
     def _compare(self, operator: str, other: object) -> Condition:
-        if self._values or self._path or operator not in ("eq", "ne") or type(other) is not str:
+        if self._source is None or self._path or operator not in ("eq", "ne") or type(other) is not str:
             return self._truth()
+        self._source._derive("comparable")
         operand = json.dumps(to_line(other), ensure_ascii=False)
         return Condition(f"task.value {_OPERATORS[operator]} {operand}", self._label)
 

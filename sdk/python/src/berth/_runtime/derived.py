@@ -68,6 +68,11 @@ def _suffixes(use: str, value: Any, operand: Any, files: Files) -> list[str]:
         stored = [files.store(item, _ITEM_BYTES_MAX) for item in value]
         # The servers take a lone JSON list for the mistake of writing all items on one line.
         return [f'={{"$list":{stored[0][1:]}}}'] if len(stored) == 1 and stored[0][1] == "[" else stored
+    if use == "comparable":
+        # The servers compare encoded items, and a subclass such as `numpy.str_` has another encoding.
+        if any(isinstance(item, str) and type(item) is not str for item in value):
+            raise TypeError("a condition cannot compare a subclass of `str`; return plain strings")
+        return ["=true"]
     if use == "text":
         return [f"={_text(item)}" for item in (value if isinstance(value, (list, tuple)) else [value])]
     if use == "file":
