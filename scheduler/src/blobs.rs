@@ -46,6 +46,8 @@ use replica::Replica;
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for a read that first verifies whole blobs.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(20);
+/// The size of the largest blob that is verified while a client waits.
+const VERIFY_FIRST_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
@@ -145,19 +147,21 @@ impl BlobStore {
         Ok(blobs.iter().zip(stored).filter(|(_, stored)| !stored).map(|(blob, _)| *blob).collect())
     }
 
-    /// Returns true if `member` responds and has a blob that a majority of the other voters still lacks.
+    /// Returns true if `member` is running and may have a blob that no majority of the other voters confirms.
     pub(crate) async fn depends_on(&self, member: MemberId) -> bool {
         let others: Vec<MemberId> = self.voters().into_iter().filter(|voter| *voter != member).collect();
         let stored = by_tenant(self.log.latest().state.stored_blobs());
         for (tenant, blobs) in stored {
             for blobs in blobs.chunks(BLOBS_MAX) {
                 let request = confirmation(tenant, 0, blobs);
-                // Without a majority of the others, Raft refuses the removal anyway.
-                let Ok(copied) = self.ask_majority(&others, request.clone(), blobs.len()).await else {
-                    return false;
-                };
+                let copied = self.ask_majority(&others, request.clone(), blobs.len()).await;
+                let copied = copied.unwrap_or_else(|_| vec![false; blobs.len()]);
                 if copied.contains(&false) {
-                    let Ok(own) = self.ask(member, request, PEER_TIMEOUT).await else { return false };
+                    // An empty request does not wait for the disk, so it tells a dead member from a busy one.
+                    if self.ask(member, BlobRequest::default(), PEER_TIMEOUT).await.is_err() {
+                        return false;
+                    }
+                    let Ok(own) = self.ask(member, request, PEER_TIMEOUT).await else { return true };
                     if own.present.into_iter().zip(copied).any(|(present, copied)| present && !copied) {
                         return true;
                     }
@@ -178,6 +182,26 @@ impl BlobStore {
         self.read_each(tenant, ranges, verify).await.into_iter().collect()
     }
 
+    /// Reads part of a blob for a client. Clients check the digest but cannot ask for a repair, so each download has
+    /// this member verify its copy.
+    pub(crate) async fn download(
+        &self,
+        tenant: TenantHandle,
+        blob: Blob,
+        offset: u64,
+    ) -> Result<Bytes, Error> {
+        let key = (tenant, blob.digest);
+        if offset == 0 && (blob.size > VERIFY_FIRST_BYTES_MAX || self.verify(key).await.is_err()) {
+            self.replica.verify_later(&[key]);
+        }
+        Ok(self.read(tenant, &[blob.range_at(offset)], false).await?.pop().unwrap_or_default())
+    }
+
+    /// Deletes this member's copy of a blob if it is corrupt, so that it is fetched again.
+    pub(crate) async fn verify(&self, key: BlobKey) -> Result<(), Error> {
+        self.replica.verify(key).await
+    }
+
     /// Opens this member's copy of a blob, after fetching it if necessary. The blob need not be committed yet.
     pub(crate) async fn open(&self, key: BlobKey) -> Result<File, Error> {
         let (tenant, digest) = key;
@@ -191,7 +215,7 @@ impl BlobStore {
 
     /// Like [`BlobStore::open`], but first replaces a corrupt copy.
     pub(crate) async fn open_verified(&self, key: BlobKey) -> Result<File, Error> {
-        self.replica.verify(key).await?;
+        self.verify(key).await?;
         self.open(key).await
     }
 
@@ -202,7 +226,10 @@ impl BlobStore {
         work: impl FnOnce(File) -> io::Result<T> + Send + 'static,
     ) -> Result<T, Error> {
         let file = self.open(key).await?;
-        self.replica.on_disk(key.0, move |_| work(file)).await
+        self.replica
+            .on_disk(key.0, move |_| work(file))
+            .await
+            .inspect_err(|_| self.replica.verify_later(&[key]))
     }
 
     /// Copies blobs from the peers to this member's disk. One that cannot be read does not stop the others.

@@ -200,8 +200,8 @@ impl Blobs for Api {
         if view.state.tables().manifests.get(&(tenant, digest)).is_some() && !admitted.may(Action::Submit) {
             return Err(error_status(ErrorCode::Denied, "reading an upload requires the submitter role"));
         }
-        let mut data = admitted.server.blobs.read(tenant, &[blob.range_at(request.offset)], false).await?;
-        Ok(Response::new(v1::ReadBlobReply { data: data.pop().unwrap_or_default(), size: blob.size }))
+        let data = admitted.server.blobs.download(tenant, blob, request.offset).await?;
+        Ok(Response::new(v1::ReadBlobReply { data, size: blob.size }))
     }
 }
 

@@ -150,7 +150,7 @@ impl Operator for Api {
         }
         if log.is_leader() && admitted.server.blobs.depends_on(request.id).await {
             let message = format!(
-                "cannot remove server {}: the others are still copying its blobs; retry later",
+                "cannot remove server {}: the others are still copying its blobs, or do not respond; retry later",
                 request.id
             );
             return Err(error_status(ErrorCode::Membership, message));

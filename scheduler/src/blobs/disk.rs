@@ -3,17 +3,29 @@
 //! A blob grows in `DIGEST.partial`, which is verified, synced and then renamed. A crash therefore never leaves wrong
 //! content under a digest's name.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Condvar, Mutex, PoisonError};
+use std::{panic, thread};
 
-use berth_types::blob::{Blob, BlobKey, BlobRange};
+use berth_types::blob::{Blob, BlobKey, BlobRange, Digest};
 use berth_types::id::TenantHandle;
+use nix::errno::Errno;
+use prost::bytes::Bytes;
 
 const PARTIAL: &str = "partial";
+/// The maximum number of threads that write one batch.
+const WRITERS_MAX: usize = 16;
+
+#[derive(Debug)]
+pub(super) struct Part {
+    pub(super) blob: Blob,
+    pub(super) offset: u64,
+    pub(super) data: Bytes,
+}
 
 #[derive(Debug)]
 pub(crate) struct Disk {
@@ -69,6 +81,38 @@ impl Disk {
         Ok(true)
     }
 
+    /// Calls [`Disk::write`] for each part. Different blobs are written concurrently, so that the file system can
+    /// combine their fsyncs.
+    pub(super) fn write_batch(&self, tenant: TenantHandle, parts: &[Part]) -> io::Result<Vec<bool>> {
+        let mut writer_of: BTreeMap<Digest, usize> = BTreeMap::new();
+        for part in parts {
+            let next = writer_of.len() % WRITERS_MAX;
+            writer_of.entry(part.blob.digest).or_insert(next);
+        }
+        let write = |writer: usize| -> io::Result<Vec<usize>> {
+            let mut written = Vec::new();
+            for (index, part) in parts.iter().enumerate() {
+                if writer_of[&part.blob.digest] == writer
+                    && self.write(tenant, part.blob, part.offset, &part.data)?
+                {
+                    written.push(index);
+                }
+            }
+            Ok(written)
+        };
+        thread::scope(|scope| {
+            let mut others = Vec::new();
+            for writer in 1..writer_of.len().min(WRITERS_MAX) {
+                others.push(thread::Builder::new().spawn_scoped(scope, move || write(writer))?);
+            }
+            let mut written = write(0)?;
+            for other in others {
+                written.extend(other.join().unwrap_or_else(|payload| panic::resume_unwind(payload))?);
+            }
+            Ok((0..parts.len()).map(|index| written.contains(&index)).collect())
+        })
+    }
+
     /// Returns for each blob whether it is complete. Those that are will survive a power loss.
     pub(super) fn confirm(&self, tenant: TenantHandle, blobs: &[Blob]) -> io::Result<Vec<bool>> {
         let has = |blob: &Blob| {
@@ -98,11 +142,15 @@ impl Disk {
         Ok(Some(data))
     }
 
-    /// Deletes a blob if its content no longer matches its digest, and then returns true.
+    /// Deletes a blob if it is unreadable or no longer matches its digest, and then returns true.
     pub(crate) fn remove_if_corrupt(&self, key: BlobKey) -> io::Result<bool> {
+        let check = || shows_corruption(File::open(self.path(key)).and_then(Blob::of_reader), key.1);
+        if !check()? {
+            return Ok(false);
+        }
+        // Check again under the lock, because the copy may have been replaced, or the error may have been transient.
         let _lock = self.lock(key);
-        let Some(file) = self.open(key)? else { return Ok(false) };
-        let is_corrupt = Blob::of_reader(file)?.digest != key.1;
+        let is_corrupt = check()?;
         if is_corrupt {
             fs::remove_file(self.path(key))?;
         }
@@ -173,6 +221,14 @@ impl Drop for BlobLock<'_> {
     }
 }
 
+/// Interprets the result of hashing a copy. Errors such as a lack of file descriptors say nothing about the copy.
+fn shows_corruption(hashed: io::Result<Blob>, expected: Digest) -> io::Result<bool> {
+    match if_exists(hashed) {
+        Err(error) if error.raw_os_error().map(Errno::from_raw) == Some(Errno::EIO) => Ok(true),
+        hashed => Ok(hashed?.is_some_and(|blob| blob.digest != expected)),
+    }
+}
+
 fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -185,6 +241,29 @@ mod tests {
     use super::*;
 
     const TENANT: TenantHandle = TenantHandle(1);
+
+    #[test]
+    fn only_wrong_or_unreadable_content_is_corrupt() {
+        let blob = Blob::of(b"content");
+        assert!(!shows_corruption(Ok(blob), blob.digest).unwrap());
+        assert!(shows_corruption(Ok(Blob::of(b"corrupt")), blob.digest).unwrap());
+        assert!(shows_corruption(Err(Errno::EIO.into()), blob.digest).unwrap());
+        assert!(!shows_corruption(Err(Errno::ENOENT.into()), blob.digest).unwrap());
+        assert!(shows_corruption(Err(Errno::EMFILE.into()), blob.digest).is_err());
+    }
+
+    #[test]
+    fn batch_keeps_the_order_of_parts_and_results() {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, mut blobs, mut parts) = (Disk::new(dir.path()), Vec::new(), Vec::new());
+        for byte in 0..20u8 {
+            let blob = Blob::of(&[byte, byte]);
+            blobs.push(blob);
+            parts.extend([1, 0, 1].map(|offset| Part { blob, offset, data: vec![byte].into() }));
+        }
+        assert_eq!(disk.write_batch(TENANT, &parts).unwrap(), [false, true, true].repeat(20));
+        assert_eq!(disk.confirm(TENANT, &blobs).unwrap(), [true; 20]);
+    }
 
     #[test]
     fn blob_appears_only_when_it_is_complete_and_correct() {

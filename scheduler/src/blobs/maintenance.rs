@@ -5,7 +5,7 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use berth_daemon::metrics::Registry;
-use berth_types::blob::Blob;
+use berth_types::blob::{Blob, BlobKey};
 use berth_types::command::Command;
 use berth_types::id::TenantHandle;
 use prometheus_client::metrics::gauge::Gauge;
@@ -39,7 +39,7 @@ impl Maintenance {
     }
 
     pub(crate) async fn run(self) {
-        tokio::join!(self.collect(), self.reconcile(), self.scrub());
+        tokio::join!(self.collect(), self.reconcile(), self.scrub(), self.verify_suspects());
     }
 
     /// Deletes corrupt copies, so that they are repaired while the peers still have intact ones.
@@ -48,13 +48,26 @@ impl Maintenance {
             sleep(SCRUB_INTERVAL).await;
             let stored: Vec<_> = self.store.log.latest().state.stored_blobs().collect();
             for (tenant, blob) in stored {
-                let started = Instant::now();
-                if let Err(error) = self.store.replica.verify((tenant, blob.digest)).await {
-                    tracing::warn!(digest = %blob.digest, %error, "cannot verify a blob");
-                }
-                sleep(started.elapsed() * PAUSE_FACTOR).await;
+                self.verify((tenant, blob.digest)).await;
             }
         }
+    }
+
+    async fn verify_suspects(&self) {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            for key in self.store.replica.take_suspects() {
+                self.verify(key).await;
+            }
+        }
+    }
+
+    async fn verify(&self, key: BlobKey) {
+        let started = Instant::now();
+        if let Err(error) = self.store.replica.verify(key).await {
+            tracing::warn!(digest = %key.1, %error, "cannot verify a blob");
+        }
+        sleep(started.elapsed() * PAUSE_FACTOR).await;
     }
 
     async fn collect(&self) {

@@ -1,6 +1,6 @@
 //! Serves requests for this member's own copies of blobs, whether they come from a peer or from this server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -13,11 +13,12 @@ use berth_types::id::TenantHandle;
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::Semaphore;
 
+use super::disk::Part;
 use super::{Disk, Error};
 use crate::raft_log::Log;
 use crate::raft_log::disk_space::DiskSpace;
 
-/// The number of threads that access the disk for one top-level tenant. Further requests wait, within their shares.
+/// The number of requests that access the disk for one top-level tenant. Further requests wait, within their shares.
 const THREADS_PER_TENANT: usize = 4;
 
 #[derive(Debug)]
@@ -26,13 +27,15 @@ pub(super) struct Replica {
     log: Log,
     /// Entries are never removed, but only operators can add top-level tenants.
     threads: Mutex<BTreeMap<TenantHandle, Arc<Semaphore>>>,
+    /// The copies to verify in the background.
+    suspects: Mutex<BTreeSet<BlobKey>>,
     /// Counts the copies that were deleted because they were corrupt.
     pub(super) corrupt: Counter,
 }
 
 impl Replica {
     pub(super) fn new(disk: Disk, log: Log, corrupt: Counter) -> Replica {
-        Replica { disk: Arc::new(disk), log, threads: Mutex::default(), corrupt }
+        Replica { disk: Arc::new(disk), log, threads: Mutex::default(), suspects: Mutex::default(), corrupt }
     }
 
     pub(super) async fn serve(&self, request: BlobRequest) -> Result<BlobReply, Error> {
@@ -58,23 +61,15 @@ impl Replica {
         if self.log.disk_space() != DiskSpace::Enough {
             return Err(Error::DiskFull);
         }
-        let (view, mut blobs) = (self.log.latest(), Vec::new());
-        for range in convert::ranges_of_parts(&parts)? {
+        let (view, mut batch) = (self.log.latest(), Vec::new());
+        for (range, part) in convert::ranges_of_parts(&parts)?.into_iter().zip(parts) {
             let record = view.state.tables().blobs.get(&(tenant, range.digest));
             let record = record.filter(|record| range.end() <= record.size);
-            blobs.push(Blob {
-                digest: range.digest,
-                size: record.ok_or(Error::NotReserved(range.digest))?.size,
-            });
+            let size = record.ok_or(Error::NotReserved(range.digest))?.size;
+            let blob = Blob { digest: range.digest, size };
+            batch.push(Part { blob, offset: part.offset, data: part.data });
         }
-        self.on_disk(tenant, move |disk| {
-            parts
-                .iter()
-                .zip(blobs)
-                .map(|(part, blob)| disk.write(tenant, blob, part.offset, &part.data))
-                .collect()
-        })
-        .await
+        self.on_disk(tenant, move |disk| disk.write_batch(tenant, &batch)).await
     }
 
     async fn read(
@@ -88,6 +83,7 @@ impl Replica {
                 self.verify((tenant, range.digest)).await?;
             }
         }
+        let keys: Vec<BlobKey> = ranges.iter().map(|range| (tenant, range.digest)).collect();
         self.on_disk(tenant, move |disk| {
             let mut reply = BlobReply::default();
             for range in ranges {
@@ -98,15 +94,28 @@ impl Replica {
             Ok(reply)
         })
         .await
+        .inspect_err(|_| self.verify_later(&keys))
+    }
+
+    pub(super) fn verify_later(&self, keys: &[BlobKey]) {
+        self.suspects.lock().unwrap_or_else(PoisonError::into_inner).extend(keys);
+    }
+
+    pub(super) fn take_suspects(&self) -> BTreeSet<BlobKey> {
+        std::mem::take(&mut *self.suspects.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Deletes this member's copy of a blob if it is corrupt.
     pub(super) async fn verify(&self, key: BlobKey) -> Result<(), Error> {
-        if self.on_disk(key.0, move |disk| disk.remove_if_corrupt(key)).await? {
-            tracing::error!(digest = %key.1, "deleted a corrupt copy of a blob; check this server's disk");
-            self.corrupt.inc();
-        }
-        Ok(())
+        let corrupt = self.corrupt.clone();
+        self.on_disk(key.0, move |disk| {
+if disk.remove_if_corrupt(key)? {
+tracing::error!(digest = %key.1, "deleted a corrupt copy of a blob; check this server's disk");
+// This starts the repair, so it must happen even if the request has been cancelled.
+corrupt.inc();
+}
+Ok(())
+}).await
     }
 
     /// Runs blocking work on one of the tenant's threads.

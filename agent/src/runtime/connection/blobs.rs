@@ -23,6 +23,8 @@ use tonic::{Response, Status};
 use super::ServerChannel;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The lowest expected rate at which a server searches blobs for secrets.
+const SEARCH_BYTES_PER_SECOND: u64 = 256 << 10;
 /// How long a request is retried. Long enough to outlast a leader change.
 const RETRY_PERIOD: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -75,7 +77,9 @@ impl BlobClient {
         };
         let (blobs, contents) = spawn_blocking(hash).await.map_err(io::Error::other)??;
         let all = AttemptBlobsRequest { attempt: attempt.0, blobs: convert::to_proto(&blobs) };
-        let mut missing = self.call(&all, |mut client, all| async move { client.reserve(all).await }).await?;
+        let mut missing = self
+            .call(&all, RESPONSE_TIMEOUT, |mut client, all| async move { client.reserve(all).await })
+            .await?;
         for _ in 0..ROUNDS_MAX {
             let wanted = convert::from_proto(&missing.blobs).map_err(io::Error::other)?;
             for ranges in batches(&wanted) {
@@ -84,9 +88,16 @@ impl BlobClient {
                     .await
                     .map_err(io::Error::other)??;
                 let write = WriteAttemptBlobsRequest { attempt: attempt.0, parts };
-                self.call(&write, |mut client, write| async move { client.write(write).await }).await?;
+                self.call(
+                    &write,
+                    RESPONSE_TIMEOUT,
+                    |mut client, write| async move { client.write(write).await },
+                )
+                .await?;
             }
-            missing = self.call(&all, |mut client, all| async move { client.commit(all).await }).await?;
+            missing = self
+                .call(&all, commit_timeout(&blobs), |mut client, all| async move { client.commit(all).await })
+                .await?;
             if missing.blobs.is_empty() {
                 return Ok(blobs);
             }
@@ -103,13 +114,17 @@ impl BlobClient {
         verify: bool,
     ) -> Result<Vec<Bytes>, Error> {
         let read = ReadUploadRequest { attempt: attempt.0, ranges: convert::ranges_to_proto(ranges), verify };
-        Ok(self.call(&read, |mut client, read| async move { client.read_upload(read).await }).await?.data)
+        Ok(self
+            .call(&read, RESPONSE_TIMEOUT, |mut client, read| async move { client.read_upload(read).await })
+            .await?
+            .data)
     }
 
     /// Sends an idempotent request, with retries.
     async fn call<Q: Clone, R, F: Future<Output = Result<Response<R>, Status>>>(
         &self,
         request: &Q,
+        within: Duration,
         send: impl Fn(AttemptBlobsClient<ServerChannel>, Q) -> F,
     ) -> Result<R, Error> {
         let (mut sessions, deadline) = (self.sessions.clone(), Instant::now() + RETRY_PERIOD);
@@ -118,7 +133,7 @@ impl BlobClient {
             let cause = match channel {
                 None => "the agent has no session".to_owned(),
                 Some(channel) => tokio::select! {
-                    result = timeout(RESPONSE_TIMEOUT, send(AttemptBlobsClient::new(channel), request.clone())) => {
+                    result = timeout(within, send(AttemptBlobsClient::new(channel), request.clone())) => {
                         match result {
                             Ok(Ok(reply)) => return Ok(reply.into_inner()),
                             Ok(Err(status)) if is_final(&status) => {
@@ -139,14 +154,17 @@ impl BlobClient {
     }
 }
 
+/// Allows for the search for secrets, which a retry would start from the beginning.
+fn commit_timeout(blobs: &[Blob]) -> Duration {
+    let bytes: u64 = blobs.iter().map(|blob| blob.size).sum();
+    RESPONSE_TIMEOUT + Duration::from_secs(bytes / SEARCH_BYTES_PER_SECOND)
+}
+
 /// Returns true if the servers reject the request itself. An attempt that they do not know is retried, because a
-/// restored cluster may still adopt it, and otherwise has it stopped.
+/// restored cluster may still adopt it, and otherwise has it stopped. A full disk is retried until space is freed.
 fn is_final(status: &Status) -> bool {
     status::from_status(status).is_some_and(|detail| {
-        matches!(
-            detail.error(),
-            ErrorCode::Invalid | ErrorCode::Full | ErrorCode::DiskFull | ErrorCode::UnknownBlob
-        )
+        matches!(detail.error(), ErrorCode::Invalid | ErrorCode::Full | ErrorCode::UnknownBlob)
     })
 }
 
@@ -175,4 +193,16 @@ fn read_parts(contents: &BTreeMap<Digest, Content>, ranges: &[BlobRange]) -> io:
         Ok(convert::part_to_proto(*range, data))
     };
     ranges.iter().map(read).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_disk_is_retried_but_full_quota_is_not() {
+        let refusal = |code| status::to_status(&status::detail(code, String::new()));
+        assert!(!is_final(&refusal(ErrorCode::DiskFull)));
+        assert!(is_final(&refusal(ErrorCode::Full)));
+    }
 }

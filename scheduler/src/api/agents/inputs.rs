@@ -1,7 +1,7 @@
 //! Streams the outputs of upstream tasks to the agent that is about to start an attempt (`docs/adr/0111`).
 //!
 //! The agent names only the attempt, so it gets exactly the blobs that the task's spec refers to. Pages are split into
-//! lines, and files are passed on unread.
+//! lines, and files are only hashed.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -14,7 +14,7 @@ use berth_state::State;
 use berth_state::assignment::Inputs;
 use berth_state::outputs::{LoadedValues, Segments};
 use berth_types::assignment::{FileSource, VALUES_FILE};
-use berth_types::blob::Digest;
+use berth_types::blob::{Digest, Hasher};
 use berth_types::encoding::stored;
 use berth_types::id::{AttemptHandle, TenantHandle};
 use berth_types::model::OutputPage;
@@ -105,19 +105,31 @@ impl InputSender {
         Ok(())
     }
 
+    /// Verifies a file while sending it. If it is corrupt, the stream fails, and the agent's retry gets a peer's copy.
     async fn send_blob(&self, digest: Digest) -> Result<(), Status> {
-        let file = self.open(digest).await?;
-        loop {
-            let data = read(&file, PART_BYTES).await?;
-            if data.is_empty() {
-                return Ok(());
+        let (key, mut hasher) = ((self.tenant, digest), Hasher::default());
+        let file = self.blobs.open(key).await.map_err(cannot_open)?;
+        let error = loop {
+            match read(&file, PART_BYTES).await {
+                Ok(data) if data.is_empty() => {
+                    if hasher.finish().digest == digest {
+                        return Ok(());
+                    }
+                    break Status::unavailable(format!("the server's copy of blob {digest} is corrupt"));
+                }
+                Ok(data) => {
+                    hasher.update(&data);
+                    self.send(Part::Data(data.into())).await?;
+                }
+                Err(error) => break error,
             }
-            self.send(Part::Data(data.into())).await?;
-        }
+        };
+        self.blobs.verify(key).await?;
+        Err(error)
     }
 
     async fn read_page(&self, digest: Digest) -> Result<String, Status> {
-        let file = self.open(digest).await?;
+        let file = self.blobs.open_verified((self.tenant, digest)).await.map_err(cannot_open)?;
         let bytes = read(&file, OutputPage::BYTES_MAX + 1).await?;
         String::from_utf8(bytes)
             .ok()
@@ -125,18 +137,15 @@ impl InputSender {
             .ok_or_else(|| invalid_page(digest))
     }
 
-    async fn open(&self, digest: Digest) -> Result<File, Status> {
-        match self.blobs.open_verified((self.tenant, digest)).await {
-            // Neither a retry nor another node would help.
-            Err(error @ (Error::NotFound(_) | Error::Lost(_))) => Err(refuse(error)),
-            result => result.map_err(Status::from),
-        }
-    }
-
     async fn send(&self, part: Part) -> Result<(), Status> {
         let sent = self.parts.send_timeout(Ok(InputPart { part: Some(part) }), SEND_TIMEOUT).await;
         sent.map_err(|_| Status::cancelled("the agent is not reading"))
     }
+}
+
+fn cannot_open(error: Error) -> Status {
+    // If the blob is gone, neither a retry nor another node would help.
+    if matches!(error, Error::NotFound(_) | Error::Lost(_)) { refuse(error) } else { error.into() }
 }
 
 /// Reads the next `limit` bytes, or the rest of the file.
