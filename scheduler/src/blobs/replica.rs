@@ -109,13 +109,14 @@ impl Replica {
     pub(super) async fn verify(&self, key: BlobKey) -> Result<(), Error> {
         let corrupt = self.corrupt.clone();
         self.on_disk(key.0, move |disk| {
-if disk.remove_if_corrupt(key)? {
-tracing::error!(digest = %key.1, "deleted a corrupt copy of a blob; check this server's disk");
-// This starts the repair, so it must happen even if the request has been cancelled.
-corrupt.inc();
-}
-Ok(())
-}).await
+            if disk.remove_if_corrupt(key)? {
+                tracing::error!(digest = %key.1, "deleted a corrupt copy of a blob; check this server's disk");
+                // This starts the repair, so it must happen even if the request has been cancelled.
+                corrupt.inc();
+            }
+            Ok(())
+        })
+        .await
     }
 
     /// Runs blocking work on one of the tenant's threads.
