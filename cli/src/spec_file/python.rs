@@ -48,7 +48,8 @@ impl Python {
         if text.lines().any(|line| line.trim_end() == MARKER) {
             return Ok(true);
         }
-        if is_test(file) || !text.lines().any(|line| line.contains("import") && line.contains("berth")) {
+        if is_test(file, &text) || !text.lines().any(|line| line.contains("import") && line.contains("berth"))
+        {
             return Ok(false);
         }
         let inspect =
@@ -82,10 +83,15 @@ impl Python {
     }
 }
 
-/// Returns true for the files that pytest collects by default. Their jobs are not meant for a cluster.
-fn is_test(file: &str) -> bool {
+/// Returns true for the files in which pytest finds tests or fixtures. Their jobs are not meant for a cluster.
+fn is_test(file: &str, text: &str) -> bool {
     let name = Path::new(file).file_name().unwrap_or_default().to_string_lossy();
-    name.starts_with("test_") || name.ends_with("_test.py") || name == "conftest.py"
+    // The name alone is not enough: `ab_test.py` may be a job, with a task named `test_variant`.
+    let has_tests = text.lines().zip(std::iter::once("").chain(text.lines())).any(|(line, previous)| {
+        line.trim_start().trim_start_matches("async ").starts_with("def test")
+            && !previous.trim_start().starts_with("@berth.")
+    });
+    name == "conftest.py" || (has_tests && (name.starts_with("test_") || name.ends_with("_test.py")))
 }
 
 /// Runs a program that loading `file` requires. If it fails, the error includes its output.
@@ -141,7 +147,17 @@ mod tests {
         ] {
             assert_eq!(inspect("a.py", text).unwrap(), expected, "{text}");
         }
-        assert!(!inspect("test_a.py", "import berth\nj = berth.Job('j')").unwrap());
+        for (expected, name, rest) in [
+            (true, "ab_test.py", ""),
+            (true, "ab_test.py", "@berth.task\ndef test_variant(): pass"),
+            (true, "a.py", "def test_j(): pass"),
+            (false, "test_a.py", "def test_j(): pass"),
+            (false, "a_test.py", "class TestA:\n    async def test_j(self): pass"),
+            (false, "conftest.py", ""),
+        ] {
+            let text = format!("import berth\nj = berth.Job('j')\n{rest}");
+            assert_eq!(inspect(name, &text).unwrap(), expected, "{name}: {rest}");
+        }
         assert!(inspect("a.py", "import berth\ndef (").unwrap_err().render(false).contains("line 2"));
     }
 }

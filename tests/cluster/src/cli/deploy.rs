@@ -82,7 +82,7 @@ fn another_checkout_prunes_only_the_jobs_that_are_gone() {
             cluster,
             "job apply one manual.yaml",
             0,
-            &["skipped 1 file without jobs: one/jobs/dbt_project.yml"],
+            &["skipped 1 file with tests or without jobs: one/jobs/dbt_project.yml"],
         )?;
         berth(cluster, "tenant apply staging", 0, &[])?;
         berth(cluster, "job apply one/jobs --tenant staging --prune", 0, &[])?;
@@ -119,6 +119,42 @@ fn another_checkout_prunes_only_the_jobs_that_are_gone() {
 }
 
 #[test]
+fn deployments_keep_other_tenants_jobs_and_report_takeovers() {
+    with_cluster(1, async |cluster| {
+        berth(cluster, "tenant apply staging", 0, &[])?;
+        for tenant in ["default", "staging"] {
+            write(cluster, &format!("{tenant}/a.yaml"), &spec("a", &format!("tenant: {tenant}")))?;
+        }
+        berth(cluster, "job apply staging --source one --prune", 0, &[])?;
+        berth(cluster, "job apply default --source one --prune", 0, &["berth job delete staging/a"])?;
+        berth(cluster, "job apply staging --source one --prune --plan", 0, &["kept default/a"])?;
+        check_jobs(cluster, "staging", &["a"])?;
+
+        let warning = ["default/a was last applied from `one`"];
+        berth(cluster, "job apply default --source two --plan", 0, &warning)?;
+        berth(cluster, "job apply default --source two", 0, &warning)?;
+        let again = berth(cluster, "job apply default --source two -o json", 0, &[])?;
+        let again: Value = serde_json::from_slice(&again)?;
+        ensure!(again["takeovers"] == serde_json::json!([]), "{again}");
+        Ok(())
+    });
+}
+
+#[test]
+fn job_with_outputs_is_renamed_in_two_steps() {
+    with_cluster(1, async |cluster| {
+        let outputs = "outputs: \"table://sales/{window:%Y%m%d}\"";
+        write(cluster, "jobs/a.yaml", &spec("old", outputs))?;
+        berth(cluster, "job apply jobs", 0, &[])?;
+        write(cluster, "jobs/a.yaml", &spec("new", outputs))?;
+        berth(cluster, "job apply jobs --prune", 3, &[])?;
+        berth(cluster, "job delete old", 0, &[])?;
+        berth(cluster, "job apply jobs --prune", 0, &[])?;
+        check_jobs(cluster, "default", &["new"])
+    });
+}
+
+#[test]
 fn rollback_and_prune_reach_the_instances_of_a_template() {
     with_cluster(1, async |cluster| {
         berth(cluster, "tenant apply customers", 0, &[])?;
@@ -137,7 +173,12 @@ fn rollback_and_prune_reach_the_instances_of_a_template() {
         berth(cluster, "job show acme/sync", 0, &["alice"])?;
 
         fs::remove_file(cluster.path().join("alice/sync.yaml"))?;
-        berth(cluster, "job apply alice --source release --prune", 0, &["customers/sync: deleted"])?;
+        berth(
+            cluster,
+            "job apply alice --source release --tenant customers --prune",
+            0,
+            &["customers/sync: deleted"],
+        )?;
         check_jobs(cluster, "acme", &[])
     });
 }

@@ -1,5 +1,6 @@
 //! `berth job apply`
 
+use std::collections::BTreeSet;
 use std::path::Path;
 
 use berth_client::{Client, Error, IdempotencyKey, Submit, Validation};
@@ -51,11 +52,12 @@ impl Apply {
         // This fails unless every file has loaded, so a broken file never causes its jobs to be pruned.
         let (specs, validations): (Vec<_>, Vec<_>) =
             batch.validate(session, &client).await?.into_iter().unzip();
-        let mut orphans = Vec::new();
+        let (mut orphans, mut kept) = (Vec::new(), BTreeSet::new());
         if self.prune {
-            orphans =
+            (orphans, kept) =
                 Box::pin(prune::find(&client, &checkouts, &specs, self.specs.tenant.as_deref())).await?;
         }
+        let takeovers = Box::pin(report_takeovers(session, &client, &checkouts, &specs)).await?;
         let has_changes = !orphans.is_empty() || validations.iter().any(|validation| validation.changes);
         let (mut jobs, mut names) = (Vec::new(), Vec::new());
         for (spec, validation) in specs.into_iter().zip(&validations) {
@@ -78,10 +80,15 @@ impl Apply {
             jobs.push(json);
         }
         let (pruned, failures) = self.prune(session, &client, &orphans).await?;
+        for job in &kept {
+            session.output.warn(&format!(
+                "kept {job}, because no spec names its tenant; if it is obsolete, run `berth job delete {job}`"
+            ));
+        }
         let json = if self.specs.is_one_job() {
             jobs.remove(0)
         } else {
-            json!({ "jobs": jobs, "pruned": pruned, "skipped": skipped })
+            json!({ "jobs": jobs, "pruned": pruned, "kept": kept, "takeovers": takeovers, "skipped": skipped })
         };
         session.output.data(String::new, || json)?;
         if !failures.is_empty() {
@@ -127,6 +134,33 @@ impl Apply {
 
 fn print_text(session: &Session, text: &str) -> Result<(), Failure> {
     if session.output.is_json() { Ok(()) } else { session.output.raw(text.as_bytes()) }
+}
+
+/// Warns about the jobs that were last applied from another repository, and also returns them as JSON.
+async fn report_takeovers(
+    session: &Session,
+    client: &Client,
+    checkouts: &[Checkout],
+    specs: &[Spec],
+) -> Result<Vec<Value>, Failure> {
+    let mut takeovers = Vec::new();
+    for spec in specs {
+        let Some(source) = checkouts.iter().find_map(|checkout| checkout.source_of(spec)) else { continue };
+        let (tenant, name, to) = (&spec.parsed.job.tenant, &spec.parsed.job.name, source.repository);
+        let previous = match client.job(tenant, name, 0).await {
+            Ok(job) => job.source.map(|source| source.repository),
+            Err(Error::NotFound { .. }) => None,
+            Err(error) => return Err(error.into()),
+        };
+        if let Some(from) = previous.filter(|from| *from != to) {
+            session.output.warn(&berth_spec::escape(&format!(
+                "{tenant}/{name} was last applied from `{from}`, and applying it from `{to}` replaces it; \
+                 if these are different jobs, rename one"
+            )));
+            takeovers.push(json!({ "tenant": tenant, "job": name, "from": from, "to": to }));
+        }
+    }
+    Ok(takeovers)
 }
 
 /// Registers a job. Returns the output as text and as JSON.

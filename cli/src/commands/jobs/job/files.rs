@@ -59,7 +59,10 @@ impl SpecFiles {
             let count = batch.skipped.len();
             let shown = berth_spec::escape(&batch.skipped[..count.min(SKIPPED_SHOWN)].join(", "));
             let more = if count > SKIPPED_SHOWN { ", ..." } else { "" };
-            output.info(&format!("note: skipped {} without jobs: {shown}{more}", pluralize(count, "file")));
+            output.info(&format!(
+                "note: skipped {} with tests or without jobs: {shown}{more}",
+                pluralize(count, "file")
+            ));
         }
         // A name that matches nothing may belong to a file that failed to load.
         if !self.jobs.is_empty() && batch.failures.is_empty() {

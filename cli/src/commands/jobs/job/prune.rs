@@ -1,6 +1,6 @@
 //! `berth job apply --prune`: deletes the jobs that a directory no longer defines.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use berth_client::{Client, Error, JobSpec};
@@ -25,24 +25,37 @@ pub(super) struct Orphan {
 }
 
 /// Finds the orphans of directories, downstream jobs first. `tenant` is the value of `--tenant`.
+///
+/// Also returns the jobs, as `TENANT/NAME`, that are kept because they may belong to another tenant's deployment.
 pub(super) async fn find(
     client: &Client,
     checkouts: &[Checkout],
     current: &[Spec],
     tenant: Option<&str>,
-) -> Result<Vec<Orphan>, Failure> {
-    let (defined, mut gone) = (specs::names(current), BTreeMap::new());
+) -> Result<(Vec<Orphan>, BTreeSet<String>), Failure> {
+    let (defined, mut gone, mut kept) = (specs::names(current), BTreeMap::new(), BTreeSet::new());
+    let mut tenants: BTreeSet<&str> = current.iter().map(|spec| spec.parsed.job.tenant.as_str()).collect();
+    if tenants.is_empty() {
+        tenants.insert(tenant.unwrap_or(default_tenant()));
+    }
     for checkout in checkouts {
         for job in client.jobs_from(&checkout.repository).collect().await? {
             let Some(source) = job.source else { continue };
+            let Some(file) = checkout.file_of(&source) else { continue };
             // One directory can be applied to several tenants, which must not prune each other's jobs.
-            let is_target = match tenant {
+            let is_candidate = match tenant {
                 Some(tenant) => job.tenant == tenant,
                 None => source.sets_tenant || job.tenant == default_tenant(),
             };
             let key = (job.tenant, job.name);
-            if is_target && !defined.contains(&key) {
-                gone.extend(checkout.file_of(&source).map(|file| (key, file)));
+            if !is_candidate || defined.contains(&key) {
+                continue;
+            }
+            // The tenant that a file names can depend on the environment or the branch.
+            if tenants.contains(key.0.as_str()) {
+                gone.insert(key, file);
+            } else {
+                kept.insert(format!("{}/{}", key.0, key.1));
             }
         }
     }
@@ -69,7 +82,7 @@ pub(super) async fn find(
         };
         orphans.push(Orphan { spec, file, obstacle });
     }
-    downstream_first(orphans)
+    Ok((downstream_first(orphans)?, kept))
 }
 
 /// Sorts orphans for deletion. One that has to stay is an obstacle for its upstream jobs.
