@@ -27,6 +27,10 @@ def is_set(value: object) -> bool:
     return value is not False
 
 
+def is_omitted(value: object = None) -> bool:
+    return value is None
+
+
 class Settings:
     def is_full(self, value: object) -> bool:
         return self._is_true(value)
@@ -40,7 +44,7 @@ class Settings:
 @pytest.mark.parametrize(
     "use",
     [
-        *(bool, list, str, repr, int, float, len, hash, Path, matches),
+        *(bool, list, str, repr, int, float, len, hash, Path, matches, is_omitted),
         lambda x: x is True,
         lambda x: None is x,
         lambda x: is_set(x),
@@ -62,6 +66,32 @@ def test_placeholder_is_not_a_value(use: Callable[[Any], object], source: str) -
 
     with pytest.raises(berth.GraphError, match="is known only at run time"):
         berth.job(job)
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        matches,
+        lambda x: x == "prod",
+        lambda x: "prod" in x,
+        lambda x: x.replace("-", ""),
+        lambda x: x[:4],
+        lambda x: len(x),
+    ],
+)
+def test_template_is_not_text(use: Callable[[str], object]) -> None:
+    def job(env: str) -> None:
+        use("plain")
+        same(f" {env}/a ".strip() + "/b")
+        with pytest.raises(berth.GraphError, match="is known only at run time"):
+            use(f"{env}")
+
+    berth.job(job)
+
+
+def test_integer_items_compare_exactly() -> None:
+    job = berth.job(lambda: berth.group(lambda item: same.options(if_=item == 2**53 + 1)()).map([2**53]))
+    assert "int(task.value) == 9007199254740993" in job.text
 
 
 def test_operators_order_tasks() -> None:
@@ -131,7 +161,7 @@ def leaks_item() -> None:
         (lambda: berth.else_().__enter__(), "must directly follow"),
         (lambda: flows.choose("a"), "nothing to choose from"),
         (lambda: berth.task(lambda: 1)(), "nodes cannot import"),
-        (lambda: same(f"{berth.RUN_DATE:%b}".upper()), "changed the placeholder"),
+        (lambda: same(str.upper(f"{berth.RUN_DATE:%b}")), "changed the placeholder"),
         (priced, "escapes it"),
         (optional, "cannot be None"),
         (leaks_item, "if the mapped group returns it"),

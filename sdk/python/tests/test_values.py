@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from http import HTTPStatus
+from io import BytesIO
 from pathlib import Path
 from typing import Any, NamedTuple
 from uuid import UUID
@@ -18,6 +19,7 @@ import pydantic
 import pytest
 
 from berth._values import CodecError, Decoder, Encoder, archive, to_line
+from berth._values.frames import to_file
 
 
 @dataclass(slots=True)
@@ -134,3 +136,9 @@ def test_decoding_runs_no_code_that_a_result_names(
     with pytest.raises(CodecError):
         Decoder().decode({"$enum": [*name, "id"]})
     assert capfd.readouterr().out == ""
+
+
+def test_file_has_row_labels_but_no_row_numbers() -> None:
+    frame = pd.DataFrame({"a": [1, 2, 0, 3], "b": 1})
+    for value in (frame[frame.a > 0], frame.set_index("a")):
+        assert sorted(pl.read_parquet(BytesIO(to_file(value))).columns) == ["a", "b"]

@@ -16,14 +16,10 @@ from .._errors import GraphError
 from .._runtime import DIRECTORY
 from .._values import RESULT, CodecError, Encoder
 from .guard import captured
-from .placeholders import Condition, Handle, Item, Placeholder, Result, Value, Variable
+from .placeholders import Condition, Handle, Item, Placeholder, Result, Value, Variable, is_template
 
 if TYPE_CHECKING:
     from .graph import Node
-
-_VARIABLES = tuple(
-    f"${{{scope}." for scope in ("params", "run", "job", "task", "tasks", "window", "spec", "node")
-)
 
 
 class Call(Encoder):
@@ -121,10 +117,6 @@ class Call(Encoder):
     def path(self, path: Sequence[tuple[str, Any]]) -> list[Any]:
         steps = [[action, self.path(key) if action == "each" else self.argument(key)] for action, key in path]
         return [step for step in steps if step != ["each", []]]
-
-
-def is_template(text: str) -> bool:
-    return any(variable in text for variable in _VARIABLES)
 
 
 def closure_cells(function: object, seen: set[object] | None = None) -> Iterator[tuple[str, Any]]:

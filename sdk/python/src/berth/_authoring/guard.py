@@ -1,8 +1,9 @@
 """Catches the uses of placeholders that Python offers no special method for.
 
 While a job is recorded, its function and the helpers that it names run as recompiled copies, in which the
-operands of `is`, `match`, `isinstance` and `type` are checked, and `a, b = f()` unpacks a result. pytest
-rewrites `assert` in a similar way. A function whose source is unavailable or has changed runs as it is.
+operands of `is`, `match`, `isinstance`, `type` and string operations are checked, and `a, b = f()` unpacks
+a result. pytest rewrites `assert` in a similar way. A function whose source is unavailable or has changed
+runs as it is.
 """
 
 from __future__ import annotations
@@ -16,15 +17,38 @@ from pathlib import Path
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
+from .. import _context
 from .._decorators import GroupFunction
+from .._errors import GraphError
 from .._project import is_installed
-from .placeholders import Placeholder, Value
+from .placeholders import Handle, Placeholder, Value, is_template
 
 _swapping = threading.RLock()
+_TEXT_METHODS = {name for name in vars(str) if not name.startswith("_")} - {"join", "format", "format_map"}
 
 
 def real(value: Any) -> Any:
     return value._reject() if isinstance(value, Placeholder) else value
+
+
+def real_text(value: Any) -> Any:
+    if type(value) is str and _context.recorder() and is_template(value):
+        raise GraphError(
+            f"the text of {value!r} is known only at run time; pass it to a task function and use it there, "
+            "or compare the parameter itself in `with berth.if_(...):`"
+        )
+    return value
+
+
+def nullable(value: Any, may_be_task: bool) -> Any:
+    """Checks the operand of `is None`."""
+    is_task = isinstance(value, Handle) and not (isinstance(value, Value) and value._path)
+    if isinstance(value, Placeholder) and not (may_be_task and is_task):
+        raise GraphError(
+            f"{value._label} is known only at run time; test it for None in a task function, or replace a "
+            "default of None with the value to use, such as `()` for no upstream tasks"
+        )
+    return value
 
 
 def unpack(value: Any, length: int) -> Any:
@@ -122,36 +146,48 @@ class _Rewriter(ast.NodeVisitor):
         """Variables that hold a task or `None`, as in `if previous is not None: previous >> step`."""
 
     def visit_FunctionDef(self, node: ast.FunctionDef) -> None:
-        outer, arguments = self._optional, node.args
-        defaults = [
-            *zip(reversed(arguments.args), reversed(arguments.defaults)),
-            *zip(arguments.kwonlyargs, arguments.kw_defaults),
-        ]
-        self._optional = {argument.arg for argument, default in defaults if _is_none(default)}
+        outer, self._optional = self._optional, set()
         for inner in ast.walk(node):
             if isinstance(inner, (ast.Assign, ast.AnnAssign)) and _is_none(inner.value):
                 targets = inner.targets if isinstance(inner, ast.Assign) else [inner.target]
                 self._optional.update(map(ast.unparse, targets))
+        self._optional -= {inner.arg for inner in ast.walk(node.args) if isinstance(inner, ast.arg)}
         self.generic_visit(node)
         self._optional = outer
 
     def visit_Compare(self, node: ast.Compare) -> None:
+        may_be_task = ast.unparse(node.left) in self._optional
         self.generic_visit(node)
-        if _is_none(node.comparators[0]) and ast.unparse(node.left) in self._optional:
-            return
-        if any(isinstance(operator, (ast.Is, ast.IsNot)) for operator in node.ops):
-            node.left, *node.comparators = (_through("real", side) for side in [node.left, *node.comparators])
+        is_identity = any(isinstance(operator, (ast.Is, ast.IsNot)) for operator in node.ops)
+        if is_identity and all(map(_is_none, node.comparators)):
+            node.left = _through("nullable", node.left, may_be_task)
+        else:
+            check = "real" if is_identity else "real_text"
+            node.left, *node.comparators = (_through(check, side) for side in [node.left, *node.comparators])
 
     def visit_Match(self, node: ast.Match) -> None:
         self.generic_visit(node)
         if isinstance(node.subject, ast.Tuple):
-            node.subject.elts = [_through("real", element) for element in node.subject.elts]
-        node.subject = _through("real", node.subject)
+            node.subject.elts = [_through("real_text", _through("real", part)) for part in node.subject.elts]
+        node.subject = _through("real_text", _through("real", node.subject))
+
+    def visit_Subscript(self, node: ast.Subscript) -> None:
+        self.generic_visit(node)
+        # Other subscripts may be annotations, whose text must not change.
+        if isinstance(node.slice, ast.Slice) or isinstance(node.value, ast.JoinedStr):
+            node.value = _through("real_text", node.value)
 
     def visit_Call(self, node: ast.Call) -> None:
         self.generic_visit(node)
         if isinstance(node.func, ast.Name) and node.func.id in ("isinstance", "type", "hasattr", "callable"):
             node.args[:1] = [_through("real", argument) for argument in node.args[:1]]
+        elif isinstance(node.func, ast.Name) and node.func.id == "len":
+            node.args = [_through("real_text", argument) for argument in node.args]
+        elif isinstance(node.func, ast.Attribute) and node.func.attr in _TEXT_METHODS:
+            # Trimming the margins of a multiline query or script is harmless.
+            only_trims = node.func.attr.endswith("strip") and not node.args
+            if not only_trims:
+                node.func.value = _through("real_text", node.func.value)
 
     def visit_Assign(self, node: ast.Assign) -> None:
         self.generic_visit(node)

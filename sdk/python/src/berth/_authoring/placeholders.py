@@ -27,6 +27,13 @@ _REFLECTED = {"lt": "gt", "le": "ge", "gt": "lt", "ge": "le"}
 _ARITHMETIC = ("add", "sub", "mul", "matmul", "truediv", "floordiv", "mod", "divmod", "pow", "xor")
 _CONVERSIONS = ("bool", "str", "repr", "bytes", "int", "float", "complex", "index", "hash", "fspath")
 _OTHER_USES = ("len", "iter", "contains", "setitem", "delitem", "call", "neg", "pos", "abs", "round")
+_VARIABLES = tuple(
+    f"${{{scope}." for scope in ("params", "run", "job", "task", "tasks", "window", "spec", "node")
+)
+
+
+def is_template(text: str) -> bool:
+    return any(variable in text for variable in _VARIABLES)
 
 
 def _comparison(operator: str) -> Callable[[Any, Any], Any]:
@@ -177,7 +184,7 @@ class Variable(Value):
         if self._path or self._kind == "timestamp":
             raise GraphError(f"a condition cannot test {self._label}; test it in a task, and use that result")
         if self._name == "task.value" and self._kind in ("integer", "float"):
-            return "double(task.value)"
+            return "int(task.value)" if self._kind == "integer" else "double(task.value)"
         return self._name
 
     def _truth(self) -> Condition:

@@ -24,6 +24,9 @@ def to_file(value: Any) -> bytes:
     """Returns a value as the content of a file that other programs read."""
     if isinstance(value, (str, bytes)):
         return value.encode() if isinstance(value, str) else value
+    if hasattr(value, "to_parquet") and value.index.names == [None] and value.index.dtype.kind in "iu":
+        # After filtering or sorting, pandas would store the row numbers as a column.
+        value = value.reset_index(drop=True)
     for method in ("to_parquet", "write_parquet"):
         if hasattr(value, method):
             return _written(getattr(value, method))
