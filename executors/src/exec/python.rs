@@ -103,7 +103,7 @@ struct Plan<'a> {
     index: Option<&'a String>,
     extra_indexes: &'a [String],
     find_links: &'a [String],
-    /// uv's environment variables, with the names of secrets in place of their values.
+    /// The builder's environment variables, with the names of secrets in place of their values.
     variables: Vec<String>,
     /// An environment links to its interpreter, and would break if that were replaced by another version.
     interpreters: Vec<PathBuf>,
@@ -173,17 +173,17 @@ impl PythonTasks {
         let (config, uv) = (&self.config, self.uv().ok_or(Error::NoUv)?);
         // The node's other sources would take precedence over the index that the task asks for.
         let uses_defaults = !variables.contains_key(INDEX_VARIABLE);
-        let of_uv = variables.iter().filter(|(name, _)| !is_proxy(name));
-        let of_uv: Vec<String> = of_uv.map(|(name, parts)| format!("{name}={parts:?}")).collect();
+        let settings: Vec<String> =
+            variables.iter().map(|(name, parts)| format!("{name}={parts:?}")).collect();
         // The builder sees the upload, so a variable such as `UV_FIND_LINKS` can point into it.
-        let uses_upload = dependencies.uses_upload || of_uv.iter().any(|text| text.contains(UPLOAD_DIR));
+        let uses_upload = dependencies.uses_upload || settings.iter().any(|text| text.contains(UPLOAD_DIR));
         let plan = Plan {
             upload: launch.params.upload.as_ref().filter(|_| uses_upload),
             dependencies,
             index: config.index.as_ref().filter(|_| uses_defaults),
             extra_indexes: if uses_defaults { config.extra_indexes.as_slice() } else { &[] },
             find_links: if uses_defaults { config.find_links.as_slice() } else { &[] },
-            variables: of_uv,
+            variables: settings,
             interpreters: self.interpreters(),
             tenant_user: launch.params.tenant_user,
         };

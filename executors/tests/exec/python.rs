@@ -202,6 +202,18 @@ fn failed_build_is_the_fault_of_the_task_and_shows_the_resolver_message() {
 }
 
 #[test]
+fn tasks_with_different_proxies_share_no_environment() {
+    let Some(node) = Node::new(Best) else { return };
+    let mut agent = node.fixture.start();
+    for proxy in ["http://a.invalid", "http://b.invalid"] {
+        let mut launch = node.launch(code("# /// script\n# requires-python = '>=3.8'\n# ///", &[]));
+        launch.params.env.push(("https_proxy".to_owned(), proxy.to_owned()));
+        node.run(&mut agent, &launch);
+    }
+    assert_eq!(node.environments(), 2);
+}
+
+#[test]
 fn uv_is_needed_only_for_dependencies() {
     let Some(mut node) = Node::new(Best) else { return };
     node.fixture.python.search_path.clear();

@@ -119,12 +119,17 @@ def install(request, scratch, venv):
     configure(request["plan"], manifest, scratch)
     os.chdir(manifest.parent if manifest else project)
     python = declared["requires_python"] or sys.executable
+    has_packages = manifest or declared["requirements"]
+    # A task that only selects an interpreter sees its packages, like a task without an environment.
+    site = [] if has_packages else ["--system-site-packages"]
     try:
-        run(uv, "venv", "--quiet", "--no-project", "--relocatable", f"--python={python}", venv)
+        run(uv, "venv", "--quiet", "--no-project", "--relocatable", *site, f"--python={python}", venv)
     except BuildError as error:
         if "No interpreter found" in str(error):
             raise BuildError(f"{error}; run `uv python install` as the agent's user, or relax `requires-python`")
         raise
+    if not has_packages:
+        return
     options = [f"--python={venv}", "--compile-bytecode", "--no-editable"]
     if manifest:
         options += [f"--requirements=./{manifest.name}"]

@@ -40,7 +40,7 @@ pub(super) struct Dependencies {
 }
 
 impl Dependencies {
-    /// Returns `None` if the program has no dependencies.
+    /// Returns `None` if the program requires neither packages nor a version of Python.
     pub(super) fn find(python: &Python, upload: Option<&Path>) -> Result<Option<Dependencies>, Error> {
         let upload = Upload(upload);
         let mut found = match (&python.dependencies, &python.entry) {
@@ -59,11 +59,15 @@ impl Dependencies {
                 found = upload.parse(path, &text)?;
             }
         }
-        let mut found = found.unwrap_or_default();
+        let mut found = match found {
+            Some(found) => found,
+            None => Dependencies { requires_python: upload.requires_python()?, ..Dependencies::default() },
+        };
         found.requirements.clone_from(&python.requirements);
         found.uses_upload |= python.requirements.iter().any(|text| may_name_file(text));
         found.ships_sdk = upload.0.is_some_and(|dir| dir.join(SDK_DIR).is_dir());
-        Ok((found.manifest.is_some() || !found.requirements.is_empty()).then_some(found))
+        let has_packages = found.manifest.is_some() || !found.requirements.is_empty();
+        Ok((has_packages || found.requires_python.is_some()).then_some(found))
     }
 }
 
@@ -88,6 +92,15 @@ impl Upload<'_> {
         self.read(path)?.ok_or_else(|| Error::NotUploaded(path.to_owned()))
     }
 
+    /// Returns the `requires-python` of the top-level project.
+    fn requires_python(self) -> Result<Option<String>, Error> {
+        let Some(text) = self.read(PYPROJECT)? else { return Ok(None) };
+        let document = parse_toml(PYPROJECT, &text)?;
+        Ok(document
+            .get("project")
+            .and_then(|project| from_metadata(PYPROJECT, project, &document).requires_python))
+    }
+
     /// Returns `None` if the file says nothing about dependencies. A file that declares none has no `manifest`.
     fn parse(self, path: &str, text: &str) -> Result<Option<Dependencies>, Error> {
         if path.ends_with(".py") {
@@ -97,7 +110,8 @@ impl Upload<'_> {
             let Some(found) = parse_pyproject(path, text)? else { return Ok(None) };
             (found, Some(sibling(path, "uv.lock")))
         } else {
-            (parse_requirements(path, text), None)
+            let requires_python = self.requires_python()?;
+            (Dependencies { requires_python, ..parse_requirements(path, text) }, None)
         };
         found.files.insert(path.to_owned(), sha256(text));
         self.add_companions(found, path, lock).map(Some)
@@ -264,6 +278,19 @@ mod tests {
         }
         assert!(uses_upload(PYPROJECT, "project.dependencies = ['a']\ntool.uv.sources.a.path = 'a'"));
         assert!(uses_upload(PYPROJECT, "project.dynamic = ['dependencies']"));
+    }
+
+    #[test]
+    fn requires_python_applies_without_dependencies_beside_it() {
+        let project = (PYPROJECT, "project.requires-python = '>=4'");
+        for file in [
+            (REQUIREMENTS, "c"),
+            ("main.py", ""),
+            ("main.py", "# /// script\n# requires-python = '>=4'\n# ///"),
+        ] {
+            let found = find(&[project, file]).unwrap().unwrap();
+            assert_eq!(found.requires_python.as_deref(), Some(">=4"), "{file:?}");
+        }
     }
 
     #[test]
