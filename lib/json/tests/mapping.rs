@@ -43,7 +43,7 @@ fn renders_a_task() {
     let expected = json!({
         "name": "load", "index": 0, "state": "unknown", "wait": null, "reason": null, "array": false,
         "disconnection": null, "approval": null, "child_run": null, "value": null, "memory_max_bytes": null, "outputs": { "parts": ["a"] },
-        "large_outputs": {}, "output_files": [],
+        "large_outputs": {}, "output_files": [], "delay_ms": null,
         "attempts": [{
             "number": 0, "node": "", "state": "ended", "placed_ms": u64::MAX, "started_ms": null, "ended_ms": null,
             "memory_peak_bytes": null, "cpu_ms": 0, "preemption": null, "ports": { "http": 8080 }, "progress": null,

@@ -595,7 +595,7 @@ fn schema_describes_fields_and_defaults() {
     assert_eq!(schema["properties"]["priority"]["default"], 50);
     assert_eq!(task["properties"]["stop_grace"]["default"], "10s");
     assert_eq!(task["properties"]["resources"]["properties"]["cpu"]["default"], "100m");
-    assert_eq!(task["oneOf"].as_array().unwrap().len(), 10);
+    assert_eq!(task["oneOf"].as_array().unwrap().len(), 12);
     assert_eq!(schema["additionalProperties"], false);
     insta::assert_snapshot!("schema", serde_json::to_string_pretty(&schema).unwrap());
 }

@@ -142,6 +142,7 @@ fn substitutes_every_variable() {
     run.dir=/srv/berth/runs/RUN
     run.logical_date=1970-01-01T00:16:40Z
     run.date=1970-01-01
+    run.failed_tasks=
     task.name=split
     task.index=0
     task.count=1
