@@ -218,6 +218,6 @@ async fn start_tasks(listen: &str, temporary: &Path) -> Result<Vec<berth_shim::r
 }
 
 fn agent_dir(temporary: &Path) -> Result<PathBuf> {
-    let entry = fs::read_dir(temporary)?.next().context("berth dev has not created its directory")??;
-    Ok(entry.path().join("agent"))
+    let mut candidates = fs::read_dir(temporary)?.flatten().map(|entry| entry.path().join("agent"));
+    candidates.find(|dir| dir.exists()).context("berth dev has not created its directory")
 }
