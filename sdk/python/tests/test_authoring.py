@@ -172,6 +172,18 @@ def test_rejects_invalid_graphs(function: Callable[..., object], message: str) -
         json.loads(berth.job(function).text)
 
 
+@pytest.mark.parametrize("kind", [str, Path])
+def test_warns_of_absolute_project_paths(kind: type, capsys: pytest.CaptureFixture[str]) -> None:
+    root = Path(flows.__file__).resolve().parent
+
+    def job() -> None:
+        same([kind(path) for path in ("data", f"{root}-other", root / "a.csv", root / "b.csv")])
+
+    berth.job(upload=root)(job)
+    (warning,) = capsys.readouterr().err.splitlines()
+    assert warning.endswith("pass the relative path `a.csv`")
+
+
 def test_tasks_and_groups_are_plain_functions_outside_a_job() -> None:
     assert (times(2), times.map([1, 2], number="a"), flows.right()) == (4, ["a", "aa"], "rr")
     with pytest.raises(TypeError, match="does not run it"):

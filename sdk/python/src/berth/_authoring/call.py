@@ -11,7 +11,7 @@ from pathlib import Path
 from types import FunctionType
 from typing import TYPE_CHECKING, Any
 
-from .. import _project
+from .. import _context, _project
 from .._errors import GraphError
 from .._runtime import DIRECTORY
 from .._values import RESULT, CodecError, Encoder
@@ -32,6 +32,7 @@ class Call(Encoder):
         self.directories: list[Path] = []
         """Where the classes of the arguments are imported from."""
         self.fingerprints = _fingerprints(function, root)
+        self._has_warned = False
 
     def bind(self, args: Sequence[object], kwargs: dict[str, Any]) -> None:
         # A decorator may supply arguments, so only the outermost signature counts.
@@ -76,7 +77,19 @@ class Call(Encoder):
             return self.text(value)
         if type(value) is str and is_template(value.lower()):
             raise CodecError(f"a string method has changed the placeholder in {value!r}; call it in the task")
+        if isinstance(value, Path) or type(value) is str:
+            self._warn_of_local_path(str(value))
         return super().encode(value)
+
+    def _warn_of_local_path(self, path: str) -> None:
+        # Neither rejected nor rewritten, because the nodes may mount this directory.
+        if f"{path}/".startswith(f"{self._root}/") and not (_context.call or self._has_warned):
+            self._has_warned = True
+            print(
+                f"warning: `{self._node.name}` receives {path}, but the project is elsewhere on the nodes; "
+                f"pass the relative path `{Path(path).relative_to(self._root)}`",
+                file=sys.stderr,
+            )
 
     def attach(self, content: Any) -> int:
         raise CodecError("it is too large for a spec; return it from a task")
