@@ -9,7 +9,7 @@ import pytest
 from cluster import ROOT, Cluster
 
 JOB = """
-import berth, dataclasses
+import berth, dataclasses, pathlib
 
 @dataclasses.dataclass
 class Price:
@@ -17,7 +17,8 @@ class Price:
 
 @berth.task
 def add(price):
-    return Price(price.cents + TAX + int(open("fee.txt").read()))
+    pathlib.Path("data/more.txt").write_text("1")
+    return Price(price.cents + TAX + sum(int(fee.read_text()) for fee in pathlib.Path().rglob("*.txt")))
 
 @berth.job
 def layout():
@@ -47,7 +48,7 @@ def write(directory: Path, files: dict[str, str]) -> None:
 def test_cli_and_script_submit_the_same_job(
     cluster: Cluster, tmp_path: Path, file: str, module: str, others: list[str], script: str
 ) -> None:
-    files = {file: f"from {module} import TAX{JOB}", "fee.txt": "3", "pyproject.toml": ""}
+    files = {file: f"from {module} import TAX{JOB}", "data/fee.txt": "2", "pyproject.toml": ""}
     write(project := tmp_path / "project", files | dict.fromkeys(others, "TAX = 20"))
     for command in [f"berth job run {file} --wait", f"env PYTHONPATH=src python {script}"]:
         process = cluster.run_in(project, *command.split())
@@ -59,6 +60,7 @@ def test_cli_and_script_submit_the_same_job(
     [
         ("flows.py", "@berth.job\ndef a(full: bool):\n    full is True", 'flows.py", line 4, in a\n'),
         ("flows.py", "berth.Client().start('a')", "under `if __name__"),
+        ("flows.py", "berth.task(lambda x: x).expand(x=[1])", "use `.map(values)`"),
         ("json.py", "", "another module is named `json`"),
     ],
 )

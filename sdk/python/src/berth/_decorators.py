@@ -2,6 +2,8 @@
 
 from . import _context
 
+_AIRFLOW_METHODS = {"expand": "map(values)", "partial": "map(values, name=value)", "override": "options(...)"}
+
 
 class _Decorated:
     def __init__(self, function, name, fields):
@@ -12,6 +14,10 @@ class _Decorated:
     def __call__(self, /, *args, **kwargs):
         graph = _context.recorder()
         return graph.call(self, args, kwargs) if graph else self.__wrapped__(*args, **kwargs)
+
+    def __getattr__(self, attribute):
+        remedy = f"; use `.{_AIRFLOW_METHODS[attribute]}`" if attribute in _AIRFLOW_METHODS else ""
+        raise AttributeError(f"{type(self).__name__} has no attribute `{attribute}`{remedy}")
 
     def map(self, values, /, **kwargs):
         """Makes one call per value. The value goes to the first parameter that `kwargs` does not set."""

@@ -36,13 +36,27 @@ def main(root: str) -> None:
         sys.exit(report(error, root))
 
 
+def _mirror(source: str, target: str, skip: "set[str]") -> None:
+    """Makes relative paths reach the project's files, as they do on the author's machine.
+
+    Directories are created rather than linked, because `os.walk` and `Path.rglob` do not follow links.
+    """
+    for entry in os.scandir(source):
+        if entry.name in skip:
+            continue
+        path = os.path.join(target, entry.name)
+        if entry.is_dir():
+            os.mkdir(path)
+            _mirror(entry.path, path, skip=set())
+        else:
+            os.symlink(entry.path, path)
+
+
 def _run(root: str) -> None:
     files = Files(os.path.abspath(DIRECTORY))
     _context.call = call = from_line(_read(CALL_FILE))
     sys.path[1:1] = [os.path.normpath(os.path.join(root, path)) for path in call["path"]]
-    # Relative paths then reach the project's files, as they do on the author's machine.
-    for name in set(os.listdir(root)) - {*os.listdir(), ".berth"}:
-        os.symlink(os.path.join(root, name), name)
+    _mirror(root, ".", skip={*os.listdir(), ".berth"})
     _context.defined_jobs = []
     __import__(call["module"])
     jobs, _context.defined_jobs = _context.defined_jobs, None
