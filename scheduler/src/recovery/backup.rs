@@ -245,7 +245,7 @@ mod tests {
         std::fs::write(&path, "corrupt").unwrap();
         let pieces = [stored::write(&(tenant, blob), u32::MAX), b"content".to_vec(), Vec::new()];
         let bytes = pieces.map(|piece| write_frame(&piece).unwrap()).concat();
-        read_blobs(&mut bytes.as_slice(), Some(&disk)).unwrap();
+        read_blobs(&mut zstd::Decoder::new(bytes.as_slice()).unwrap(), Some(&disk)).unwrap();
         assert_eq!(std::fs::read_to_string(path).unwrap(), "content");
     }
 

@@ -43,11 +43,14 @@ async fn next_stop(agent: &mut FakeAgent) -> agent::Stop {
 async fn spec_that_expands_fails_only_its_own_attempt() {
     let cluster = cluster().await;
     wait_for_leader(&cluster).await;
-    let mut agent = FakeAgent::connect(&cluster.channel, "n1").await;
     for (key, spec) in (1..).zip([expanding_job(1, 70_000), expanding_job(1, 1_200), expanding_job(300, 4)]) {
-        let reason = result_of(&cluster, submit(&cluster, &spec, key).await.run).await;
+        let run = submit(&cluster, &spec, key).await.run;
+        // A fake agent sends no heartbeats, so one lease might not last for all three jobs.
+        let _agent = FakeAgent::connect(&cluster.channel, "n1").await;
+        let reason = result_of(&cluster, run).await;
         assert_eq!(reason.kind(), v1::end_reason::Kind::StartFailed, "{reason:?}");
     }
+    let mut agent = FakeAgent::connect(&cluster.channel, "n1").await;
     submit(&cluster, &test_job(&["good"]), 9).await;
     assert!(agent.assignments(1).await.0[0].name.contains(".good."));
 }
