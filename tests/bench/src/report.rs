@@ -48,7 +48,7 @@ impl Report {
 
     /// Reports a row with a target ratio. Missing the target is not a failure.
     pub(crate) fn target(&mut self, row: Row, target: f64) {
-        let status = if row.ratio >= target { "reached" } else { "not reached" };
+        let status = if row.regression_factor(target) <= 1.0 { "reached" } else { "not reached" };
         self.add(row, &format!("; target {target} x: {status}"));
     }
 
