@@ -17,7 +17,7 @@ use crate::view::control::task_name;
 pub(crate) struct Decide {
     #[command(flatten)]
     run: RunArg,
-    /// Task name, such as sign-off or sign-off[eu]; optional if only one task is waiting for approval
+    /// Task name, such as `sign-off` or `sign-off[eu]`; optional if only one task is waiting for approval
     task: Option<String>,
     /// Index of the task, if it is an array
     #[arg(long, value_name = "N", requires = "task")]

@@ -36,7 +36,7 @@ def main(root: str) -> None:
         sys.exit(report(error, root))
 
 
-def _mirror(source: str, target: str, skip: "set[str]") -> None:
+def _mirror(source: str, target: str, skip: set[str]) -> None:
     """Makes relative paths reach the project's files, as they do on the author's machine.
 
     Directories are created rather than linked, because `os.walk` and `Path.rglob` do not follow links.
