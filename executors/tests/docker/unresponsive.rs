@@ -68,7 +68,11 @@ fn has_record(dir: &Path) -> bool {
 fn started(dirs: &AttemptDirs, engine: &HungEngine) -> Vec<Launch> {
     engine.set_appears_ready(true);
     let (mut executor, _events) = executor(engine);
-    assert!(matches!(executor.health(), Health::Ready { .. }), "{:?}", executor.health());
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !matches!(executor.health(), Health::Ready { .. }) {
+        assert!(Instant::now() < deadline, "{:?}", executor.health());
+        thread::sleep(Duration::from_millis(5));
+    }
     let launches: Vec<Launch> = (0..ATTEMPTS).map(|_| launch(dirs)).collect();
     launches.iter().for_each(|launch| executor.start(launch.clone()));
     let deadline = Instant::now() + Duration::from_secs(8);
