@@ -1,0 +1,43 @@
+//! The settings of a proxy process. To change one, start another process, which takes over.
+
+use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+/// The default of [`Config::connections_per_tenant`].
+pub const CONNECTIONS_PER_TENANT: usize = 4_096;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Config {
+    /// A private directory for the control socket and the saved table. Created if missing.
+    pub dir: PathBuf,
+    /// The name of this node.
+    pub node: String,
+    /// Identifies the program, so that an agent can tell whether the running proxy is from its own release.
+    pub release: String,
+    /// The directory of the node's credentials, which is reread to follow renewals. Without it, peers are neither
+    /// authenticated nor is their traffic encrypted.
+    pub keys: Option<PathBuf>,
+    /// Where the firewall redirects connections to virtual IP addresses. Port 0 picks a free port.
+    pub redirect_listen: Option<SocketAddr>,
+    /// Where other proxies connect. Port 0 picks a free port.
+    pub peer_listen: Option<SocketAddr>,
+    /// The address on which published ports listen.
+    pub publish_address: IpAddr,
+    /// The published ports that this node listens on.
+    pub publish_ports: Vec<RangeInclusive<u16>>,
+    /// How many connections a tenant may have from its tasks, and again from peers and on published ports.
+    pub connections_per_tenant: usize,
+}
+
+impl Config {
+    /// Returns the arguments with which the `berth` program runs this proxy.
+    ///
+    /// # Errors
+    /// Fails if a path is not UTF-8.
+    pub fn arguments(&self) -> std::io::Result<[String; 2]> {
+        Ok(["proxy".to_owned(), serde_json::to_string(self)?])
+    }
+}

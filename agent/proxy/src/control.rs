@@ -1,0 +1,157 @@
+//! The control protocol and its client. Each connection to the Unix socket carries one request and one reply.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::config::Config;
+use crate::frame;
+use crate::table::{AttemptId, Table, Task};
+
+pub(crate) const SOCKET: &str = "control.sock";
+pub(crate) const MESSAGE_BYTES_MAX: u32 = 256 << 20;
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Request {
+    Status,
+    Counters,
+    Table,
+    SetTable(Table),
+    SetTasks(Vec<Task>),
+    AddTask(Task),
+    RemoveTask(AttemptId),
+    Drain(AttemptId),
+    Stop,
+    TakeOver,
+}
+
+/// Describes a running proxy.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Status {
+    pub pid: u32,
+    pub config: Config,
+    pub redirect_address: Option<SocketAddr>,
+    pub peer_address: Option<SocketAddr>,
+    /// The published ports that cannot be opened, with the reason. The proxy keeps trying.
+    pub unavailable_ports: BTreeMap<u16, String>,
+}
+
+/// The traffic to one service that entered the cluster or left a task on this node, so that the sum over all nodes
+/// counts everything once. Totals start at zero in each process.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ServiceCounters {
+    pub tenant: String,
+    pub run: Option<u64>,
+    pub name: String,
+    /// The TCP connections and HTTP requests in progress, including those that are waiting.
+    pub active: u64,
+    /// Those that are waiting for an instance. A service that has scaled to zero must start one.
+    pub waiting: u64,
+    pub connections_total: u64,
+    pub requests_total: u64,
+    /// Connections and requests that no instance took or answered.
+    pub failures_total: u64,
+    /// Connections that exceeded the tenant's limit.
+    pub rejected_total: u64,
+}
+
+/// The load-balanced connections from all nodes to one task on this node. For HTTP, these are the proxies' pooled
+/// connections.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskCounters {
+    pub connections: u64,
+    pub connections_total: u64,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Counters {
+    pub services: Vec<ServiceCounters>,
+    /// Omits tasks without ports.
+    pub tasks: BTreeMap<AttemptId, TaskCounters>,
+}
+
+/// A blocking client. A change is in effect when its call returns, and every call is idempotent.
+///
+/// Calls fail with `NotFound` or `ConnectionRefused` if no proxy is running, and time out after 10 s.
+#[derive(Debug, Clone)]
+pub struct Client {
+    dir: PathBuf,
+}
+
+impl Client {
+    /// Creates a client for the proxy with this [`Config::dir`], without connecting.
+    pub fn new(dir: impl Into<PathBuf>) -> Client {
+        Client { dir: dir.into() }
+    }
+
+    pub fn status(&self) -> io::Result<Status> {
+        self.call(&Request::Status)
+    }
+
+    pub fn counters(&self) -> io::Result<Counters> {
+        self.call(&Request::Counters)
+    }
+
+    pub fn table(&self) -> io::Result<Table> {
+        self.call(&Request::Table)
+    }
+
+    /// Replaces the routes. The proxy saves them in the background, and loads them when it starts.
+    pub fn set_table(&self, table: Table) -> io::Result<()> {
+        self.call(&Request::SetTable(table))
+    }
+
+    /// Replaces all tasks. They survive a takeover but are not saved, because their addresses may have new owners
+    /// by the time that a proxy restarts.
+    pub fn set_tasks(&self, tasks: Vec<Task>) -> io::Result<()> {
+        self.call(&Request::SetTasks(tasks))
+    }
+
+    /// Adds or updates a task, and removes the previous owner of its address. Call this before the task starts.
+    pub fn add_task(&self, task: Task) -> io::Result<()> {
+        self.call(&Request::AddTask(task))
+    }
+
+    /// Removes a task. Call this before its address goes to a task that the proxy is not told about.
+    pub fn remove_task(&self, attempt: AttemptId) -> io::Result<()> {
+        self.call(&Request::RemoveTask(attempt))
+    }
+
+    /// Permanently stops new load-balanced traffic to a task, and returns how many such connections remain. Once that
+    /// is zero, stopping the task loses no request.
+    pub fn drain(&self, attempt: AttemptId) -> io::Result<u64> {
+        self.call(&Request::Drain(attempt))
+    }
+
+    /// Makes the proxy close all connections and exit.
+    pub fn stop(&self) -> io::Result<()> {
+        self.call(&Request::Stop)
+    }
+
+    fn call<T: DeserializeOwned>(&self, request: &Request) -> io::Result<T> {
+        frame::read_blocking(&mut self.send(request)?, MESSAGE_BYTES_MAX)
+    }
+
+    pub(crate) fn send(&self, request: &Request) -> io::Result<UnixStream> {
+        let mut stream = with_socket_path(&self.dir, UnixStream::connect)?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
+        stream.set_write_timeout(Some(TIMEOUT))?;
+        frame::write_blocking(&mut stream, request)?;
+        Ok(stream)
+    }
+}
+
+/// Calls `open` with a path of the control socket that fits the 108 bytes of unix(7), however long `dir` is.
+pub(crate) fn with_socket_path<T>(dir: &Path, open: impl FnOnce(PathBuf) -> io::Result<T>) -> io::Result<T> {
+    let dir = File::open(dir)?;
+    open(format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()).into())
+}

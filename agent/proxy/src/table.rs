@@ -1,0 +1,98 @@
+//! What the agent tells the proxy: the cluster's routes, and the tasks on this node.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+
+/// Identifies an attempt in the cluster. Never reused.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct AttemptId(pub u64);
+
+/// The routes that the leader has sent to this node. They may be stale, so the node of an attempt has the last word
+/// on whether it gets a connection.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Table {
+    /// The nodes that this proxy may call and be called by, by name. An entry for its own node is ignored.
+    pub peers: BTreeMap<String, Peer>,
+    pub services: Vec<Service>,
+    pub instances: Vec<Instance>,
+}
+
+/// The proxy of another node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Peer {
+    /// Its peer port. Without one, it can call but cannot be called.
+    pub address: Option<SocketAddr>,
+    /// Certificates with a lower serial have been replaced.
+    pub min_serial: u64,
+    /// The tenants that the node is bound to, or `None` for all. It reaches only the published ports of others.
+    pub tenants: Option<BTreeSet<String>>,
+}
+
+/// A load-balanced name, such as `web`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Service {
+    pub tenant: String,
+    /// If set, only the tasks of this run can connect.
+    pub run: Option<u64>,
+    pub name: String,
+    pub virtual_ip: Ipv4Addr,
+    pub ports: Vec<Port>,
+    /// The instances that are ready.
+    pub ready: Vec<Endpoint>,
+    /// The instances that were ready earlier. They get traffic only if no ready one takes it.
+    pub fallback: Vec<Endpoint>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Port {
+    /// The key in each instance's [`Task::ports`].
+    pub name: String,
+    /// The port on the virtual IP address.
+    pub port: u16,
+    pub protocol: Protocol,
+    /// The port for clients outside the cluster. Only nodes that allow it listen on it.
+    pub publish: Option<u16>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Protocol {
+    /// Balances connections.
+    Tcp,
+    /// Balances HTTP/1 requests.
+    Http,
+}
+
+/// The name of one instance, such as `web-0`. It reaches any TCP port, regardless of readiness and draining.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Instance {
+    pub tenant: String,
+    /// If set, only the tasks of this run can connect.
+    pub run: Option<u64>,
+    pub virtual_ip: Ipv4Addr,
+    pub endpoint: Endpoint,
+}
+
+/// A live attempt and the name of its node.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Endpoint {
+    pub attempt: AttemptId,
+    pub node: String,
+}
+
+/// An attempt on this node that makes or receives connections.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Task {
+    pub attempt: AttemptId,
+    pub tenant: String,
+    pub run: u64,
+    /// The address that only this task has. `None` means the host's network: the task then cannot be identified as a
+    /// caller, and is reached on loopback, only on its `ports`.
+    pub address: Option<Ipv4Addr>,
+    /// The address of its instance name. Other instances see it as the source of its TCP connections, which requires
+    /// a `local` route for the virtual IP range on their hosts.
+    pub virtual_ip: Option<Ipv4Addr>,
+    /// The ports that it listens on, by name.
+    pub ports: BTreeMap<String, u16>,
+}
