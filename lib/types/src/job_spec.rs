@@ -19,10 +19,13 @@ pub mod rules;
 mod runtime;
 mod schedule;
 mod security;
+mod service;
 mod sql;
 pub mod template;
 mod tenancy;
 pub mod upload;
+
+use std::sync::Arc;
 
 use crate::encoding::canonical::canonical;
 use crate::job_spec::template::{Template, Variable};
@@ -60,6 +63,11 @@ pub use schedule::{
     ScheduleOwner,
 };
 pub use security::{CAPABILITIES, Permission, SECURITY_ITEMS_MAX, SecurityOptions};
+pub use service::{
+    Autoscaling, Cron, Health, HealthCheck, MetricsEndpoint, Protocol, REPLICAS_MAX, Recycle, Replicas,
+    Restart, SCALE_WINDOWS_MAX, ScaleTarget, ScaleWindow, ServicePort, ServiceSpec, ServiceTask,
+    UpdatePolicy,
+};
 pub use sql::Sql;
 pub use tenancy::{ForEachTenant, Tenancy};
 
@@ -90,7 +98,8 @@ canonical!(enum JobKind { 1: Job, 2: Service });
 /// The definition of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobSpec {
-    pub kind: JobKind,
+    /// Set for a `kind: Service`, which has exactly one task, named like the job.
+    pub service: Option<Arc<ServiceSpec>>,
     pub tenant: String,
     pub tenancy: Tenancy,
     /// The job's name, unique within the tenant.
@@ -131,7 +140,6 @@ pub struct JobSpec {
 }
 
 canonical!(JobSpec {
-    1: kind,
     2: tenant,
     3: name,
     4: priority,
@@ -142,6 +150,7 @@ canonical!(JobSpec {
     9: timeout,
     10: queue_timeout,
     11: max_active_runs,
+    12: service,
     19: depends_on_past,
     30: notify,
     31: deadline,
@@ -198,6 +207,8 @@ pub struct TaskSpec {
     pub processes: Option<u64>,
     pub security: SecurityOptions,
     pub placement: PlacementOptions,
+    /// Set if the task runs until it is stopped: as an instance of a `kind: Service`, or as a run-scoped service.
+    pub service: Option<Arc<ServiceTask>>,
 }
 
 canonical!(TaskSpec {
@@ -219,6 +230,7 @@ canonical!(TaskSpec {
     24: placement,
     26: role,
     27: processes,
+    28: service,
     33: flow,
     60: constraints,
     61: volumes,

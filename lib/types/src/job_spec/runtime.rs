@@ -312,6 +312,7 @@ const SYSTEM_DIRS: [&str; 3] = ["/dev", "/proc", "/sys"];
 /// A mount of a tenant volume. The volume is created on first use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VolumeMount {
+    /// The name as written. In a service it may contain [`VolumeMount::INDEX`]; see [`VolumeMount::name_for`].
     pub name: String,
     /// The mount point inside the task.
     pub path: String,
@@ -321,6 +322,19 @@ pub struct VolumeMount {
 canonical!(VolumeMount { 1: name, 2: path, 3: read_only });
 
 impl VolumeMount {
+    /// The only variable that a volume's name can contain.
+    pub const INDEX: &'static str = "${instance.index}";
+
+    /// Returns true if each instance of the service has its own volume.
+    pub fn is_indexed(&self) -> bool {
+        self.name.contains(Self::INDEX)
+    }
+
+    /// Returns the name of the volume that the instance with this index mounts.
+    pub fn name_for(&self, index: u32) -> String {
+        self.name.replace(Self::INDEX, &index.to_string())
+    }
+
     /// Returns an error message if `path` is not a valid mount point.
     pub fn path_error(path: &str) -> Option<&'static str> {
         let mut parts = path.split('/');

@@ -56,6 +56,8 @@ pub enum Variable {
     TaskName,
     /// `task.index`: the task's zero-based index in its array.
     TaskIndex,
+    /// `instance.index`: the index of a service's instance. In a run-scoped service, it equals `task.index`.
+    InstanceIndex,
     /// `task.count`: the size of the task's array.
     TaskCount,
     /// `task.value`: the element of `count` at the task's index.
@@ -102,6 +104,7 @@ canonical!(enum Variable {
     151: TaskField(path),
     152: ParamItems(name),
     160: FailedTasks,
+    230: InstanceIndex,
 });
 
 /// Selects values from an output.
@@ -121,7 +124,7 @@ pub enum Element {
 canonical!(enum Element { 1: All, 2: At(place), 3: OwnIndex, 150: Each });
 
 /// The variables that take no argument, in the order used in error messages.
-pub const PLAIN_VARIABLES: [(&str, Variable); 15] = [
+pub const PLAIN_VARIABLES: [(&str, Variable); 16] = [
     ("tenant", Variable::Tenant),
     ("job.name", Variable::JobName),
     ("run.id", Variable::RunId),
@@ -133,6 +136,7 @@ pub const PLAIN_VARIABLES: [(&str, Variable); 15] = [
     ("task.index", Variable::TaskIndex),
     ("task.count", Variable::TaskCount),
     ("task.value", Variable::TaskValue),
+    ("instance.index", Variable::InstanceIndex),
     ("attempt", Variable::Attempt),
     ("node.name", Variable::NodeName),
     ("window.start", Variable::WindowStart),
