@@ -10,6 +10,7 @@ mod fire;
 mod identity;
 pub mod reply;
 mod report;
+mod service;
 mod shares;
 mod scale;
 
@@ -35,6 +36,7 @@ pub use fire::{Fire, FireDecision, RunInterval};
 pub use identity::{IdentityChange, NodeJoin, ReencryptedValue};
 pub use report::{AttemptReport, AttemptUpdate, NodeReport, RecoveredAttempt, RecoveredAttempts};
 pub use scale::{ProviderCall, ProviderResponse, Scale};
+pub use service::{HealthReport, ServiceAction, ServiceDecision};
 pub use shares::{Reserve, TenantInTree, TenantSpec};
 
 /// The maximum number of state transitions per command. Remaining work is continued by a later command.
@@ -81,7 +83,11 @@ pub enum Command {
         node: NodeHandle,
         epoch: NodeEpoch,
     },
-    /// Starts draining a node, or ends the drain if `drain` is `None`.
+    /// Stops placing tasks on a node, but leaves its service instances there.
+    CordonNode {
+        node: String,
+    },
+    /// Starts draining a node, or ends the drain or cordon if `drain` is `None`.
     DrainNode {
         node: String,
         drain: Option<DrainRequest>,
@@ -178,6 +184,16 @@ pub enum Command {
         tenant: String,
         name: String,
     },
+    /// Scales, restarts, promotes or rolls back a service.
+    ControlService {
+        tenant: String,
+        service: String,
+        action: ServiceAction,
+    },
+    /// Applies the leader's decisions. Those that are outdated or exceed the entry's budget are ignored.
+    DecideServices(Vec<ServiceDecision>),
+    /// Records the health of attempts. Those that are not live service tasks on the node are ignored.
+    RecordHealth(HealthReport),
     /// Runs a job for past logical dates.
     Backfill(BackfillRequest),
     /// Rebuilds time windows of a dataset, and everything downstream of them.
@@ -350,6 +366,10 @@ canonical!(enum Command {
     171: CommitBlobs(commit),
     172: CollectBlobs,
     173: SetBlobSpace { 1: bytes },
+    240: ControlService { 1: tenant, 2: service, 3: action },
+    241: DecideServices(decisions),
+    242: RecordHealth(report),
+    243: CordonNode { 1: node },
 });
 
 /// A request to create a token. It contains only the hash of the secret.

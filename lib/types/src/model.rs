@@ -13,6 +13,7 @@ mod notification;
 mod pool;
 mod run;
 mod semaphore;
+mod service;
 mod step;
 mod outputs;
 mod task;
@@ -57,6 +58,10 @@ pub use run::{
     RunState, RunSummary, RunWait, StepRetries,
 };
 pub use semaphore::Semaphore;
+pub use service::{
+    AttemptHealth, HealthStatus, Release, ReplaceCause, Rollout, RolloutFailure, RolloutState, Service,
+    ServiceInstance,
+};
 pub use step::{MISSING_ON_MAX, Step, StepState, StepTimes};
 pub use task::{
     Attempt, AttemptState, BlockedOn, DoneTask, Previous, Progress, PublishedPort, Task, TaskState, Usage,

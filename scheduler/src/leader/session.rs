@@ -135,6 +135,8 @@ pub(super) fn node_of(event: &StateEvent) -> Option<NodeHandle> {
         | StateEvent::RunUpdated(_)
         | StateEvent::StepUpdated(_)
         | StateEvent::SemaphoreChanged
+        | StateEvent::ServiceChanged(_)
+        | StateEvent::HealthChanged { .. }
         | StateEvent::StepOpened(_)
         | StateEvent::StepEnded(_)
         | StateEvent::TaskReady(_)

@@ -171,6 +171,8 @@ fn from_event(state: &State, event: StateEvent, vault: Option<&Vault>) -> Option
         | StateEvent::NodeRemoved(_)
         | StateEvent::PoolApplied
         | StateEvent::SemaphoreChanged
+        | StateEvent::ServiceChanged(_)
+        | StateEvent::HealthChanged { .. }
         | StateEvent::VolumeRemoved(_) => return None,
         // These events are too frequent to record in the history.
         StateEvent::StepOpened(_)

@@ -82,6 +82,13 @@ pub enum StateEvent {
     NodeRemoved(NodeHandle),
     /// A pool was created, updated or deleted.
     PoolApplied,
+    /// A service's replica count, update or pending restarts changed.
+    ServiceChanged(JobHandle),
+    /// The health of a service task's attempt changed.
+    HealthChanged {
+        attempt: AttemptHandle,
+        node: NodeHandle,
+    },
     /// A semaphore was created, updated or deleted.
     SemaphoreChanged,
     /// A volume on this node was deleted.

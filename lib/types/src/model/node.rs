@@ -181,7 +181,7 @@ pub enum NodeState {
 
 canonical!(enum NodeState { 1: Ready, 2: Lost { 1: at }, 3: Replaced { 1: at }, 4: Dead });
 
-/// A drain in progress.
+/// A drain in progress, or a cordon.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Drain {
     /// The user who requested the drain.
@@ -191,17 +191,25 @@ pub struct Drain {
     pub deadline: Option<Timestamp>,
     /// Whether the attempts are killed at the deadline, without their grace period.
     pub force: bool,
+    /// Whether the node is only cordoned, so that its service instances stay.
+    pub cordon: bool,
 }
 
-canonical!(Drain { 1: by, 2: since, 3: deadline, 4: force });
+canonical!(Drain { 1: by, 2: since, 3: deadline, 4: force, 5: cordon });
 
 impl Node {
+    /// Returns whether service instances must leave the node.
+    pub fn is_draining(&self) -> bool {
+        self.drain.as_ref().is_some_and(|drain| !drain.cordon)
+    }
+
     /// Returns the reason the node accepts no new tasks, or `None` if it is schedulable.
     pub fn unschedulable_reason(&self) -> Option<&'static str> {
         match self.state {
             NodeState::Lost { .. } | NodeState::Replaced { .. } => Some("lost"),
             NodeState::Dead => Some("dead"),
-            NodeState::Ready if self.drain.is_some() => Some("draining"),
+            NodeState::Ready if self.is_draining() => Some("draining"),
+            NodeState::Ready if self.drain.is_some() => Some("cordoned"),
             NodeState::Ready if self.unhealthy.is_some() => Some("unhealthy"),
             NodeState::Ready if !self.accepts_assignments() => Some("recovering after a restore"),
             NodeState::Ready => None,

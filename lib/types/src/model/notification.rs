@@ -58,6 +58,12 @@ pub enum NotificationEvent {
     ApprovalRequested { run: RunId, task: String, index: Option<u32>, message: String },
     /// Time windows of the job's dataset changed state, for example by becoming stale.
     Data(Arc<DatasetEvent>),
+    /// An instance of a service keeps crashing, most recently with `reason`.
+    CrashLoop { run: RunId, index: u32, reason: EndReason },
+    /// No instance of a service is in a crash loop any more.
+    CrashLoopEnded,
+    /// The update of a service to `version` failed because of the instance `run`.
+    UpdateFailed { run: RunId, version: u64, reason: String, reverted: bool },
     /// A test of the channel, requested by `by`.
     Test { by: String },
 }
@@ -72,6 +78,9 @@ canonical!(enum NotificationEvent {
     40: Data(windows),
     140: ApprovalRequested { 1: run, 2: task, 3: index, 4: message },
     170: Resolved { 1: run },
+    240: CrashLoop { 1: run, 2: index, 3: reason },
+    241: CrashLoopEnded,
+    242: UpdateFailed { 1: run, 2: version, 3: reason, 4: reverted },
 });
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,8 +103,12 @@ impl NotificationEvent {
     /// Returns the trigger that notification rules are matched against, or `None` for a test notification.
     pub fn trigger(&self) -> Option<NotificationTrigger> {
         match self {
-            NotificationEvent::Failed { .. } => Some(NotificationTrigger::Failed),
-            NotificationEvent::Recovered { .. } => Some(NotificationTrigger::Recovered),
+            NotificationEvent::Failed { .. }
+            | NotificationEvent::CrashLoop { .. }
+            | NotificationEvent::UpdateFailed { .. } => Some(NotificationTrigger::Failed),
+            NotificationEvent::Recovered { .. } | NotificationEvent::CrashLoopEnded => {
+                Some(NotificationTrigger::Recovered)
+            }
             NotificationEvent::Resolved { .. } => Some(NotificationTrigger::Resolved),
             NotificationEvent::Late { .. } => Some(NotificationTrigger::Late),
             NotificationEvent::ApprovalRequested { .. } => Some(NotificationTrigger::ApprovalRequested),
@@ -106,12 +119,13 @@ impl NotificationEvent {
         }
     }
 
-    /// Returns true if the event reports a successful run.
+    /// Returns true if the event reports a successful run or a recovery.
     pub fn is_success(&self) -> bool {
         matches!(
             self,
             NotificationEvent::Recovered { .. }
                 | NotificationEvent::Resolved { .. }
+                | NotificationEvent::CrashLoopEnded
                 | NotificationEvent::Succeeded { .. }
         )
     }
@@ -123,10 +137,14 @@ impl NotificationEvent {
             | NotificationEvent::Recovered { run, .. }
             | NotificationEvent::Resolved { run }
             | NotificationEvent::Late { run, .. }
+            | NotificationEvent::CrashLoop { run, .. }
+            | NotificationEvent::UpdateFailed { run, .. }
             | NotificationEvent::ApprovalRequested { run, .. }
             | NotificationEvent::Succeeded { run } => Some(*run),
             NotificationEvent::NeverStarted { run, .. } => *run,
-            NotificationEvent::Data(_) | NotificationEvent::Test { .. } => None,
+            NotificationEvent::Data(_)
+            | NotificationEvent::CrashLoopEnded
+            | NotificationEvent::Test { .. } => None,
         }
     }
 

@@ -165,6 +165,11 @@ pub enum RunCause {
     TriggerEvents {
         at: Timestamp,
     },
+    /// The run is an instance of a service. `serial` counts all instances that the service has had.
+    Instance {
+        index: u32,
+        serial: u64,
+    },
 }
 
 canonical!(enum RunCause {
@@ -176,12 +181,13 @@ canonical!(enum RunCause {
     41: Repair { 1: id, 2: at },
     42: TriggerEvents { 1: at },
     140: Parent { 1: run, 2: root },
+    240: Instance { 1: index, 2: serial },
 });
 
 impl RunCause {
     pub fn root(self) -> RootCause {
         match self {
-            RunCause::Manual(_) => RootCause::Manual,
+            RunCause::Manual(_) | RunCause::Instance { .. } => RootCause::Manual,
             RunCause::Schedule { .. } => RootCause::Schedule,
             RunCause::After(root) | RunCause::Parent { root, .. } => root,
             RunCause::Backfill { .. } => RootCause::Backfill,
@@ -189,6 +195,11 @@ impl RunCause {
             RunCause::Repair { .. } => RootCause::Repair,
             RunCause::TriggerEvents { .. } => RootCause::TriggerEvents,
         }
+    }
+
+    /// Returns the index of a service's instance.
+    pub fn instance_index(self) -> Option<u32> {
+        if let RunCause::Instance { index, .. } = self { Some(index) } else { None }
     }
 
     pub fn parent(self) -> Option<RunId> {
@@ -209,6 +220,7 @@ impl RunCause {
             | RunCause::After(_)
             | RunCause::Parent { .. }
             | RunCause::Inputs { .. }
+            | RunCause::Instance { .. }
             | RunCause::TriggerEvents { .. } => None,
         }
     }

@@ -31,7 +31,8 @@ pub struct Step {
     pub live: u32,
     /// The number of tasks waiting for a retry.
     pub backoff: u32,
-    /// The total number of attempts, including those before a retry of the step.
+    /// The total number of attempts, including those before a retry of the step. For a service task, only
+    /// the retained attempts count.
     pub attempts: u32,
     /// The number of tasks compacted to a [`crate::model::DoneTask`], including those from before a retry of
     /// the step.

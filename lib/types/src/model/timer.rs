@@ -60,6 +60,10 @@ pub enum Timer {
     Postponed(PostponedWork),
     /// Tries again to create, update or delete a tenant's blocked instances of job templates.
     RetryInstances(TenantHandle),
+    /// Reconciles a service.
+    Service(JobHandle),
+    /// Reconciles the `per_node` services after nodes have changed, beginning with this job.
+    PerNodeServices(JobHandle),
 }
 
 canonical!(enum Timer {
@@ -88,4 +92,6 @@ canonical!(enum Timer {
     51: CompactArray { 1: step, 2: from },
     140: ControlTimeout(task),
     210: RetryInstances(tenant),
+    240: Service(job),
+    241: PerNodeServices(from),
 });

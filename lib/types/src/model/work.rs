@@ -49,6 +49,8 @@ pub enum WorkItem {
     WakeRuns { job: JobHandle, date: Timestamp, from: RunHandle, until: Timestamp },
     /// Resumes the runs and repairs that are waiting to materialize the window.
     Check(Window),
+    /// Starts and stops the instances of a service.
+    Reconcile(JobHandle),
     /// Decides again whether a waiting run may start.
     Admit(RunHandle),
     /// Offers a semaphore's free permits to the runs that are queued for it, from the queue rank and run in `from`.
@@ -89,6 +91,7 @@ canonical!(enum WorkItem {
     150: Reschedule { 1: tenant, 2: calendar, 3: from },
     210: SyncTemplate { 1: tenant, 2: name, 3: from },
     211: SyncTenant { 1: tenant, 2: after },
+    240: Reconcile(job),
 });
 
 impl WorkItem {

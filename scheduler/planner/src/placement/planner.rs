@@ -75,6 +75,8 @@ impl Planner {
                 | StateEvent::RunUpdated(_)
                 | StateEvent::StepUpdated(_)
                 | StateEvent::SemaphoreChanged
+                | StateEvent::ServiceChanged(_)
+                | StateEvent::HealthChanged { .. }
                 | StateEvent::TenantApplied(_)
                 | StateEvent::JobApplied { .. }
                 | StateEvent::JobStopped(_)

@@ -44,6 +44,8 @@ pub(in crate::api) fn run_event(
         | StateEvent::NodeRemoved(_)
         | StateEvent::PoolApplied
         | StateEvent::SemaphoreChanged
+        | StateEvent::ServiceChanged(_)
+        | StateEvent::HealthChanged { .. }
         | StateEvent::VolumeRemoved(_) => return None,
     };
     if !with_tasks && matches!(subject, Subject::Task(_) | Subject::Attempt(_)) {

@@ -10,12 +10,12 @@ use berth_types::id::{
     RequestId, ResourceHandle, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle, TenantHandle, TokenHash,
 };
 use berth_types::model::{
-    Attempt, AuditRecord, Batch, BlobHolder, BlobRecord, ControlAttempt, Dataset, DatasetRevision, DoneTask,
-    EventQueue, Header, Instance, Job, JobVersion, LatestJoin, Materialization, Node, NodeIdentity,
-    Notification, Outcome, Outputs, Pool, Preemption, Progress, PublishedPort, Rebuild, RemovedNode,
-    RequestClass, RequestRecord, Reservation, Run, RunSummary, STOP_AFTER_S, Secret, Semaphore, SkippedEntry,
-    SpecRecord, Stale, Step, Task, Tenant, TenantDay, Timer, Token, TriggerEvent, Usage, Volume, Window,
-    WorkItem,
+    Attempt, AttemptHealth, AuditRecord, Batch, BlobHolder, BlobRecord, ControlAttempt, Dataset,
+    DatasetRevision, DoneTask, EventQueue, Header, Instance, Job, JobVersion, LatestJoin, Materialization,
+    Node, NodeIdentity, Notification, Outcome, Outputs, Pool, Preemption, Progress, PublishedPort, Rebuild,
+    RemovedNode, RequestClass, RequestRecord, Reservation, Run, RunSummary, STOP_AFTER_S, Secret, Semaphore,
+    Service, ServiceInstance, SkippedEntry, SpecRecord, Stale, Step, Task, Tenant, TenantDay, Timer, Token,
+    TriggerEvent, Usage, Volume, Window, WorkItem,
 };
 use berth_types::time::Timestamp;
 use berth_types::time::business::BusinessCalendar;
@@ -217,6 +217,11 @@ tables! {
     /// The latest attempt of each control task that has started.
     141: control_attempts: ColdTable<TaskHandle, Arc<ControlAttempt>>,
     150: calendars: ColdTable<(TenantHandle, String), Digested<BusinessCalendar>>,
+    240: services: ColdTable<JobHandle, Service>,
+    /// The unfinished runs of each service, by index and then by age.
+    241: service_instances: ColdTable<((JobHandle, u32), RunHandle), ServiceInstance>,
+    /// Has a record for every live attempt of a service task.
+    242: health: ColdTable<AttemptHandle, AttemptHealth>,
 }
 
 impl Default for Tables {

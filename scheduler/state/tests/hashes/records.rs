@@ -496,7 +496,7 @@ pub(crate) fn facts() -> NodeFacts {
 }
 
 fn a_drain() -> Drain {
-    Drain { by: "ops".into(), since: Timestamp(1), deadline: Some(Timestamp(2)), force: false }
+    Drain { by: "ops".into(), since: Timestamp(1), deadline: Some(Timestamp(2)), force: false, cordon: false }
 }
 
 fn timers() -> [Timer; 10] {

@@ -61,7 +61,8 @@ impl Fires {
             | RunCause::Backfill { .. }
             | RunCause::Inputs { .. }
             | RunCause::Repair { .. }
-            | RunCause::TriggerEvents { .. } => Ok(()),
+            | RunCause::TriggerEvents { .. }
+            | RunCause::Instance { .. } => Ok(()),
         }
     }
 

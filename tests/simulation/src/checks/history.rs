@@ -221,6 +221,8 @@ impl History {
             | StateEvent::RunUpdated(_)
             | StateEvent::StepUpdated(_)
             | StateEvent::SemaphoreChanged
+            | StateEvent::ServiceChanged(_)
+            | StateEvent::HealthChanged { .. }
             | StateEvent::RunEnded { .. }
             | StateEvent::StepOpened(_)
             | StateEvent::StepEnded(_)

@@ -39,6 +39,9 @@ impl Cluster {
             NotificationEvent::Resolved { .. } => (NotificationTrigger::Resolved, 0),
             NotificationEvent::Late { .. }
             | NotificationEvent::ApprovalRequested { .. }
+            | NotificationEvent::CrashLoop { .. }
+            | NotificationEvent::CrashLoopEnded
+            | NotificationEvent::UpdateFailed { .. }
             | NotificationEvent::NeverStarted { .. }
             | NotificationEvent::Data(_)
             | NotificationEvent::Test { .. } => {

@@ -66,6 +66,9 @@ impl Fixture {
             NotificationEvent::Resolved { .. } => (NotificationTrigger::Resolved, 0),
             NotificationEvent::Failed { .. }
             | NotificationEvent::ApprovalRequested { .. }
+            | NotificationEvent::CrashLoop { .. }
+            | NotificationEvent::CrashLoopEnded
+            | NotificationEvent::UpdateFailed { .. }
             | NotificationEvent::Recovered { .. }
             | NotificationEvent::Succeeded { .. }
             | NotificationEvent::Data(_)
