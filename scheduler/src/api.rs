@@ -34,6 +34,7 @@ use tonic::Status;
 
 use crate::auth::Scope;
 use crate::raft_log::Log;
+use agents::routes::RouteFeed;
 
 pub use authorize::Subsystems;
 pub use history::{Sampler, UsageStore};
@@ -47,11 +48,16 @@ pub struct Api {
     auth: authorize::Authorizer,
     /// Held while a large spec is parsed, which needs a lot of memory.
     parsing: Mutex<()>,
+    route_feed: RouteFeed,
 }
 
 impl Api {
     pub fn new(parts: Subsystems) -> Api {
-        Api { auth: authorize::Authorizer::new(parts), parsing: Mutex::default() }
+        Api {
+            auth: authorize::Authorizer::new(parts),
+            parsing: Mutex::default(),
+            route_feed: RouteFeed::default(),
+        }
     }
 }
 

@@ -42,6 +42,7 @@ struct Leader {
 
 #[tonic::async_trait]
 impl Agents for Leader {
+    type RoutesStream = ReceiverStream<Result<proto::RouteUpdate, Status>>;
     type InputsStream = tokio_stream::Empty<Result<proto::InputPart, Status>>;
     type SessionStream = ResponseStream<proto::ToAgent>;
     type LogsStream = ResponseStream<proto::LogRequest>;
@@ -70,6 +71,10 @@ impl Agents for Leader {
         _: Call<Streaming<proto::InspectionFrame>>,
     ) -> Result<Response<Self::InspectStream>, Status> {
         unimplemented!("the fake leader does not support inspection")
+    }
+
+    async fn routes(&self, _: Request<proto::RoutesRequest>) -> Result<Response<Self::RoutesStream>, Status> {
+        Err(Status::unimplemented("no services"))
     }
 
     async fn run_dir_owners(

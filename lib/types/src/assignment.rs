@@ -3,8 +3,10 @@
 //! An assignment contains the fully rendered command, its environment and its limits. `berth-state` derives
 //! it from the state on demand; it is never stored.
 
+use std::net::Ipv4Addr;
+
 use crate::encoding::canonical::canonical;
-use crate::id::AttemptHandle;
+use crate::id::{AttemptHandle, RunId};
 use crate::job_spec::{Container, ExecutorKind, Python, RuntimeOptions, SecurityOptions};
 use crate::model::{RunOrigin, Writes};
 use crate::reason::EndReason;
@@ -80,6 +82,8 @@ pub struct Launch {
     /// Whether the agent must request the attempt's inputs, which include a replacement for this launch spec.
     /// Until then, values from large lists are placeholders.
     pub needs_inputs: bool,
+    /// Set if the attempt's tenant or run has services.
+    pub discovery: Option<Discovery>,
 }
 
 impl Launch {
@@ -124,7 +128,72 @@ canonical!(Launch {
     17: origin,
     18: secret_env,
     19: needs_inputs,
+    27: discovery,
 });
+
+/// An attempt's part in service discovery (`docs/adr/0121`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Discovery {
+    /// Whether the run has names of its own, in addition to its tenant's.
+    pub run_scoped: bool,
+    /// The name under which other tasks reach the attempt.
+    pub name: Option<InstanceName>,
+}
+
+canonical!(Discovery { 1: run_scoped, 2: name });
+
+impl Discovery {
+    /// The node attribute that holds the address at which a proxy accepts connections from other proxies.
+    pub const PROXY_ATTRIBUTE: &'static str = "berth.proxy";
+
+    /// Returns the number that identifies a run's names among those of its tenant.
+    pub fn scope_of(run: RunId) -> u64 {
+        u64::try_from(run.0 >> 64).unwrap_or_default()
+    }
+}
+
+/// The name of an instance, or of a task in a run with services.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InstanceName {
+    /// For example, `web-0`.
+    pub hostname: String,
+    pub virtual_ip: VirtualIp,
+}
+
+canonical!(InstanceName { 1: hostname, 2: virtual_ip });
+
+impl InstanceName {
+    /// Returns the hostname of one index of a service or step.
+    pub fn format(name: &str, index: u32) -> String {
+        format!("{name}-{index}")
+    }
+}
+
+/// An address in 198.19.0.0/16. It has a meaning only within one tenant or run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct VirtualIp {
+    /// The last two bytes.
+    pub host: u16,
+}
+
+canonical!(VirtualIp { 1: host });
+
+impl VirtualIp {
+    /// All virtual IP addresses, in CIDR notation.
+    pub const RANGE: &'static str = "198.19.0.0/16";
+    /// Where each node's proxy accepts redirected connections. No name has this address.
+    pub const PROXY: VirtualIp = VirtualIp { host: 1 };
+
+    pub fn address(self) -> Ipv4Addr {
+        let [high, low] = self.host.to_be_bytes();
+        Ipv4Addr::new(198, 19, high, low)
+    }
+
+    pub fn from_address(address: Ipv4Addr) -> Option<VirtualIp> {
+        let [198, 19, high, low] = address.octets() else { return None };
+        Some(VirtualIp { host: u16::from_be_bytes([high, low]) })
+    }
+}
 
 /// A part of a string that contains secrets. The node concatenates the parts and never searches them, so no
 /// text can refer to a secret.

@@ -108,6 +108,7 @@ pub fn test_launch(program: Program) -> Launch {
         },
         run_dir: None,
         needs_run_dir: false,
+        discovery: None,
         needs_inputs: false,
         runtime: RuntimeOptions {
             timeout: None,

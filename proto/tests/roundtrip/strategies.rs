@@ -603,6 +603,7 @@ pub(crate) fn assignment() -> impl Strategy<Value = Assignment> {
                     labels,
                 )| Launch {
                     origin: None,
+                    discovery: None,
                     needs_inputs: user.is_some(),
                     program,
                     secret_env: Vec::from_iter(

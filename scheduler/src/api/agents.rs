@@ -2,6 +2,7 @@
 
 mod inputs;
 pub(super) mod masking;
+pub(super) mod routes;
 
 use std::pin::pin;
 use std::time::Duration;
@@ -78,6 +79,7 @@ impl Agents for Api {
     type SessionStream = ReplyStream<agent::ToAgent>;
     type LogsStream = ReplyStream<agent::LogRequest>;
     type InputsStream = ReplyStream<agent::InputPart>;
+    type RoutesStream = ReplyStream<agent::RouteUpdate>;
     type InspectStream = ReplyStream<ExecInput>;
 
     async fn session(
@@ -231,6 +233,19 @@ impl Agents for Api {
         let send = async move { sender.run(&view.state, attempt).await };
         admitted.server.tasks.spawn_until_stop("agent-inputs", OnFailure::Log, send);
         Ok(Response::new(Box::pin(ReceiverStream::new(queue))))
+    }
+
+    async fn routes(
+        &self,
+        request: Request<agent::RoutesRequest>,
+    ) -> Result<Response<Self::RoutesStream>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        require_node(admitted.certificate(), &request.node)?;
+        // A server that is still replaying its log must not replace the node's routes with older ones.
+        admitted.read(false).await?;
+        let Subsystems { log, tasks, .. } = admitted.server;
+        let updates = self.route_feed.subscribe(log, tasks, request.node).take_until(admitted.revoked());
+        Ok(Response::new(Box::pin(updates.map(Ok))))
     }
 
     async fn unused_run_dirs(

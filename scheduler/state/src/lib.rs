@@ -25,6 +25,7 @@ pub mod assignment;
 pub mod blobs;
 pub mod conditions;
 pub mod control;
+pub mod discovery;
 pub mod due;
 pub mod forecast;
 pub mod event_queue;

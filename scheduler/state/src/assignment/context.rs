@@ -172,6 +172,7 @@ impl<'a> LaunchContext<'a> {
             files: self.files()?,
             security: spec.security.clone(),
             resources: self.named_resources(),
+            discovery: self.state.discovery(self.step, self.index),
             origin: Some(self.origin()),
             needs_inputs: false,
         };

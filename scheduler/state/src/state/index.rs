@@ -60,6 +60,8 @@ pub struct Index {
     pub compacting_runs: OrdSet<(JobHandle, RunHandle)>,
     /// Unfinished runs, by job.
     pub active_runs: OrdSet<(JobHandle, RunHandle)>,
+    /// Runs in progress that have run-scoped services.
+    pub(crate) runs_with_services: OrdSet<RunHandle>,
     /// Unfinished runs that have been admitted, by job and logical date.
     running_runs: OrdSet<(JobHandle, Timestamp, RunHandle)>,
     /// Unfinished runs that have not been admitted, by job and logical date.
@@ -164,7 +166,7 @@ impl Index {
                 index.bind_run(handle, run);
             }
             index.track_run(handle, run);
-            index.semaphores.track_run(tables, handle);
+            index.track_run_spec(tables, handle);
         }
         for (&(job, date), _) in tables.outcomes.iter() {
             let is_old = Some(date) <= tables.jobs.get(job).and_then(|job| job.evicted_until);
@@ -263,6 +265,15 @@ impl Index {
             }
             RunState::Ended { .. } => {}
         }
+    }
+
+    /// Updates the indexes that depend on both the state and the spec of a run, after either has changed.
+    pub(crate) fn track_run_spec(&mut self, tables: &Tables, handle: RunHandle) {
+        self.semaphores.track_run(tables, handle);
+        let run = tables.runs.get(handle).expect("a tracked run exists");
+        let has_services = matches!(run.state, RunState::Active | RunState::Cancelling { .. })
+            && tables.specs.get(run.spec).is_some_and(|record| record.spec.has_run_services());
+        set_membership(&mut self.runs_with_services, handle, has_services);
     }
 
     /// Reverses [`Index::track_run`]. Call this before the run's state changes.

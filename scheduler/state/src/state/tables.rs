@@ -222,6 +222,8 @@ tables! {
     241: service_instances: ColdTable<((JobHandle, u32), RunHandle), ServiceInstance>,
     /// Has a record for every live attempt of a service task.
     242: health: ColdTable<AttemptHandle, AttemptHealth>,
+    /// The blocks of virtual IP addresses of each service, by its name.
+    270: address_blocks: ColdTable<(TenantHandle, String), Vec<u16>>,
 }
 
 impl Default for Tables {

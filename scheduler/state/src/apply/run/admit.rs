@@ -244,7 +244,7 @@ impl Change<'_> {
         } else {
             // A run that was just created or retried is not indexed yet.
             self.state.index.track_run(handle, self.state.tables.runs.get(handle).expect("the run exists"));
-            self.state.index.semaphores.track_run(&self.state.tables, handle);
+            self.state.index.track_run_spec(&self.state.tables, handle);
         }
         if let RunWait::Until(at) = wait {
             self.arm(at, Timer::Start(handle));
@@ -260,7 +260,7 @@ impl Change<'_> {
             index.track_run(handle, run);
             before
         });
-        self.state.index.semaphores.track_run(&self.state.tables, handle);
+        self.state.index.track_run_spec(&self.state.tables, handle);
         if let RunState::Waiting(RunWait::Until(at)) = before {
             self.disarm(at, Timer::Start(handle));
         }
@@ -355,7 +355,7 @@ impl Change<'_> {
                 run.target = target.map(Arc::new);
             });
         });
-        self.state.index.semaphores.track_run(&self.state.tables, handle);
+        self.state.index.track_run_spec(&self.state.tables, handle);
         self.set_interval(handle, None);
         self.arm_queue_timeout(handle);
         if moves_deadline {

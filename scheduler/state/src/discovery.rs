@@ -1,0 +1,302 @@
+//! Service discovery: names, their virtual IP addresses, and the live attempts behind them (ADR 121).
+//!
+//! The lower half of the address range belongs to a tenant's services, and is allocated in blocks. The upper half
+//! belongs to each run with services, and is divided among its steps according to its spec. In both halves, a name
+//! such as `web` has the first address, followed by `web-0`, `web-1` and so on.
+
+use std::collections::BTreeSet;
+
+use berth_types::assignment::{Discovery, InstanceName, VirtualIp};
+use berth_types::command::reply::Rejection;
+use berth_types::encoding::hash;
+use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunId, TenantHandle};
+use berth_types::job_spec::{Count, JobSpec, REPLICAS_MAX, ServicePort, TaskSpec};
+use berth_types::model::{AttemptState, NodeState, Run, Step};
+
+use crate::State;
+
+/// The number of addresses in each half of the range.
+const HALF: u16 = 1 << 15;
+const BLOCK_SIZE: u16 = 16;
+/// Block 0 contains [`VirtualIp::PROXY`], and is never allocated.
+const BLOCKS: u16 = HALF / BLOCK_SIZE;
+
+/// A service, or a step of a run with services.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Route<'a> {
+    pub tenant: TenantHandle,
+    /// Set if only the tasks of this run see the names.
+    pub run: Option<RunId>,
+    pub name: &'a str,
+    /// `None` for a step that is not a service.
+    pub virtual_ip: Option<VirtualIp>,
+    pub ports: Vec<&'a ServicePort>,
+    /// The address of each index, whether or not it is running.
+    pub instance_ips: Vec<VirtualIp>,
+    pub targets: Vec<Target>,
+}
+
+/// A live attempt behind a route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Target {
+    pub attempt: AttemptHandle,
+    pub node: NodeHandle,
+    /// Set if the name of this index leads to the attempt. An instance keeps it until it is stopped or lost.
+    pub index: Option<u32>,
+    pub ready: bool,
+    /// Whether the attempt was ready earlier, and is not being stopped.
+    pub fallback: bool,
+}
+
+impl State {
+    /// Returns the routes of all services, and of the runs with services that have a live attempt.
+    pub fn routes(&self) -> impl Iterator<Item = Route<'_>> {
+        let services = self.tables.address_blocks.iter();
+        let services =
+            services.filter_map(|((tenant, name), blocks)| self.service_route(*tenant, name, blocks));
+        let runs = self.index.runs_with_services.iter().map(|run| self.run(*run));
+        let runs = runs.filter(|run| run.step_handles().any(|step| self.step(step).live > 0));
+        services.chain(runs.flat_map(|run| self.run_routes(run)))
+    }
+
+    fn service_route<'a>(&'a self, tenant: TenantHandle, name: &'a str, blocks: &[u16]) -> Option<Route<'a>> {
+        let job = self.job_named(tenant, name)?;
+        let (mut count, mut attempts) = (self.service(job)?.replicas, Vec::new());
+        for (index, run, _) in self.instances_of(job) {
+            count = count.max(index + 1);
+            let step = self.step(self.run(run).first_step);
+            attempts.extend(self.indexed_attempts(step).map(|(_, attempt)| (index, attempt)));
+        }
+        let instance_ips = (1..=count).map_while(|position| block_address(blocks, position)).collect();
+        let (ports, targets) = (self.routed_ports(job), self.route_targets(attempts));
+        Some(Route {
+            tenant,
+            run: None,
+            name,
+            virtual_ip: block_address(blocks, 0),
+            ports,
+            instance_ips,
+            targets,
+        })
+    }
+
+    fn run_routes<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = Route<'a>> {
+        let steps = run.step_handles().map(|step| self.step(step));
+        steps.zip(run_layout(self.spec(run.spec))).map(move |(step, (task, first))| {
+            let count = fixed_count(task).unwrap_or(step.size).min(REPLICAS_MAX);
+            Route {
+                tenant: self.job(run.job).tenant,
+                run: Some(run.id),
+                name: &task.name,
+                virtual_ip: task.service.as_ref().and(run_address(first)),
+                ports: ports_of(task).collect(),
+                instance_ips: (1..=count).map_while(|position| run_address(first + position)).collect(),
+                targets: self.route_targets(self.indexed_attempts(step).collect()),
+            }
+        })
+    }
+
+    /// Returns the live attempts of a step, with their task indexes.
+    fn indexed_attempts<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = (u32, AttemptHandle)> + 'a {
+        let tasks = self.index.open_tasks_of(step).filter_map(|task| self.tables.tasks.get(task));
+        tasks
+            .filter_map(|task| Some((task.index, task.latest_attempt()?)))
+            .filter(|(_, attempt)| self.attempt(*attempt).is_live())
+            .take(step.live as usize)
+    }
+
+    fn route_targets(&self, mut attempts: Vec<(u32, AttemptHandle)>) -> Vec<Target> {
+        let node = |attempt| self.node(self.attempt(attempt).node);
+        let is_stopping = |attempt| matches!(self.attempt(attempt).state, AttemptState::Stopping(_));
+        attempts.retain(|(_, attempt)| node(*attempt).owns_name());
+        attempts.sort_by_cached_key(|&(index, attempt)| {
+            (index, node(attempt).state != NodeState::Ready, is_stopping(attempt), attempt)
+        });
+        let mut previous = None;
+        let target = |(index, attempt): (u32, AttemptHandle)| {
+            let ready = self.is_ready(attempt);
+            let was_ready = self.tables.health.get(&attempt).is_some_and(|health| health.was_ready);
+            Target {
+                attempt,
+                node: self.attempt(attempt).node,
+                index: (previous.replace(index) != Some(index)).then_some(index),
+                ready,
+                fallback: was_ready && !ready && !is_stopping(attempt),
+            }
+        };
+        attempts.into_iter().map(target).collect()
+    }
+
+    /// Returns the ports of a service's current spec, followed by those of the spec to which it may still revert.
+    fn declared_ports(&self, job: JobHandle) -> impl Iterator<Item = &ServicePort> {
+        let stable = self.service(job).and_then(|service| service.stable).map(|stable| stable.spec);
+        let specs = std::iter::once(self.job(job).spec).chain(stable);
+        specs.filter_map(|spec| self.spec(spec).instance_task()).flat_map(ports_of)
+    }
+
+    /// Returns the ports that a service accepts. Those that an update removes stay open until it has finished.
+    fn routed_ports(&self, job: JobHandle) -> Vec<&ServicePort> {
+        let mut numbers = BTreeSet::new();
+        self.declared_ports(job).filter(|port| numbers.insert(port.port)).collect()
+    }
+
+    /// Returns the part that a task has in service discovery, or `None` if it sees no services.
+    pub(crate) fn discovery(&self, step: &Step, index: u32) -> Option<Discovery> {
+        let run = self.run(step.run);
+        let job = self.job(run.job);
+        if self.index.runs_with_services.contains(&step.run) {
+            let (task, first) = run_layout(self.spec(run.spec)).nth(usize::from(step.position))?;
+            let address = run_address(first + 1 + index).filter(|_| index < REPLICAS_MAX);
+            return Some(Discovery { run_scoped: true, name: instance_name(&task.name, index, address) });
+        }
+        self.address_blocks_of(job.tenant).next()?;
+        let name = run.cause.instance_index().and_then(|index| {
+            let blocks = self.tables.address_blocks.get(&(job.tenant, job.name.clone()))?;
+            instance_name(&job.name, index, block_address(blocks, 1 + index))
+        });
+        Some(Discovery { run_scoped: false, name })
+    }
+
+    fn address_blocks_of(&self, tenant: TenantHandle) -> impl Iterator<Item = (&str, &[u16])> {
+        let all = self.tables.address_blocks.range((tenant, String::new())..);
+        all.take_while(move |(key, _)| key.0 == tenant)
+            .map(|(key, blocks)| (key.1.as_str(), blocks.as_slice()))
+    }
+
+    /// Rejects a spec whose names or published ports are taken, or whose names would get no addresses.
+    pub(crate) fn check_names(&self, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
+        if spec.has_run_services() && spec.tasks.iter().map(address_count).sum::<u32>() > u32::from(HALF) {
+            return Err(Rejection::Invalid(format!(
+                "cannot name the tasks of `{}`: a job with `services` has {HALF} addresses, and each array takes \
+                 up to {REPLICAS_MAX}; move some arrays to another job",
+                spec.name
+            )));
+        }
+        let (Some(service), Some(task)) = (&spec.service, spec.instance_task()) else { return Ok(()) };
+        let name = spec.name.as_str();
+        let mut others = self.address_blocks_of(tenant).map(|(other, _)| other);
+        if let Some(other) = others.find(|other| is_instance_of(name, other) || is_instance_of(other, name)) {
+            return Err(Rejection::Invalid(format!(
+                "cannot create service `{name}` beside service `{other}`: `{}` is also the name of an instance; \
+                 choose another name",
+                name.max(other)
+            )));
+        }
+        self.check_published_ports(tenant, name, task)?;
+        self.extended_blocks(tenant, name, service.replicas.max()).map(drop)
+    }
+
+    fn check_published_ports(
+        &self,
+        tenant: TenantHandle,
+        name: &str,
+        task: &TaskSpec,
+    ) -> Result<(), Rejection> {
+        let wanted: BTreeSet<u16> = ports_of(task).filter_map(|port| port.publish).collect();
+        if wanted.is_empty() {
+            return Ok(());
+        }
+        let own = self.job_named(tenant, name);
+        for (job, _) in self.tables.services.iter().filter(|(job, _)| Some(**job) != own) {
+            let mut published = self.declared_ports(*job).filter_map(|port| port.publish);
+            if let Some(port) = published.find(|port| wanted.contains(port)) {
+                let job = self.job(*job);
+                let owner = if job.tenant == tenant {
+                    format!("service `{}`", job.name)
+                } else {
+                    "another tenant".to_owned()
+                };
+                return Err(Rejection::Invalid(format!(
+                    "cannot publish port {port}: {owner} already publishes it; choose another port"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Gives a service the addresses for this many instances. It keeps them until it is deleted.
+    pub(crate) fn reserve_addresses(&mut self, job: JobHandle, replicas: u32) -> Result<(), Rejection> {
+        let (tenant, name) = (self.job(job).tenant, self.job(job).name.clone());
+        let blocks = self.extended_blocks(tenant, &name, replicas)?;
+        self.tables.address_blocks.insert((tenant, name), blocks);
+        Ok(())
+    }
+
+    pub(crate) fn release_addresses(&mut self, job: JobHandle) {
+        let key = (self.job(job).tenant, self.job(job).name.clone());
+        self.tables.address_blocks.remove(&key);
+    }
+
+    /// Returns a service's blocks, followed by the free ones that it needs for this many instances. The search
+    /// starts at a hash of the name, so that a service that is created again usually gets the same addresses.
+    fn extended_blocks(
+        &self,
+        tenant: TenantHandle,
+        name: &str,
+        replicas: u32,
+    ) -> Result<Vec<u16>, Rejection> {
+        let mut blocks =
+            self.tables.address_blocks.get(&(tenant, name.to_owned())).cloned().unwrap_or_default();
+        let needed = (replicas as usize + 1).div_ceil(usize::from(BLOCK_SIZE));
+        let missing = needed.saturating_sub(blocks.len());
+        if missing > 0 {
+            let taken: BTreeSet<u16> =
+                self.address_blocks_of(tenant).flat_map(|(_, blocks)| blocks).copied().collect();
+            let start = u16::try_from(hash::of(name) % u128::from(BLOCKS)).unwrap_or_default().max(1);
+            blocks
+                .extend((start..BLOCKS).chain(1..start).filter(|block| !taken.contains(block)).take(missing));
+        }
+        if blocks.len() < needed {
+            return Err(Rejection::Invalid(format!(
+                "cannot allocate virtual IP addresses for `{name}`: the tenant has {HALF}, and its services keep one \
+                 for each instance that they may have; delete a service, or use another tenant"
+            )));
+        }
+        Ok(blocks)
+    }
+}
+
+fn ports_of(task: &TaskSpec) -> impl Iterator<Item = &ServicePort> {
+    task.service.iter().flat_map(|service| &service.ports)
+}
+
+fn is_instance_of(name: &str, service: &str) -> bool {
+    let index = name.strip_prefix(service).and_then(|rest| rest.strip_prefix('-')?.parse::<u32>().ok());
+    index.is_some_and(|index| name == InstanceName::format(service, index))
+}
+
+fn instance_name(name: &str, index: u32, address: Option<VirtualIp>) -> Option<InstanceName> {
+    Some(InstanceName { hostname: InstanceName::format(name, index), virtual_ip: address? })
+}
+
+fn block_address(blocks: &[u16], position: u32) -> Option<VirtualIp> {
+    let position = u16::try_from(position).ok()?;
+    let block = blocks.get(usize::from(position / BLOCK_SIZE))?;
+    Some(VirtualIp { host: block * BLOCK_SIZE + position % BLOCK_SIZE })
+}
+
+fn run_address(position: u32) -> Option<VirtualIp> {
+    Some(VirtualIp { host: HALF.checked_add(u16::try_from(position).ok()?)? })
+}
+
+/// Returns each step of a run with services, with the position of its first address.
+fn run_layout(spec: &JobSpec) -> impl Iterator<Item = (&TaskSpec, u32)> {
+    spec.tasks.iter().scan(0, |next, task| {
+        let first = *next;
+        *next += address_count(task);
+        Some((task, first))
+    })
+}
+
+fn address_count(task: &TaskSpec) -> u32 {
+    1 + fixed_count(task).unwrap_or(REPLICAS_MAX).min(REPLICAS_MAX)
+}
+
+fn fixed_count(task: &TaskSpec) -> Option<u32> {
+    match &task.count {
+        Count::Single => Some(1),
+        Count::Fixed(count) => Some(*count),
+        Count::Each(values) => u32::try_from(values.len()).ok(),
+        Count::LengthOf { .. } | Count::Param(_) => None,
+    }
+}
