@@ -3,6 +3,7 @@
 //! ```text
 //!   State ──> placement ──> Place and Reserve commands
 //!         ──> scaling   ──> Scale commands
+//!         ──> replicas  ──> DecideServices commands
 //!         ──> dry_run   ──> the predicted outcome of a submission
 //!         ──> explain   ──> why a task is pending
 //! ```
@@ -13,4 +14,5 @@
 pub mod dry_run;
 pub mod explain;
 pub mod placement;
+pub mod replicas;
 pub mod scaling;

@@ -118,9 +118,10 @@ pub fn due_call(state: &State, name: &str, instance: &Instance) -> Option<Provid
     }
 }
 
+/// Counts the attempts that must finish before an instance is terminated. A lost node cannot report that its
+/// `per_node` instances have stopped, so they do not count.
 fn attempts_on(state: &State, instance: &str) -> usize {
-    state
-        .node_named(instance)
-        .and_then(|node| state.index().on_node.get(&node))
-        .map_or(0, |on| on.attempts.len())
+    let Some(node) = state.node_named(instance) else { return 0 };
+    let is_connected = state.node(node).state == NodeState::Ready;
+    state.index().attempts_on(node).filter(|attempt| is_connected || !state.is_per_node(*attempt)).count()
 }

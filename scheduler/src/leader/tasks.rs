@@ -3,6 +3,7 @@
 
 use berth_planner::explain::AWAITING_RESUME;
 use berth_planner::placement::Planner;
+use berth_planner::replicas::ReplicaScaler;
 use berth_raft::entry::EntryId;
 use berth_state::{State, control, due};
 use berth_types::command::event::StateEvent;
@@ -54,6 +55,7 @@ leader_tasks!(
     Fire,
     SetIntervals,
     ResolveConditions,
+    DecideServices,
     Advance,
     LoseNode,
     GiveUp,
@@ -76,6 +78,7 @@ enum ProposalState {
 pub(super) struct LeaderTasks {
     pub(super) leases: Leases,
     pub(super) disconnections: Disconnections,
+    pub(super) replicas: ReplicaScaler,
     planner: Planner,
     calendar: SharedCalendar,
     conditions: ConditionEvaluator,
@@ -100,6 +103,7 @@ impl LeaderTasks {
         LeaderTasks {
             leases: Leases::new(config, &view.state, now.monotonic),
             disconnections: Disconnections::new(config.lease, &view.state, now.monotonic),
+            replicas: ReplicaScaler::default(),
             planner: Planner::new(&view.state),
             calendar: SharedCalendar::default(),
             conditions: ConditionEvaluator::default(),
@@ -219,6 +223,7 @@ impl LeaderTasks {
             | LeaderTask::Fire
             | LeaderTask::SetIntervals
             | LeaderTask::ResolveConditions
+            | LeaderTask::DecideServices
             | LeaderTask::Advance
             | LeaderTask::LoseNode
             | LeaderTask::GiveUp
@@ -241,6 +246,13 @@ impl LeaderTasks {
             LeaderTask::ResolveConditions => {
                 let results = self.conditions.evaluate(&view.state, now.monotonic);
                 (!results.is_empty()).then_some(Command::ResolveConditions(results))
+            }
+            LeaderTask::DecideServices => {
+                let time = (!now.schedules_suspended).then_some(now.time);
+                let decisions = self.calendar.evaluate(&view.state, now.monotonic, |calendar| {
+                    self.replicas.decide(&view.state, calendar, time, now.monotonic)
+                });
+                (!decisions.is_empty()).then_some(Command::DecideServices(decisions))
             }
             LeaderTask::Advance => is_advance_due(&view.state, now).then_some(Command::Advance),
             LeaderTask::LoseNode => self.lose(view),

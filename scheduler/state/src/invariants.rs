@@ -52,6 +52,7 @@ pub fn check(state: &State) -> Check {
     templates::templates_never_run(state)?;
     templates::instances_match_their_version(state)?;
     templates::outdated_instances_are_revisited(state)?;
+    shares::only_waiting_tasks_keep_capacity(state)?;
     node_names_are_unique(state)?;
     usages_belong_to_attempts(state)?;
     compacting_runs_are_unindexed(state)?;

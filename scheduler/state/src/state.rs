@@ -10,6 +10,7 @@ mod links;
 mod limits;
 mod pools;
 mod restored;
+mod service_placement;
 mod shares;
 mod tables;
 mod tokens;

@@ -74,7 +74,10 @@ impl<'a> Survey<'a> {
     pub(super) fn of(state: &'a State, step: &Step, reserved: &ReservedCapacity) -> Survey<'a> {
         let (class, ties) = (state.class(state.step_class(step)), state.affinities(step));
         let mut survey = Survey::default();
-        for (handle, node) in state.tables().nodes.iter() {
+        let pinned = state.pinned_node(step.run);
+        for (handle, node) in
+            state.tables().nodes.iter().filter(|(node, _)| pinned.is_none_or(|only| only == *node))
+        {
             let (blocker, has) = match blocker(state, handle, node, class, &ties, step) {
                 Some(found) => found,
                 None => match reserved.tasks_that_fit(state, step, handle) {
@@ -157,7 +160,11 @@ pub(super) fn explain(state: &State, step: &Step, reserved: &ReservedCapacity) -
         return format!("node {} has capacity; waiting for a placement pass", node.name);
     }
     let parts: Vec<String> = survey.excluded(state, step).into_iter().map(|nodes| nodes.text).collect();
-    format!("{}: {}", pluralize(nodes.len(), "node"), parts.join(", "))
+    let surveyed = match state.pinned_node(step.run).and_then(|node| nodes.get(node)) {
+        Some(node) => format!("only node {} is eligible (`per_node`)", node.name),
+        None => pluralize(nodes.len(), "node"),
+    };
+    format!("{surveyed}: {}", parts.join(", "))
 }
 
 /// Like [`explain`], for a task that is pinned to one node by its files.
@@ -205,7 +212,7 @@ fn explain_pinned(
                 state.disk_quota_rejection(step, node).unwrap_or_default()
             )
         }
-        Some((Blocker::Distinct, _)) => "is already running another task of the array".to_owned(),
+        Some((Blocker::Distinct, _)) => format!("is already running {}", sibling(state, step)),
         Some((Blocker::NoExecutor, _)) => format!("lacks {}", class.executor.as_str()),
         Some((Blocker::ExecutorDown, _)) => {
             format!(
@@ -269,12 +276,7 @@ fn blocker(
     if step.excluded_nodes().is_some_and(|nodes| nodes.contains(&handle)) {
         return Some((Blocker::MissingProgram, 0));
     }
-    if state.task_spec(step).one_per_node
-        && state
-            .index()
-            .attempts_on(handle)
-            .any(|attempt| state.step_of_attempt(attempt).first_task == step.first_task)
-    {
+    if state.violates_distinct(step, handle) {
         return Some((Blocker::Distinct, 0));
     }
     if !ties.iter().all(|tie| tie.is_accessible_from(handle, node)) {
@@ -317,7 +319,7 @@ fn describe_group(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &S
             format!("{count} over disk quota ({reason})")
         }
         Blocker::Distinct => {
-            format!("{count} {} another task of the array (`distinct`)", plural("runs", "run"))
+            format!("{count} {} {} (`distinct`)", plural("runs", "run"), sibling(state, step))
         }
         Blocker::NoExecutor => format!("{count} {} {}", plural("lacks", "lack"), class.executor.as_str()),
         Blocker::ExecutorDown => {
@@ -381,6 +383,15 @@ fn portion(state: &State, class: &RequestClass, resource: ResourceHandle, has: u
     let name = state.resource_name(resource);
     let requested = resources::display(name, class.resources.get(resource));
     format!("{} {name} {which} ({requested} requested)", resources::display(name, has))
+}
+
+/// Names what `distinct` keeps a step's tasks apart from.
+fn sibling(state: &State, step: &Step) -> &'static str {
+    state
+        .run(step.run)
+        .cause
+        .instance_index()
+        .map_or("another task of the array", |_| "another instance of the service")
 }
 
 fn unhealthy_reason(node: &Node) -> &str {

@@ -37,6 +37,13 @@ impl ReservedCapacity {
                 .iter()
                 .for_each(|node| reserved.on_nodes.entry(*node).or_default().add(request));
         }
+        for (other, nodes) in state.tables().kept_capacity.iter().filter(|(other, _)| **other != handle) {
+            let step = state.step(*other);
+            for node in nodes {
+                reserved.quotas.allocate(state.tenant_of_step(step), state.claim_of(step), 1);
+                reserved.on_nodes.entry(*node).or_default().add(state.request_of(step));
+            }
+        }
         reserved
     }
 

@@ -4,6 +4,7 @@
 mod capacity;
 pub(super) mod demand;
 pub(super) mod hosts;
+mod instances;
 pub(super) mod node_set;
 mod permits;
 mod spread;
@@ -12,13 +13,15 @@ use std::collections::BTreeMap;
 
 use berth_state::quota::{Excess, Quota};
 use berth_state::{QuotaTree, State};
-use berth_types::id::{AttemptHandle, RunHandle, StepHandle, TenantHandle};
+use berth_types::id::{AttemptHandle, JobHandle, RunHandle, StepHandle, TenantHandle};
+use berth_types::job_spec::Spread;
 use berth_types::model::Step;
 use berth_types::resources::Resources;
 use berth_types::time::Millis;
 
 use demand::{Affinity, Demand, Group};
 use hosts::{Hosts, Requirement};
+use instances::InstanceNodes;
 use node_set::{NodeSet, Slot};
 use permits::FreePermits;
 use spread::Spreader;
@@ -30,13 +33,24 @@ pub(super) struct ClusterModel<'a> {
     pub(super) hosts: &'a mut Hosts,
     pub(super) quotas: QuotaTree,
     pub(super) permits: FreePermits<'a>,
-    /// Steps that were considered ahead of their queue position because they have a reservation.
+    /// Steps that were considered ahead of their queue position because they have reserved or kept capacity.
     pub(super) served_early: BTreeMap<StepHandle, PendingStep<'a>>,
     /// The sum of all used and free resources in the cluster. It is needed to enforce lending limits.
     cluster: Resources,
     /// For each run, the location chosen for its files in this pass, and the step whose placement determined
     /// it.
     pins: BTreeMap<RunHandle, (Affinity, StepHandle)>,
+    /// The nodes of each service that this pass has considered.
+    instances: BTreeMap<JobHandle, InstanceNodes>,
+    /// Whether an instance prefers nodes that have no other instance of its service.
+    pub(super) separates_instances: bool,
+}
+
+/// The assignment of one task to a node.
+pub(super) struct Grant<'a> {
+    pub(super) step: StepHandle,
+    pub(super) node: Slot,
+    pub(super) group: &'a Group,
 }
 
 /// The pending tasks of one step.
@@ -92,10 +106,10 @@ impl<'a> ClusterModel<'a> {
         hosts: &'a mut Hosts,
     ) -> ClusterModel<'a> {
         // An attempt that is slow to stop keeps its resources in the model, unless it is being preempted.
-        let counts = |attempt: &&_| {
-            !stops_slowly(state, **attempt) || state.tables().preemptions.get(attempt).is_some()
+        let counts = |attempt: &AttemptHandle| {
+            !stops_slowly(state, *attempt) || state.tables().preemptions.get(attempt).is_some()
         };
-        for attempt in state.index().stopping.iter().filter(counts).map(|attempt| state.attempt(*attempt)) {
+        for attempt in state.releasing_attempts().filter(counts).map(|attempt| state.attempt(attempt)) {
             if let Some(node) = hosts.slot(attempt.node) {
                 hosts.release(node, &state.class(attempt.class).resources);
             }
@@ -122,16 +136,21 @@ impl<'a> ClusterModel<'a> {
             served_early: BTreeMap::new(),
             cluster,
             pins: BTreeMap::new(),
+            instances: BTreeMap::new(),
+            separates_instances: true,
         }
     }
 
     /// Returns whether the next task or gang fits within a guarantee that is set directly on its tenant or on
     /// an ancestor.
     pub(super) fn is_covered(&self, pending: &PendingStep<'_>) -> bool {
-        let requested = pending.request.times(pending.group.gang_size);
+        self.covers(pending.group.tenant, &pending.request.times(pending.group.gang_size))
+    }
+
+    pub(super) fn covers(&self, tenant: TenantHandle, requested: &Resources) -> bool {
         self.quotas
-            .path(pending.group.tenant)
-            .any(|(_, account)| account.tree.covers(&requested) && !account.own.guarantee.is_empty())
+            .path(tenant)
+            .any(|(_, account)| account.tree.covers(requested) && !account.own.guarantee.is_empty())
     }
 
     pub(super) fn pending(&mut self, handle: StepHandle, group: &'a Group) -> PendingStep<'a> {
@@ -142,9 +161,56 @@ impl<'a> ClusterModel<'a> {
     /// still be in `demand`, because no event is emitted when a timeout ends tasks that were never placed.
     pub(super) fn try_pending(&mut self, handle: StepHandle) -> Option<PendingStep<'a>> {
         self.state.queue_key(handle)?;
-        Some(self.pending(handle, self.demand.group_of(handle)?)).filter(|pending| {
-            pending.remaining >= pending.group.gang_size && self.permits.allows(pending.group)
-        })
+        let pending = self.pending(handle, self.demand.group_of(handle)?);
+        if pending.remaining >= pending.group.gang_size && self.permits.allows(pending.group) {
+            return Some(pending);
+        }
+        self.served_early.insert(handle, pending);
+        None
+    }
+
+    /// Assigns the capacity that services keep to at most `max` of their pending tasks, and returns those assignments.
+    /// Withholds the rest from other tasks. Only requests that `include` accepts are considered.
+    pub(super) fn serve_kept_capacity(
+        &mut self,
+        max: usize,
+        include: impl Fn(&Self, TenantHandle, &Resources) -> bool,
+    ) -> Vec<Grant<'a>> {
+        let (state, mut grants) = (self.state, Vec::new());
+        let kept = state.tables().kept_capacity.iter();
+        for (handle, node) in kept.flat_map(|(step, nodes)| nodes.iter().map(move |node| (*step, *node))) {
+            let (step, Some(node)) = (state.step(handle), self.hosts.slot(node)) else { continue };
+            let (tenant, claim) = (state.tenant_of_step(step), state.claim_of(step));
+            if !self.hosts.is_schedulable(node)
+                || !self.hosts.fits(node, claim.resources)
+                || self.quota(tenant).excess(claim, 1).is_some()
+                || !include(self, tenant, claim.resources)
+            {
+                continue;
+            }
+            let pending = if grants.len() < max { self.try_pending(handle) } else { None };
+            let Some(mut pending) = pending else {
+                self.hosts.allocate(node, claim.resources);
+                self.quotas.allocate(tenant, claim, 1);
+                continue;
+            };
+            if pending.group.gang_size == 1 && self.eligible(&pending).contains(node) {
+                self.assign(&mut pending, node);
+                self.charge(&pending, 1);
+                grants.push(Grant { step: handle, node, group: pending.group });
+            }
+            self.served_early.insert(handle, pending);
+        }
+        grants
+    }
+
+    /// For an instance of a service, returns the nodes of all instances and its own index.
+    fn instances_of(&mut self, pending: &PendingStep<'_>) -> Option<(&mut InstanceNodes, u32)> {
+        let (job, index) = (pending.group.service?, self.state.run(pending.step.run).cause.instance_index()?);
+        Some((
+            self.instances.entry(job).or_insert_with(|| InstanceNodes::of(self.state, self.hosts, job)),
+            index,
+        ))
     }
 
     /// Returns the first limit that the next task or gang would exceed.
@@ -184,6 +250,11 @@ impl<'a> ClusterModel<'a> {
             .filter(|slot| self.state.disk_quota_rejection(pending.step, self.hosts.node(*slot)).is_some());
         let taken = pending.assigned.iter().copied().take_while(|_| pending.group.one_per_node);
         excluded.chain(over_quota).chain(taken).for_each(|slot| nodes.set(slot, false));
+        if group.one_per_node
+            && let Some((instances, index)) = self.instances_of(pending)
+        {
+            instances.retain_vacant(&mut nodes, index);
+        }
         nodes
     }
 
@@ -191,7 +262,10 @@ impl<'a> ClusterModel<'a> {
     /// requirements.
     pub(super) fn is_narrowed(&self, pending: &PendingStep<'_>) -> bool {
         self.pin(pending).is_some()
-            || (pending.group.one_per_node && (!pending.assigned.is_empty() || pending.group.gang_size > 1))
+            || (pending.group.one_per_node
+                && (!pending.assigned.is_empty()
+                    || pending.group.gang_size > 1
+                    || pending.group.service.is_some()))
     }
 
     /// Returns the shared directory that would hold all of the task's files if the task ran on this node.
@@ -221,15 +295,32 @@ impl<'a> ClusterModel<'a> {
         }
         let spread =
             pending.group.spreads.then(|| self.state.task_spec(pending.step).placement.spread.as_ref());
-        let Some(spread) = spread.flatten() else { return self.hosts.best(nodes, pending.request) };
-        let spreading = pending.spreading.get_or_insert_with(|| {
-            let assigned_nodes: Vec<_> =
-                pending.assigned.iter().map(|slot| self.hosts.handle(*slot)).collect();
-            let running =
-                self.state.nodes_of(pending.step).chain(assigned_nodes).map(|node| self.state.node(node));
-            Spreader::new(self.hosts, spread, running)
-        });
-        spreading.choose(self.hosts, nodes, pending.request)
+        if let Some(spread) = spread.flatten() {
+            let spreader = pending.spreading.take().unwrap_or_else(|| self.spreader(pending, spread));
+            pending.spreading.insert(spreader).narrow(&mut nodes);
+        }
+        if self.separates_instances
+            && let Some((instances, index)) = self.instances_of(pending)
+        {
+            nodes = instances.least_occupied(&nodes, index);
+        }
+        self.hosts.best(nodes, pending.request)
+    }
+
+    fn spreader(&mut self, pending: &PendingStep<'_>, spread: &Spread) -> Spreader {
+        let slots: Vec<Slot> = match self.instances_of(pending) {
+            Some((instances, index)) => instances.others(index).collect(),
+            None => pending.assigned.clone(),
+        };
+        let state = self.state;
+        let nodes: Vec<_> = slots
+            .into_iter()
+            .map(|slot| self.hosts.handle(slot))
+            .chain(state.nodes_of(pending.step))
+            .collect();
+        // A node with kept capacity may have been removed.
+        let running = nodes.into_iter().filter_map(|node| state.tables().nodes.get(node));
+        Spreader::new(self.hosts, spread, running.map(|node| &**node))
     }
 
     /// Assigns the next task to a node. It counts against the tenant's quota only after
@@ -238,6 +329,9 @@ impl<'a> ClusterModel<'a> {
         self.hosts.allocate(node, pending.request);
         pending.assigned.push(node);
         pending.remaining -= 1;
+        if let Some((instances, index)) = self.instances_of(pending) {
+            instances.add(index, node);
+        }
         if pending.pins_run() {
             let shared = self.shared_dir(pending, node).cloned();
             let bound = shared.map_or(Affinity::Node(self.hosts.handle(node)), Affinity::Shared);
@@ -251,6 +345,9 @@ impl<'a> ClusterModel<'a> {
             self.hosts.release(node, pending.request);
             pending.remaining += 1;
             pending.spreading = None;
+            if let Some((instances, index)) = self.instances_of(pending) {
+                instances.remove(index, node);
+            }
         }
         if keep == 0 && self.pins.get(&pending.step.run).is_some_and(|(_, step)| *step == pending.handle) {
             self.pins.remove(&pending.step.run);

@@ -8,7 +8,7 @@ use berth_types::time::Timestamp;
 
 use super::cluster_model::demand::Group;
 use super::cluster_model::node_set::Slot;
-use super::cluster_model::{ClusterModel, PendingStep};
+use super::cluster_model::{ClusterModel, Grant, PendingStep};
 use super::fair_share::{self, ServeResult};
 
 /// The number of recent task assignments to examine when checking whether a later task took capacity that a
@@ -33,18 +33,14 @@ pub(super) struct Pass<'a> {
     blocked: Vec<(StepHandle, &'a Group, usize)>,
 }
 
-/// The assignment of one task to a node.
-pub(super) struct Grant<'a> {
-    pub(super) step: StepHandle,
-    pub(super) node: Slot,
-    group: &'a Group,
-}
-
 impl<'a> Pass<'a> {
     /// Places up to `max` tasks, exceeding that only to avoid splitting a gang.
     pub(super) fn run(model: &mut ClusterModel<'a>, max: usize) -> Pass<'a> {
         let mut pass = Pass { grants: Vec::new(), max, gaps: BTreeMap::new(), blocked: Vec::new() };
-        pass.serve_reservations(model);
+        pass.serve_reservations(model, ReservationKind::Preempts);
+        let kept = model.serve_kept_capacity(max.saturating_sub(pass.grants.len()), |_, _, _| true);
+        pass.grants.extend(kept);
+        pass.serve_reservations(model, ReservationKind::Waits);
         fair_share::serve_all(
             model,
             |_| true,
@@ -62,9 +58,11 @@ impl<'a> Pass<'a> {
     /// Places the steps that have a reservation, and holds capacity for those that still do not fit. Capacity
     /// freed by preemption is withheld from all other steps. Any other reserved capacity remains available to
     /// earlier reservations, so two reservations cannot deadlock.
-    fn serve_reservations(&mut self, model: &mut ClusterModel<'a>) {
+    fn serve_reservations(&mut self, model: &mut ClusterModel<'a>, kind: ReservationKind) {
         let mut all = Vec::new();
-        for (step, reservation) in model.state.reservations() {
+        for (step, reservation) in
+            model.state.reservations().into_iter().filter(|(_, found)| found.kind == kind)
+        {
             let Some(pending) = model.try_pending(step) else { continue };
             let nodes: Vec<Slot> =
                 reservation.nodes.iter().filter_map(|node| model.hosts.slot(*node)).collect();
@@ -79,6 +77,7 @@ impl<'a> Pass<'a> {
             }
             // An earlier reservation may have taken the permits.
             if !model.permits.allows(pending.group) {
+                model.served_early.insert(pending.handle, pending);
                 continue;
             }
             let allowed = model.permits.tasks_allowed(pending.group).min(pending.remaining);

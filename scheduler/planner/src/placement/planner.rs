@@ -21,6 +21,7 @@ pub struct Planner {
     hosts: Hosts,
     pub(super) demand: Demand,
     preemption: PreemptionState,
+    separates_instances: bool,
 }
 
 /// Tracks which of a step's tasks the current pass has already placed.
@@ -34,7 +35,17 @@ struct TaskCursor {
 impl Planner {
     /// Builds the planner from scratch.
     pub fn new(state: &State) -> Planner {
-        Planner { hosts: Hosts::of(state), demand: Demand::of(state), preemption: PreemptionState::default() }
+        Planner {
+            hosts: Hosts::of(state),
+            demand: Demand::of(state),
+            preemption: PreemptionState::default(),
+            separates_instances: true,
+        }
+    }
+
+    /// Builds a planner that packs the instances of a service like other tasks, to find out how few nodes they need.
+    pub(crate) fn packing(state: &State) -> Planner {
+        Planner { separates_instances: false, ..Planner::new(state) }
     }
 
     /// Applies events. `state` must be at least as recent as the events.
@@ -102,6 +113,7 @@ impl Planner {
     pub fn pass(&mut self, state: &State, max: usize) -> Vec<Placement> {
         self.refresh(state);
         let mut model = ClusterModel::new(state, &self.demand, &mut self.hosts);
+        model.separates_instances = self.separates_instances;
         let pass = Pass::run(&mut model, max.min(TRANSITIONS_MAX));
         pass.record_overtaken(&mut model, &mut self.preemption.overtaken);
         let mut cursors: BTreeMap<StepHandle, TaskCursor> = BTreeMap::new();

@@ -62,6 +62,8 @@ impl PreemptionPass {
             waits_for: BTreeMap::new(),
         };
         pass.check_reservations(model, carried);
+        // Kept capacity that is borrowed can be reclaimed, like that of a running attempt.
+        model.serve_kept_capacity(usize::MAX, ClusterModel::covers);
         pass.preempt(model, carried);
         pass.reserve_for_overtaken(model, carried);
         pass.changes
@@ -117,7 +119,9 @@ impl PreemptionPass {
         let quotas = &model.state.index().quotas;
         // Under contention, capacity that looks free may be reserved or still in use, so a placement pass
         // would not assign it.
-        let is_contended = !self.waits_for.is_empty() || !model.state.index().stopping.is_empty();
+        let is_contended = !self.waits_for.is_empty()
+            || !model.state.index().stopping.is_empty()
+            || !model.state.tables().kept_capacity.is_empty();
         let is_guaranteed = |tenant| quotas.is_guaranteed(tenant);
         fair_share::serve_all(model, is_guaranteed, |model, position, pending| {
             if search.is_exhausted() {

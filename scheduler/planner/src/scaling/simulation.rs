@@ -24,13 +24,15 @@ pub(super) struct Simulation {
     /// The nodes that received a task.
     needed: BTreeSet<NodeHandle>,
     placed: usize,
+    placed_per_node: usize,
 }
 
 impl Simulation {
     /// Starts a simulation by placing the pending tasks on the existing nodes, and then on the instances that
     /// are still starting.
     pub(super) fn new(state: &State, now: Timestamp) -> Simulation {
-        let mut simulation = Simulation { copy: state.clone(), now, needed: BTreeSet::new(), placed: 0 };
+        let mut simulation =
+            Simulation { copy: state.clone(), now, needed: BTreeSet::new(), placed: 0, placed_per_node: 0 };
         // Simulate bin packing, because a `spread` pool would put a task on every hypothetical node.
         for (name, _) in state.tables().pools.iter().filter(|(_, pool)| pool.spec.scaling.is_some()) {
             assume_packing(&mut simulation.copy, name, Packing::BinPack);
@@ -60,7 +62,7 @@ impl Simulation {
     }
 
     fn is_finished(&self) -> bool {
-        self.copy.index().queue.is_empty() || self.placed >= PLACEMENTS_MAX
+        self.copy.index().queue.is_empty() || self.placed + self.placed_per_node >= PLACEMENTS_MAX
     }
 
     /// Adds a hypothetical node to a pool. Returns `None` if the simulation is finished or the cluster would
@@ -80,14 +82,22 @@ impl Simulation {
         if self.is_finished() {
             return;
         }
-        let mut planner = Planner::new(&self.copy);
+        let mut planner = Planner::packing(&self.copy);
         while !self.is_finished() {
             let placements = planner.pass(&self.copy, TRANSITIONS_MAX);
             if placements.is_empty() {
                 return;
             }
-            self.placed += placements.len();
-            self.needed.extend(placements.iter().map(|placement| placement.node));
+            // A `per_node` instance takes up capacity, but is no reason to have a node.
+            for placement in &placements {
+                let run = self.copy.step_of(placement.task).map(|step| self.copy.step(step).run);
+                if run.is_some_and(|run| self.copy.pinned_node(run).is_some()) {
+                    self.placed_per_node += 1;
+                } else {
+                    self.placed += 1;
+                    self.needed.insert(placement.node);
+                }
+            }
             let applied = simulate(&mut self.copy, Command::Place(placements), self.now);
             planner.observe(&self.copy, &applied.events);
         }

@@ -3,6 +3,7 @@
 
 mod control;
 mod failure;
+mod kept_capacity;
 mod placement;
 mod report;
 mod volume;
@@ -248,7 +249,11 @@ impl Change<'_> {
     pub(super) fn attempt_ended(&mut self, handle: AttemptHandle, result: AttemptResult<'_>) {
         let (node, source) = (self.state.attempt(handle).node, result.source);
         let never_started = matches!(result.reason, EndReason::StartFailed(_)) && result.started.is_none();
+        let is_service = self.state.is_service_attempt(handle);
         let (task, reason) = self.close_attempt(handle, result);
+        if is_service && !matches!(reason, EndReason::Preempted | EndReason::NodeLost) {
+            self.keep_capacity(self.state.task(task).step, node);
+        }
         if never_started {
             self.drop_unused_volumes(handle);
         } else {

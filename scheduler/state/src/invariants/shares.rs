@@ -53,3 +53,14 @@ pub(super) fn only_borrowers_are_preempted(before: &State, after: &State) -> Che
     }
     Ok(())
 }
+
+pub(super) fn only_waiting_tasks_keep_capacity(state: &State) -> Check {
+    state.tables.kept_capacity.iter().try_for_each(|(handle, nodes)| {
+        let step = state.tables.steps.get(*handle).filter(|step| !step.is_ended());
+        // A step has no size until it opens.
+        let waiting = step.map_or(0, |step| step.size.max(1) - step.live);
+        ensure("only waiting tasks keep capacity", (1..=waiting as usize).contains(&nodes.len()), || {
+            format!("{handle:?} {nodes:?} {step:?}")
+        })
+    })
+}

@@ -106,6 +106,8 @@ pub struct Index {
     /// Resources allocated to live attempts, by tenant.
     pub quotas: QuotaTree,
     pub(crate) links: Links,
+    /// The steps in [`Tables::kept_capacity`], by node.
+    pub(crate) keepers: OrdSet<(NodeHandle, StepHandle)>,
     /// Live attempts that are being stopped.
     pub stopping: OrdSet<AttemptHandle>,
     /// Live attempts and their resources, by node. A node's attempts often change together, so grouping them
@@ -209,6 +211,9 @@ impl Index {
         }
         for (task, attempt) in tables.control_attempts.iter().filter(|(_, attempt)| attempt.ended.is_none()) {
             index.track_control_attempt(*task, attempt);
+        }
+        for (step, nodes) in tables.kept_capacity.iter() {
+            index.keepers.extend(nodes.iter().map(|node| (*node, *step)));
         }
         index.count_interned_users(tables);
         index.charge_all(tables);

@@ -79,11 +79,11 @@ impl State {
         total
     }
 
-    /// Returns the quota tree as it will be once all stopping attempts have exited.
+    /// Returns the quota tree as it will be once all [`State::releasing_attempts`] have exited.
     pub fn quotas_after_stops(&self) -> QuotaTree {
         let mut quotas = self.index.quotas.clone();
-        for attempt in &self.index.stopping {
-            let step = self.step_of_attempt(*attempt);
+        for attempt in self.releasing_attempts() {
+            let step = self.step_of_attempt(attempt);
             quotas.release(self.tenant_of_step(step), self.claim_of(step));
         }
         quotas

@@ -216,6 +216,8 @@ tables! {
     140: semaphores: ColdTable<(TenantHandle, String), Semaphore>,
     /// The latest attempt of each control task that has started.
     141: control_attempts: ColdTable<TaskHandle, Arc<ControlAttempt>>,
+    /// The nodes on which a service's step keeps capacity for tasks that are about to start again, one per task.
+    260: kept_capacity: ColdTable<StepHandle, Vec<NodeHandle>>,
     150: calendars: ColdTable<(TenantHandle, String), Digested<BusinessCalendar>>,
     240: services: ColdTable<JobHandle, Service>,
     /// The unfinished runs of each service, by index and then by age.

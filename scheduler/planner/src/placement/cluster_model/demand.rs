@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_state::{QueueKey, State};
-use berth_types::id::{ClassHandle, NodeHandle, RunHandle, StepHandle, TenantHandle};
+use berth_types::id::{ClassHandle, JobHandle, NodeHandle, RunHandle, StepHandle, TenantHandle};
 use berth_types::job_spec::Permits;
 use berth_types::model::{Claim, FileLocation, Step, Writes};
 use berth_types::resources::Resources;
@@ -74,6 +74,8 @@ pub(in crate::placement) struct Group {
     pub(super) has_volumes: bool,
     pub(in crate::placement) one_per_node: bool,
     pub(super) spreads: bool,
+    /// The service that the tasks are instances of, unless it is `per_node`.
+    pub(super) service: Option<JobHandle>,
 }
 
 impl Group {
@@ -82,7 +84,7 @@ impl Group {
     }
 }
 
-/// The nodes that a task is restricted to by the location of its files.
+/// The nodes that a task is restricted to by the location of its files, or by `per_node`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::placement) enum Affinity {
     /// Any node.
@@ -216,6 +218,8 @@ impl Queued {
     fn of(state: &State, key: QueueKey) -> Queued {
         let step = state.step(key.step);
         let spec = state.task_spec(step);
+        let run = state.run(step.run);
+        let is_replica = run.cause.instance_index().is_some() && state.pinned_node(step.run).is_none();
         let group = Group {
             tenant: key.tenant,
             class: state.step_class(step),
@@ -230,6 +234,7 @@ impl Queued {
             has_volumes: !spec.volumes.is_empty(),
             one_per_node: spec.one_per_node,
             spreads: spec.placement.spread.is_some(),
+            service: is_replica.then_some(run.job),
         };
         let unbound = (group.affinity == Affinity::Any && group.writes.run_dir).then_some(step.run);
         let follows_volumes = state.volumes_for(step).next().is_some();
@@ -239,14 +244,17 @@ impl Queued {
 
 fn affinity_of(state: &State, step: &Step) -> Affinity {
     let affinities = state.affinities(step);
-    let Some(first) = affinities.first() else { return Affinity::Any };
-    // Start from a constraint that names a single node, if there is one, and check that the others are
-    // satisfied there.
-    let first = affinities.iter().find(|tie| tie.home().is_some()).unwrap_or(first);
     let meets = |node: NodeHandle| {
         let record = state.tables().nodes.get(node);
         record.is_some_and(|record| affinities.iter().all(|tie| tie.is_accessible_from(node, record)))
     };
+    if let Some(node) = state.pinned_node(step.run) {
+        return if affinities.is_empty() || meets(node) { Affinity::Node(node) } else { Affinity::Nowhere };
+    }
+    let Some(first) = affinities.first() else { return Affinity::Any };
+    // Start from a constraint that names a single node, if there is one, and check that the others are
+    // satisfied there.
+    let first = affinities.iter().find(|tie| tie.home().is_some()).unwrap_or(first);
     match first.files {
         FileLocation::Node(node) if affinities.len() == 1 || meets(*node) => Affinity::Node(*node),
         FileLocation::Node(_) => Affinity::Nowhere,

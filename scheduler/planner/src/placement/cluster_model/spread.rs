@@ -1,14 +1,13 @@
-//! Spreads the tasks of an array over the values of a node attribute.
+//! Spreads the tasks of an array, or the instances of a service, over the values of a node attribute.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_types::job_spec::{Constraint, Spread};
 use berth_types::model::Node;
-use berth_types::resources::Resources;
 
 use super::hosts::Hosts;
-use super::node_set::{NodeSet, Slot};
+use super::node_set::NodeSet;
 use crate::placement::fair_share::Share;
 
 /// Apportions a step's tasks among the values of an attribute, using the Sainte-Laguë method.
@@ -56,14 +55,9 @@ impl Spreader {
         Spreader { order: counts.collect(), values }
     }
 
-    /// Picks one of the given nodes, all of which must have room for the request, and counts the task toward
-    /// that node's attribute value. Nodes whose value has no weight are used last.
-    pub(in crate::placement) fn choose(
-        &mut self,
-        hosts: &Hosts,
-        mut nodes: NodeSet,
-        request: &Resources,
-    ) -> Option<Slot> {
+    /// Retains the nodes with the attribute value that is next in turn, and counts the task toward that value. All
+    /// nodes must have room for the task. Nodes whose value has no weight are used last.
+    pub(in crate::placement) fn narrow(&mut self, nodes: &mut NodeSet) {
         while let Some(ValueCount { value, tasks, share, .. }) = self.order.pop_first() {
             if nodes.intersects(&self.values[value].1) {
                 nodes.intersect(&self.values[value].1);
@@ -71,6 +65,5 @@ impl Spreader {
                 break;
             }
         }
-        hosts.best(nodes, request)
     }
 }

@@ -26,7 +26,7 @@ const GROUPS_EXAMINED: usize = 16;
 pub(super) struct Reserver {
     /// The reserved nodes. Each is reserved for only one step.
     pub(in crate::placement) nodes: NodeSet,
-    /// The quota usage and capacity of the cluster if nothing were running.
+    /// The quota usage and capacity of the cluster if only services were running.
     idle: OnceCell<(QuotaTree, Resources)>,
 }
 
@@ -64,8 +64,9 @@ impl Reserver {
     ) -> bool {
         let eligible = model.eligible(pending);
         let slots = reservation.nodes.iter().filter_map(|node| model.hosts.slot(*node));
-        let slots: Vec<Slot> =
-            slots.filter(|node| eligible.contains(*node) && model.is_large_enough(pending, *node)).collect();
+        let slots: Vec<Slot> = slots
+            .filter(|node| eligible.contains(*node) && fits_beside_services(model, pending, *node))
+            .collect();
         let is_valid = match model.excess(pending) {
             Some(_) => {
                 reservation.nodes.is_empty()
@@ -122,8 +123,9 @@ impl Reserver {
         nearest.sort_by_cached_key(|node| {
             Share::dominant(shortfall(model, pending, *node).iter(), pending.request, 1)
         });
-        nearest.truncate(NODES_EXAMINED + pending.group.gang_size as usize);
-        let ends: BTreeMap<Slot, _> = nearest.into_iter().map(|node| (node, ends_on(model, node))).collect();
+        let nearest = nearest.into_iter().filter(|node| fits_beside_services(model, pending, *node));
+        let nearest = nearest.take(NODES_EXAMINED + pending.group.gang_size as usize);
+        let ends: BTreeMap<Slot, _> = nearest.map(|node| (node, ends_on(model, node))).collect();
         let offer = |model: &ClusterModel<'_>, pending: &PendingStep<'_>, node| {
             Some((free_after(shortfall(model, pending, node), &ends[&node])?, node))
         };
@@ -146,10 +148,12 @@ impl Reserver {
     fn is_ever_allowed(&self, model: &ClusterModel<'_>, pending: &PendingStep<'_>) -> bool {
         let state = model.state;
         let (unused, cluster) = self.idle.get_or_init(|| {
-            (
-                QuotaTree::from_tables(state.tables(), &state.index().resources),
-                model.hosts.schedulable_total(),
-            )
+            let mut quotas = QuotaTree::from_tables(state.tables(), &state.index().resources);
+            for (attempt, _) in state.tables().health.iter() {
+                let step = state.step_of_attempt(*attempt);
+                quotas.allocate(state.tenant_of_step(step), state.claim_of(step), 1);
+            }
+            (quotas, model.hosts.schedulable_total())
         });
         Quota::of(state, pending.group.tenant)
             .within(unused, cluster)
@@ -169,6 +173,18 @@ fn ever_fits(model: &ClusterModel<'_>, pending: &PendingStep<'_>, nodes: &NodeSe
     nodes.iter().flat_map(slots_on).nth(pending.group.gang_size as usize - 1).is_some()
 }
 
+/// Returns whether a task would fit on a node once everything but its services has finished.
+fn fits_beside_services(model: &ClusterModel<'_>, pending: &PendingStep<'_>, node: Slot) -> bool {
+    let (state, handle) = (model.state, model.hosts.handle(node));
+    let services = state.index().attempts_on(handle).filter(|attempt| state.is_service_attempt(*attempt));
+    let keepers = state.keepers_on(handle).filter(|step| step.run != pending.step.run);
+    let mut capacity = model.hosts.node(node).capacity.clone();
+    for step in services.map(|attempt| state.step_of_attempt(attempt)).chain(keepers) {
+        capacity.saturating_sub(state.request_of(step));
+    }
+    pending.request.fits_into(&capacity)
+}
+
 /// Returns the resources that must be freed on a node for one more task.
 fn shortfall(model: &ClusterModel<'_>, pending: &PendingStep<'_>, node: Slot) -> Resources {
     let lacks = |(resource, amount)| {
@@ -178,13 +194,13 @@ fn shortfall(model: &ClusterModel<'_>, pending: &PendingStep<'_>, node: Slot) ->
 }
 
 /// Returns, for each attempt on a node, the time at which its timeout expires and the resources that it
-/// holds, earliest first.
+/// holds, earliest first. Services are left out, because they do not finish.
 fn ends_on<'a>(model: &ClusterModel<'a>, node: Slot) -> Vec<(Timestamp, &'a Resources)> {
     let state = model.state;
     let attempts = state
         .index()
         .attempts_on(model.hosts.handle(node))
-        .filter(|attempt| !state.index().stopping.contains(attempt));
+        .filter(|attempt| !state.index().stopping.contains(attempt) && !state.is_service_attempt(*attempt));
     let ends = attempts.map(|attempt| {
         let step = state.step_of_attempt(attempt);
         let timeout = state.task_spec(step).runtime.timeout;

@@ -135,7 +135,9 @@ impl<'a> VictimSearch<'a> {
             }
             match self.try_node(model, pending, node) {
                 Some(found) => {
-                    candidates.push(((found.iter().any(|victim| victim.is_slow), found.len()), found, node))
+                    let services = found.iter().filter(|victim| victim.is_service).count();
+                    let cost = (services, found.iter().any(|victim| victim.is_slow), found.len());
+                    candidates.push((cost, found, node));
                 }
                 None => self.infeasible.entry(pending.handle).or_default().set(node, true),
             }
@@ -243,7 +245,12 @@ impl<'a> VictimSearch<'a> {
                 let decision = (*decisions
                     .entry((occupant.tenant, occupant.class, occupant.was_preempted, occupant.is_protected))
                     .or_insert_with(|| evaluate(&occupant)))?;
-                Some(Victim { is_slow: occupant.is_slow, decision, occupant })
+                Some(Victim {
+                    is_service: occupant.is_service,
+                    is_slow: occupant.is_slow,
+                    decision,
+                    occupant,
+                })
             },
         );
         let best = victims.min();
@@ -324,6 +331,7 @@ pub(super) struct Occupant<'a> {
     pub(in crate::placement) tenant: TenantHandle,
     pub(in crate::placement) class: ClassHandle,
     pub(in crate::placement) node: Slot,
+    is_service: bool,
     pub(super) is_slow: bool,
     /// Whether the previous attempt was preempted.
     pub(super) was_preempted: bool,
@@ -334,6 +342,7 @@ pub(super) struct Occupant<'a> {
 /// A candidate for preemption. The candidate that sorts first is preempted first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Victim<'a> {
+    is_service: bool,
     pub(super) is_slow: bool,
     pub(super) decision: Decision,
     pub(in crate::placement) occupant: Occupant<'a>,
@@ -370,6 +379,7 @@ impl<'a> Occupant<'a> {
             tenant: state.tenant_of_step(step),
             class: attempt.class,
             node,
+            is_service: state.is_service_attempt(handle),
             is_slow: stops_slowly(state, handle),
             was_preempted,
             is_protected: was_preempted && now < attempt.placed + protection,

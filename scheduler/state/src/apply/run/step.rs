@@ -275,6 +275,7 @@ impl Change<'_> {
         }
         self.state.index.requeue(&self.state.tables, handle);
         self.state.tables.runs.update(run, |run| run.steps_open -= 1);
+        self.hand_over_capacity(handle);
         self.emit(StateEvent::StepEnded(handle));
         self.spend_on_reads(reads);
     }

@@ -94,11 +94,11 @@ impl Change<'_> {
                 "the task's binary or image is missing on the node".to_owned(),
             ));
         }
-        let is_of_step = |attempt| self.state.task(self.state.attempt(attempt).task).step == step_handle;
-        if spec.spec.tasks[position].one_per_node
-            && self.state.index.attempts_on(placement.node).any(is_of_step)
-        {
+        if self.state.violates_distinct(step, placement.node) {
             return Err(Rejection::DoesNotFit("the node already runs another task of the array".to_owned()));
+        }
+        if self.state.pinned_node(step.run).is_some_and(|pinned| pinned != placement.node) {
+            return Err(Rejection::DoesNotFit("the `per_node` instance belongs to another node".to_owned()));
         }
         let tenant = self.state.job(run.job).tenant;
         if let Some(shortage) =
@@ -151,6 +151,7 @@ impl Change<'_> {
             let run = self.state.tables.runs.get(run_handle).expect("a step's run exists");
             self.state.index.bind_run(run_handle, run);
         }
+        self.use_kept_capacity(step, node);
         let (number, previous) = self.enter_attempt(step, task, attempt);
         let record = Attempt {
             task,
