@@ -3,7 +3,7 @@
 
 use berth_types::command::AttemptReport;
 use berth_types::id::{AttemptHandle, ClusterId, EntryId, JournalId, NodeEpoch};
-use berth_types::model::NodeFacts;
+use berth_types::model::{HealthStatus, NodeFacts};
 use berth_types::time::{Millis, Timestamp};
 
 pub use berth_proto::agent::rejected::Code as RefusalCode;
@@ -38,6 +38,8 @@ pub enum FromAgent {
     },
     /// The node's facts, such as capacity and health, have changed since the handshake.
     FactsChanged(Box<NodeFacts>),
+    /// The current health of some attempts of services.
+    Health(Vec<(AttemptHandle, HealthStatus)>),
 }
 
 /// The handshake that opens a session.

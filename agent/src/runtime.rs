@@ -58,6 +58,7 @@ mod driver;
 mod effect_thread;
 mod metrics;
 mod run_dirs;
+mod services;
 mod staging;
 
 /// Capacity of the executor event queue and of the request queue. Senders block when a queue is full.
@@ -152,6 +153,8 @@ enum Request {
     Locate(AttemptHandle, oneshot::Sender<Option<AttemptLocation>>),
     Writers(u64, oneshot::Sender<LogSources>),
     Stats(oneshot::Sender<Stats>),
+    /// A load report for the leader. It is dropped if there is no session.
+    Load(berth_proto::agent::LoadReport),
     /// Asks for the next disk cleanup to start within the given duration.
     Cleanup(Duration),
 }
@@ -289,7 +292,9 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
     deps.executors = deps.executors.into_iter().map(|executor| stager.wrap(executor)).collect();
     let inspectors =
         deps.executors.iter().filter_map(|executor| Some((executor.kind(), executor.inspector()?)));
-    let inspectors = inspectors.collect();
+    let inspectors: BTreeMap<_, _> = inspectors.collect();
+    let monitors =
+        services::Monitors::spawn(inspectors.clone(), config.network.clone(), handle.clone(), tasks);
     let found = deps.executors.iter_mut().flat_map(|executor| {
         let known = opened.launches(executor.kind());
         executor.recover(known)
@@ -319,7 +324,13 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         upload_channel,
         renewer: Renewer::new(config.keys.clone(), &deps.registry),
         config,
-        inspect_handler: InspectHandler::new(handle.clone(), inspectors, inventory.run_dirs),
+        inspect_handler: InspectHandler::new(
+            handle.clone(),
+            inspectors,
+            inventory.run_dirs,
+            monitors.clone(),
+        ),
+        monitors,
         metrics: metrics::Metrics::new(&deps.registry),
         handle: handle.clone(),
         tasks: tasks.clone(),

@@ -30,6 +30,7 @@ use crate::session::{Session, Step};
 use attempts::{Attempts, Forgotten};
 use health::NodeHealth;
 use orphans::Orphans;
+use readiness::Readiness;
 use reports::Reports;
 
 pub mod attempts;
@@ -39,6 +40,7 @@ mod interface;
 mod lifecycle;
 mod messages;
 pub mod orphans;
+mod readiness;
 pub mod reconcile;
 pub mod reports;
 mod startup;
@@ -67,6 +69,7 @@ pub struct Supervisor {
     contact: Option<BootTime>,
     attempts: Attempts,
     reports: Reports,
+    readiness: Readiness,
     session: Session,
     facts_sent: bool,
     stopping: bool,
@@ -123,6 +126,7 @@ impl Supervisor {
                 let at = now.wall + REMOVE_RETRY_DELAY;
                 self.attempts.insert_forgotten(attempt, Forgotten { at, failed: false, ..forgotten });
             }
+            Input::Health(attempt, status) => self.on_health(attempt, status),
             Input::Facts(facts) => {
                 self.host_problem = facts.unhealthy.clone();
                 let unhealthy = self.config.facts.unhealthy.take();
@@ -160,7 +164,8 @@ impl Supervisor {
         let in_flight = self.reports.in_flight().filter(|_| self.session.open_id().is_some());
         let resend = in_flight.map(|sent| sent + self.session.lease());
         let held = self.reports_delayed_until();
-        [deadline, disconnect_timeout, resend, held, self_test]
+        let readiness = self.session.open_id().and(self.readiness.next_wakeup());
+        [deadline, disconnect_timeout, resend, held, self_test, readiness]
             .into_iter()
             .flatten()
             .fold(self.session.next_wakeup(), BootTime::min)
@@ -321,6 +326,9 @@ impl Supervisor {
         {
             let epoch = self.fence.epoch;
             out.push(Output::Send { session, message: FromAgent::Reports { epoch, reports } });
+        }
+        if let Some(statuses) = self.readiness.take_due(now.boot) {
+            out.push(Output::Send { session, message: FromAgent::Health(statuses) });
         }
     }
 

@@ -371,6 +371,7 @@ impl Agent {
                     Output::Send { .. } | Output::Welcomed { .. } => {}
                     // A forward clock jump makes the session time out.
                     Output::Close { .. } => assert!(self.clock_offset > Millis(0), "the session was closed"),
+                    Output::StartChecks(_) | Output::StopChecks(_) => {}
                     Output::Contact(at) => write_contact(&self.contact, at),
                     Output::Effect(effect) => {
                         if let Effect::KillOrphan { name, .. } = &effect {

@@ -6,6 +6,7 @@ pub mod blob;
 mod error;
 pub mod facts;
 mod field;
+pub mod health;
 pub mod job_spec;
 pub mod notify;
 pub mod assignment;

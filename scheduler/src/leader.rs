@@ -13,6 +13,7 @@ mod assignments;
 mod calendar;
 mod conditions;
 mod delayed_reports;
+mod health;
 mod lease;
 mod node_load;
 mod outcomes;
@@ -372,6 +373,13 @@ impl Leader {
                 self.delay(connection, *report, self.last_input);
             }
             Action::Report(report) => self.propose_reports(connection, report),
+            Action::Health { node, epoch, report } => {
+                self.tasks.health.record(&self.view.state, node, epoch, report)
+            }
+            Action::Load { node, report } => {
+                let report = health::resolve_load(&self.view.state, report);
+                self.tasks.replicas.record(&self.view.state, node, report, self.last_input);
+            }
             Action::RejectClone(node) => self.reject_clone(connection, node),
             Action::Reject(rejection) => {
                 self.send(connection, agent::to_agent::Message::Rejected(*rejection));

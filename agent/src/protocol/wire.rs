@@ -1,7 +1,7 @@
 //! Converts between protobuf messages and the values in [`crate::protocol`].
 
 use berth_proto::agent as wire;
-use berth_proto::convert::{assignment, facts, report};
+use berth_proto::convert::{assignment, facts, health, report};
 use berth_types::id::{AttemptHandle, ClusterId, EntryId, NodeEpoch};
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
@@ -133,6 +133,9 @@ pub fn to_leader(message: &FromAgent) -> wire::FromAgent {
         FromAgent::Reports { epoch, reports } => Message::Reports(wire::Reports {
             epoch: epoch.0,
             reports: reports.iter().map(report::to_proto).collect(),
+        }),
+        FromAgent::Health(attempts) => Message::Health(wire::HealthReport {
+            attempts: attempts.iter().map(|(attempt, status)| health::to_proto(*attempt, status)).collect(),
         }),
         FromAgent::FactsChanged(changed) => {
             Message::FactsChanged(wire::FactsChanged { facts: Some(facts::to_proto_bounded(changed)) })

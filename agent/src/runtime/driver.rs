@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use berth_daemon::tasks::Tasks;
 use berth_executors::executor::Event;
+use berth_proto::agent::{FromAgent, from_agent};
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, sleep_until};
 
@@ -19,6 +20,7 @@ use super::contact::ContactFile;
 use super::disk_quota::DiskQuotas;
 use super::metrics::Metrics;
 use super::run_dirs::RunDirs;
+use super::services::Monitors;
 use super::staging::Stager;
 use super::{AgentHandle, Cancel, Config, Request, duration_until};
 use crate::clock::Now;
@@ -48,6 +50,7 @@ pub(super) struct Deps {
     pub(super) config: Config,
     pub(super) renewer: Renewer,
     pub(super) inspect_handler: InspectHandler,
+    pub(super) monitors: Monitors,
     pub(super) metrics: Metrics,
     pub(super) handle: AgentHandle,
     pub(super) tasks: Tasks,
@@ -138,6 +141,13 @@ impl Driver {
                 results.into_iter().for_each(|result| self.handle(Input::EffectResult(result)));
                 self.dispatch_effects();
             }
+            Request::Load(report) => {
+                if let Some(connection) =
+                    self.connection.as_ref().filter(|_| self.deps.supervisor.stats().connected)
+                {
+                    connection.send(FromAgent { message: Some(from_agent::Message::Load(report)) });
+                }
+            }
             Request::Cleanup(within) => self.next_cleanup = self.next_cleanup.min(Instant::now() + within),
             // Ignore the error if the requester has gone away.
             Request::Locate(attempt, reply) => drop(reply.send(self.deps.supervisor.locate(attempt))),
@@ -225,6 +235,8 @@ impl Driver {
                 }
             }
             Output::Contact(at) => self.deps.contact.write(at),
+            Output::StartChecks(attempt) => self.deps.monitors.start(attempt, &self.deps.supervisor),
+            Output::StopChecks(attempt) => self.deps.monitors.stop(attempt),
             Output::Effect(effect) => self.effects.push(effect),
         }
         None

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::command::AttemptUpdate;
 use berth_types::id::AttemptHandle;
-use berth_types::job_spec::ExecutorKind;
+use berth_types::job_spec::{ExecutorKind, ServiceTask};
 use berth_types::time::{Millis, Timestamp};
 
 use crate::clock::BootTime;
@@ -83,6 +83,11 @@ impl Attempt {
     /// Returns the executor kind, or `None` if the attempt has no launch spec.
     pub fn kind(&self) -> Option<ExecutorKind> {
         self.launch.as_ref().map(|launch| launch.program.kind())
+    }
+
+    /// Returns the service options, if the attempt belongs to a service.
+    pub fn service(&self) -> Option<&ServiceTask> {
+        self.launch.as_ref()?.service.as_deref()
     }
 
     /// Returns the disk limit in bytes, if any.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use berth_executors::executor::Event;
 use berth_types::id::{AttemptHandle, JournalId};
 use berth_types::job_spec::ExecutorKind;
-use berth_types::model::NodeFacts;
+use berth_types::model::{HealthStatus, NodeFacts};
 
 use crate::clock::BootTime;
 use crate::disk::retention::Retention;
@@ -48,6 +48,8 @@ pub enum Input {
     Disconnected(SessionId),
     Executor(Event),
     EffectResult(EffectResult),
+    /// The health of a service's attempt has changed.
+    Health(AttemptHandle, HealthStatus),
     /// The result of a host inspection.
     Facts(Box<NodeFacts>),
     /// The directory sizes, in bytes, of attempts that the server no longer tracks.
@@ -86,6 +88,10 @@ pub enum Output {
     Close { session: SessionId },
     /// Writes the time of the last server contact to the file that shims read.
     Contact(BootTime),
+    /// Starts the health checks of a service's attempt. Their results arrive as [`Input::Health`].
+    StartChecks(AttemptHandle),
+    /// Stops them, because the attempt has finished.
+    StopChecks(AttemptHandle),
     /// Runs an effect after all earlier ones. May block.
     Effect(Effect),
 }

@@ -224,6 +224,7 @@ impl Supervisor {
             self.attempts.update(handle, |attempt| attempt.state = state).is_some_and(|a| !a.abandoned);
         if tracked {
             self.reports.push(handle, AttemptUpdate::Started { at: started.0, ports });
+            self.start_checks(handle, out);
         }
     }
 
@@ -258,6 +259,7 @@ impl Supervisor {
             self.health.request_test();
         }
         self.attempts.update(handle, |attempt| attempt.end = Some(update.clone()));
+        self.stop_checks(handle, out);
         if abandoned {
             return self.forget(handle, now, out);
         }

@@ -86,6 +86,7 @@ impl Supervisor {
                 self.session.on_welcome(lease, heartbeat, maintenance, now.boot);
                 self.session.update_servers(servers);
                 self.reports.on_welcome(reported);
+                self.readiness.repeat_all();
                 self.sessions += 1;
                 self.record_ack(reported, out);
                 let home = Registration {

@@ -19,6 +19,7 @@ use crate::session::Session;
 use crate::supervisor::attempts::{Attempt, Attempts, Forgotten, has_failed};
 use crate::supervisor::health::NodeHealth;
 use crate::supervisor::orphans::Orphans;
+use crate::supervisor::readiness::Readiness;
 use crate::supervisor::reports::Reports;
 
 /// An agent that has read its journal but not yet queried its executors.
@@ -104,6 +105,7 @@ impl<D: Disk> Recovery<D> {
             contact,
             attempts: self.attempts,
             reports: Reports::default(),
+            readiness: Readiness::default(),
             session,
             facts_sent: true,
             stopping: false,
@@ -157,7 +159,10 @@ impl Supervisor {
     ) {
         match self.attempts.get(attempt).and_then(|attempt| attempt.state.started) {
             // The previous process may have crashed before sending the report.
-            Some((at, _)) => self.reports.push(attempt, AttemptUpdate::Started { at, ports }),
+            Some((at, _)) => {
+                self.reports.push(attempt, AttemptUpdate::Started { at, ports });
+                self.start_checks(attempt, out);
+            }
             None => {
                 let since = BootTime(now.boot.0.saturating_sub(now.wall.since(started).0));
                 self.on_started(attempt, (started, since), ports, out);

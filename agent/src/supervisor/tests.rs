@@ -186,7 +186,10 @@ impl Harness {
                             inputs.push_back(Input::Message(session, self.fenced(payload)));
                         }
                     }
-                    FromAgent::Hello(_) | FromAgent::Heartbeat { .. } | FromAgent::FactsChanged(_) => {}
+                    FromAgent::Hello(_)
+                    | FromAgent::Heartbeat { .. }
+                    | FromAgent::FactsChanged(_)
+                    | FromAgent::Health(_) => {}
                 }
             }
             Output::Welcomed { .. } => {}
@@ -195,6 +198,7 @@ impl Harness {
                     self.session = None;
                 }
             }
+            Output::StartChecks(_) | Output::StopChecks(_) => {}
             Output::Contact(at) => self.contact = Some(at),
             Output::Effect(Effect::KillOrphan { kind, name }) => self.killed.push((kind, name)),
             Output::Effect(effect) => self.effects.push(effect),

@@ -48,6 +48,8 @@ pub struct Usage {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LiveUsage {
     pub usage: Usage,
+    /// Memory in use excluding the page cache, in bytes; `None` if the kernel does not account for it.
+    pub unreclaimable_memory: Option<u64>,
     /// Time spent throttled by the CPU limit, in microseconds.
     pub throttled_us: u64,
     /// Bytes of block I/O as `(read, written)`; `None` if the kernel does not account for it.
@@ -186,7 +188,9 @@ impl CgroupSet {
                 .map_or(0, |cgroup| read_counter(&cgroup.join("cpu.stat"), "throttled_usec")),
         };
         let io = self.unified.as_ref().and_then(|cgroup| fs::read_to_string(cgroup.join("io.stat")).ok());
-        LiveUsage { usage: self.usage(), throttled_us, io: io.as_deref().map(io_bytes) }
+        let stat = fs::read_to_string(self.file("memory", "memory.stat", "memory.stat")).unwrap_or_default();
+        let unreclaimable_memory = unreclaimable_memory(|key| parse_counter(&stat, key));
+        LiveUsage { usage: self.usage(), unreclaimable_memory, throttled_us, io: io.as_deref().map(io_bytes) }
     }
 
     /// Writes the cgroup paths to the fields of an on-disk record.
@@ -231,6 +235,12 @@ impl CgroupSet {
         let thawed = if frozen { self.freeze(false) } else { Ok(()) };
         killed.and(thawed)
     }
+}
+
+/// Sums anonymous and shared memory, given the counters of `memory.stat` in either cgroup version.
+pub fn unreclaimable_memory(counter: impl Fn(&str) -> Option<u64>) -> Option<u64> {
+    let anonymous = counter("anon").or_else(|| counter("total_rss"))?;
+    Some(anonymous.saturating_add(counter("total_shmem").or_else(|| counter("shmem")).unwrap_or(0)))
 }
 
 /// Returns true if the cgroup was removed, which causes `ENOENT` on open and `ENODEV` on an already open

@@ -15,8 +15,10 @@ use crate::launch::secrets::SecretValues;
 use crate::record::{Error, Fields, Record};
 
 pub use marks::MarkerScanner;
+pub use notify::Notified;
 
 mod marks;
+mod notify;
 pub(crate) mod socket;
 #[cfg(test)]
 mod tests;
@@ -29,6 +31,8 @@ pub const UNIT_MAX: usize = 24;
 pub const NOTE_MAX: usize = 300;
 /// Maximum number of metrics per task. Additional ones are dropped.
 const METRICS_MAX: usize = 20;
+/// Maximum length in bytes of a metric's name.
+const METRIC_NAME_MAX: usize = 64;
 /// Minimum interval between writes of the progress file.
 const SAVE_INTERVAL_MS: u64 = 1_000;
 /// Time window over which the progress rate is averaged.
@@ -236,6 +240,9 @@ pub struct Tracker {
     samples: VecDeque<(u64, u64)>,
     /// True if there are changes since the last write.
     dirty: bool,
+    notified: Notified,
+    /// The value of `notified` at the last write.
+    notified_saved: Notified,
     /// Time of the last write, on the boot clock.
     saved_at: u64,
     /// Secret values to mask in progress updates.
@@ -245,7 +252,8 @@ pub struct Tracker {
 impl Tracker {
     /// Creates a tracker that starts from the progress saved in `dir`, if any.
     pub fn resume(dir: &Path) -> Tracker {
-        Tracker { current: Progress::load(dir).unwrap_or_default(), ..Tracker::default() }
+        let (current, notified) = (Progress::load(dir).unwrap_or_default(), Notified::load(dir));
+        Tracker { current, notified, notified_saved: notified, ..Tracker::default() }
     }
 
     /// Masks these secrets in future updates.
@@ -255,6 +263,12 @@ impl Tracker {
 
     pub fn current(&self) -> &Progress {
         &self.current
+    }
+
+    /// Applies a datagram from the task, unless it is invalid.
+    fn receive(&mut self, datagram: &str) {
+        self.notified.apply(datagram, clock::boot_ms());
+        Update::parse(datagram).into_iter().flatten().for_each(|update| self.apply(update));
     }
 
     pub fn apply(&mut self, update: Update) {
@@ -284,7 +298,7 @@ impl Tracker {
             current.note = clean(&note, NOTE_MAX);
         }
         for (name, value) in update.metrics {
-            let (name, value) = (clean(&name, UNIT_MAX).replace('=', "_"), clean(&value, UNIT_MAX));
+            let (name, value) = (clean(&name, METRIC_NAME_MAX).replace('=', "_"), clean(&value, UNIT_MAX));
             match current.metrics.iter().position(|(key, _)| *key == name) {
                 Some(at) => current.metrics[at].1 = value,
                 None if current.metrics.len() < METRICS_MAX => current.metrics.push((name, value)),
@@ -313,19 +327,29 @@ impl Tracker {
     /// Returns the milliseconds until the progress file is next due to be written, or `None` if nothing has
     /// changed.
     pub fn due_in_ms(&self) -> Option<u64> {
-        self.dirty.then(|| (self.saved_at + SAVE_INTERVAL_MS).saturating_sub(clock::boot_ms()))
+        (self.dirty || self.notified != self.notified_saved)
+            .then(|| (self.saved_at + SAVE_INTERVAL_MS).saturating_sub(clock::boot_ms()))
     }
 
     /// Saves the progress if it has changed and the save interval has passed. If `last` is set, the interval
     /// is ignored. The write is not fsynced.
     pub fn save(&mut self, dir: &Path, last: bool) {
-        if !self.dirty || (!last && self.due_in_ms() != Some(0)) {
+        if !self.due_in_ms().is_some_and(|due| last || due == 0) {
             return;
         }
-        (self.dirty, self.saved_at) = (false, clock::boot_ms());
-        let temp = dir.join("progress.tmp");
-        // Progress is informational, so errors are ignored.
-        let _ =
-            fs::write(&temp, self.current.encode()).and_then(|()| fs::rename(temp, dir.join(PROGRESS_FILE)));
+        self.saved_at = clock::boot_ms();
+        if std::mem::take(&mut self.dirty) {
+            // Progress is informational, so errors are ignored.
+            let _ = replace(dir, PROGRESS_FILE, &self.current);
+        }
+        if self.notified != self.notified_saved && replace(dir, notify::NOTIFY_FILE, &self.notified).is_ok() {
+            self.notified_saved = self.notified;
+        }
     }
+}
+
+fn replace(dir: &Path, name: &str, record: &impl Record) -> std::io::Result<()> {
+    let temp = dir.join("progress.tmp");
+    fs::write(&temp, record.encode())?;
+    fs::rename(temp, dir.join(name))
 }

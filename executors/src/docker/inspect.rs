@@ -4,7 +4,7 @@
 use std::fs;
 use std::time::Duration;
 
-use berth_shim::cgroup::{LiveUsage, Usage};
+use berth_shim::cgroup::{LiveUsage, Usage, unreclaimable_memory};
 use bollard::container::LogOutput;
 use bollard::exec::{CreateExecOptions, ResizeExecOptions, StartExecOptions, StartExecResults};
 use bollard::models::ContainerStatsResponse;
@@ -111,8 +111,12 @@ async fn run_exec(
                 LogOutput::StdIn { .. } => continue,
             };
             if channels.output.send(Frame::Output(stream, message.to_vec())).await.is_err() {
-                break;
+                return;
             }
+        }
+        // A command can close its output and keep running.
+        while engine.inspect_exec(&exec).await.is_ok_and(|state| state.running == Some(true)) {
+            sleep(POLL_INTERVAL).await;
         }
     };
     tokio::select! {
@@ -138,7 +142,7 @@ async fn run_exec(
         let _ = kill(Pid::from_raw(pid), Signal::SIGKILL);
         let _ = killpg(Pid::from_raw(pid), Signal::SIGKILL);
     }
-    Ok(state.exit_code.and_then(|code| i32::try_from(code).ok()).unwrap_or(0))
+    Ok(state.exit_code.and_then(|code| i32::try_from(code).ok()).unwrap_or(128 + Signal::SIGKILL as i32))
 }
 
 /// Returns `true` if the local process `pid` belongs to `container`. PIDs from a remote engine, or from
@@ -162,6 +166,7 @@ fn live_usage(stats: &ContainerStatsResponse) -> LiveUsage {
             pids: stats.pids_stats.as_ref().and_then(|pids| pids.current).unwrap_or(0),
             oom_kills: 0,
         },
+        unreclaimable_memory: unreclaimable_memory(|key| memory?.stats.as_ref()?.get(key).copied()),
         throttled_us: throttled / 1000,
         io: None,
     }

@@ -4,10 +4,11 @@
 //! it from the state on demand; it is never stored.
 
 use std::net::Ipv4Addr;
+use std::sync::Arc;
 
 use crate::encoding::canonical::canonical;
 use crate::id::{AttemptHandle, RunId};
-use crate::job_spec::{Container, ExecutorKind, Python, RuntimeOptions, SecurityOptions};
+use crate::job_spec::{Container, ExecutorKind, Python, RuntimeOptions, SecurityOptions, ServiceTask};
 use crate::model::{RunOrigin, Writes};
 use crate::reason::EndReason;
 use crate::time::Millis;
@@ -82,6 +83,8 @@ pub struct Launch {
     /// Whether the agent must request the attempt's inputs, which include a replacement for this launch spec.
     /// Until then, values from large lists are placeholders.
     pub needs_inputs: bool,
+    /// Set if the attempt belongs to a service.
+    pub service: Option<Arc<ServiceTask>>,
     /// Set if the attempt's tenant or run has services.
     pub discovery: Option<Discovery>,
 }
@@ -128,6 +131,7 @@ canonical!(Launch {
     17: origin,
     18: secret_env,
     19: needs_inputs,
+    20: service,
     27: discovery,
 });
 

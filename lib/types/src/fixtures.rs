@@ -110,6 +110,7 @@ pub fn test_launch(program: Program) -> Launch {
         needs_run_dir: false,
         discovery: None,
         needs_inputs: false,
+        service: None,
         runtime: RuntimeOptions {
             timeout: None,
             stop_grace: Millis(700),

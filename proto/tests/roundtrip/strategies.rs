@@ -605,6 +605,7 @@ pub(crate) fn assignment() -> impl Strategy<Value = Assignment> {
                     origin: None,
                     discovery: None,
                     needs_inputs: user.is_some(),
+                    service: user.map(|_| Default::default()),
                     program,
                     secret_env: Vec::from_iter(
                         user.map(|_| ("PW".to_owned(), vec![Part::Secret("db".into())])),

@@ -1,6 +1,7 @@
 //! The `Tasks` service: executes a command in a task, reads its files and reports its resource usage.
 
 pub(super) mod broker;
+mod scrape;
 pub(super) mod usage;
 
 use std::sync::Arc;
@@ -140,6 +141,20 @@ impl Tasks for Api {
             environment: description.env.into_iter().map(entry).collect(),
             retried_since: description.retried_since,
         }))
+    }
+
+    async fn list_scrape_targets(
+        &self,
+        request: Request<v1::ListScrapeTargetsRequest>,
+    ) -> Result<Response<v1::ListScrapeTargetsReply>, Status> {
+        let (admitted, _) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let targets = scrape::targets(&admitted.read(false).await?.state, admitted.scope());
+        Ok(Response::new(v1::ListScrapeTargetsReply { targets }))
+    }
+
+    async fn scrape(&self, request: Request<v1::ScrapeRequest>) -> Result<Response<v1::ScrapeReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        Ok(Response::new(v1::ScrapeReply { text: scrape::fetch(&admitted, request).await? }))
     }
 
     async fn usage(&self, request: Request<v1::UsageRequest>) -> Result<Response<v1::UsageReply>, Status> {

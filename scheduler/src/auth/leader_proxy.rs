@@ -25,6 +25,7 @@ const LEADER_METHODS: &[&str] = &[
     "/berth.v1.Tasks/Exec",
     "/berth.v1.Tasks/ReadFiles",
     "/berth.v1.Tasks/Usage",
+    "/berth.v1.Tasks/Scrape",
     "/berth.v1.History/GetTaskUsage",
     "/berth.v1.History/GetNodeUsage",
     "/berth.v1.History/GetTenantUsage",

@@ -99,6 +99,8 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Tasks/ReadFiles", Action::Submit),
     ("berth.v1.Tasks/Usage", Action::Read),
     ("berth.v1.Tasks/GetCommand", Action::Read),
+    ("berth.v1.Tasks/ListScrapeTargets", Action::Read),
+    ("berth.v1.Tasks/Scrape", Action::Read),
     ("berth.v1.History/GetGrid", Action::Read),
     ("berth.v1.History/GetTaskUsage", Action::Read),
     ("berth.v1.History/GetNodeUsage", Action::Read),

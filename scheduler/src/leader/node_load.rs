@@ -42,6 +42,8 @@ impl NodeLoad {
             Action::Register(_) => self.in_flight(node) < PROPOSALS_MAX && self.try_start(node, now),
             Action::Welcome => self.try_start(node, now),
             Action::Report(_)
+            | Action::Health { .. }
+            | Action::Load { .. }
             | Action::Nothing
             | Action::Send(_)
             | Action::Acknowledge { .. }

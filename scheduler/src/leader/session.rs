@@ -84,6 +84,15 @@ pub(super) enum Action {
     Register(Box<Registration>),
     Welcome,
     Report(Box<NodeReport>),
+    Health {
+        node: NodeHandle,
+        epoch: NodeEpoch,
+        report: agent::HealthReport,
+    },
+    Load {
+        node: NodeHandle,
+        report: agent::LoadReport,
+    },
     /// Send a rejection and close the session.
     Reject(Box<agent::Rejected>),
     /// Reject an agent because another one with the same data directory is serving this node.
@@ -262,6 +271,10 @@ impl Session {
             }
             (Some(from_agent::Message::Reports(reports)), Some((node, _))) => self.on_reports(reports, node),
             (Some(from_agent::Message::FactsChanged(changed)), Some(_)) => self.on_facts(changed),
+            (Some(from_agent::Message::Health(report)), Some((node, epoch))) => {
+                Action::Health { node, epoch, report }
+            }
+            (Some(from_agent::Message::Load(report)), Some((node, _))) => Action::Load { node, report },
             (_, _) => Action::reject(Code::Invalid, "unexpected message"),
         }
     }

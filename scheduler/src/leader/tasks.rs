@@ -15,6 +15,7 @@ use berth_types::time::{Millis, Timestamp};
 use super::calendar::SharedCalendar;
 use super::conditions::ConditionEvaluator;
 use super::disconnection::Disconnections;
+use super::health::HealthReports;
 use super::lease::Leases;
 use super::pass_size::PassSize;
 use super::{Config, NotApplied, Now};
@@ -50,6 +51,7 @@ macro_rules! leader_tasks {
 
 leader_tasks!(
     Adopt,
+    RecordHealth,
     Place,
     StartControlTasks,
     Fire,
@@ -76,6 +78,7 @@ enum ProposalState {
 
 #[derive(Debug)]
 pub(super) struct LeaderTasks {
+    pub(super) health: HealthReports,
     pub(super) leases: Leases,
     pub(super) disconnections: Disconnections,
     pub(super) replicas: ReplicaScaler,
@@ -101,6 +104,7 @@ impl LeaderTasks {
             tracing::warn!("{AWAITING_RESUME}");
         }
         LeaderTasks {
+            health: HealthReports::default(),
             leases: Leases::new(config, &view.state, now.monotonic),
             disconnections: Disconnections::new(config.lease, &view.state, now.monotonic),
             replicas: ReplicaScaler::default(),
@@ -216,6 +220,9 @@ impl LeaderTasks {
     fn command(&mut self, task: LeaderTask, view: &View, now: Now) -> Option<Command> {
         match task {
             LeaderTask::Adopt => due::adoption(&view.state, berth_calendar::format_date),
+            LeaderTask::RecordHealth => {
+                self.health.due(&view.state, now.monotonic).map(Command::RecordHealth)
+            }
             // Until a restored cluster is resumed, its state lacks the attempts that nodes are running, so
             // these leader tasks could duplicate or kill work.
             LeaderTask::Place

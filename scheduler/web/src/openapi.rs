@@ -15,8 +15,8 @@ use prost_reflect::{FieldDescriptor, Kind};
 use serde_json::{Value, json};
 
 use crate::response::{BINARY, JSON, JSON_LINES};
-use crate::rest::fields;
 use crate::rest::routes::{ROUTES, Reply, Route};
+use crate::rest::{fields, prometheus};
 
 pub(crate) async fn get() -> impl IntoResponse {
     static DOCUMENT: LazyLock<String> = LazyLock::new(|| document().to_string());
@@ -75,6 +75,8 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
         Reply::Message => json!({ JSON: { "schema": schemas.describe(&method.output()) } }),
         Reply::Token => json!({ JSON: { "schema": plain_object(&[("token", "string")]) } }),
         Reply::Files => json!({ JSON: { "schema": file_listing(schemas) }, BINARY: {} }),
+        Reply::Targets => json!({ JSON: { "schema": prometheus::targets_schema() } }),
+        Reply::Metrics => json!({ prometheus::TEXT_FORMAT: {} }),
         Reply::Log => json!({ JSON_LINES: { "schema": log_line() } }),
     };
     let mut operation = json!({

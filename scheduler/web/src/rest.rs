@@ -5,14 +5,15 @@ pub(crate) mod files;
 pub(crate) mod routes;
 pub(crate) mod live;
 pub(crate) mod logs;
+pub(crate) mod prometheus;
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use axum::Router;
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::Response;
 use axum::routing::{MethodFilter, any};
+use axum::{Extension, Router};
 use berth_client::{Client, Error, IdempotencyKey, RetryMode};
 use berth_proto::bearer;
 use futures_util::{StreamExt, stream};
@@ -23,6 +24,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use self::routes::{Reply, Route};
+use crate::auth::origins::Origin;
 use crate::auth::{Authenticator, Caller};
 use crate::body::JsonBody;
 use crate::error::ApiError;
@@ -41,8 +43,9 @@ pub(crate) fn router() -> Router<Arc<Authenticator>> {
         let mut methods = any(reject).head(reject);
         for &route in routes {
             let filter = MethodFilter::try_from(route.verb.clone()).expect("routes use standard methods");
-            methods = methods
-                .on(filter, move |caller, uri, headers, body| forward(route, caller, uri, headers, body));
+            methods = methods.on(filter, move |caller, origin, uri, headers, body| {
+                forward(route, caller, origin, uri, headers, body)
+            });
         }
         router = router.route(path, methods);
     }
@@ -52,6 +55,7 @@ pub(crate) fn router() -> Router<Arc<Authenticator>> {
 async fn forward(
     route: &'static Route,
     caller: Caller,
+    Extension(origin): Extension<Origin>,
     uri: Uri,
     headers: HeaderMap,
     JsonBody(body): JsonBody<Map<String, Value>>,
@@ -79,6 +83,8 @@ async fn forward(
         )),
         Reply::Token => Ok(response::json(&call.create_token(&caller.client).await?)),
         Reply::Files => files::read(caller, &call).await,
+        Reply::Targets => prometheus::targets(&caller.client, &call, &origin).await,
+        Reply::Metrics => prometheus::metrics(&caller.client, &call).await,
         Reply::Log => {
             let mut lines = logs::read(&caller.client, &call).fuse();
             let first = timeout(FIRST_LINE_TIMEOUT, lines.next()).await.ok().flatten().transpose()?;

@@ -363,6 +363,7 @@ impl Simulation {
             }
             Output::Close { session } => self.send_to_server(number, session, Up::End),
             Output::Welcomed { .. } => {}
+            Output::StartChecks(_) | Output::StopChecks(_) => {}
             Output::Contact(at) => self.agents[number].contact = Some(at),
             Output::Effect(effect) => process.effects.push(effect),
         }

@@ -1,4 +1,4 @@
-//! Serves exec, file and usage requests for tasks. The leader sends each request on the log stream, and the
+//! Serves exec, file, usage and metrics requests for tasks. The leader sends each request on the log stream, and the
 //! agent opens a dedicated RPC for it.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -32,6 +32,7 @@ use tonic::Streaming;
 use super::ServerChannel;
 use crate::clock::Now;
 use crate::runtime::AgentHandle;
+use crate::runtime::services::Monitors;
 use crate::supervisor::AttemptLocation;
 use crate::task_files::{self, Roots};
 use slots::Slots;
@@ -40,7 +41,7 @@ mod slots;
 
 /// Maximum number of concurrent exec sessions. A tenant gets at most half of this and of the next limit.
 const MAX_EXECS: usize = 128;
-/// Maximum number of concurrent file requests. Usage requests have a separate limit of the same size.
+/// Maximum number of concurrent file requests. Usage requests and scrapes have separate limits of the same size.
 const MAX_READS: usize = 32;
 /// Time allowed for terminating the process after the client disconnects.
 const EXEC_EXIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,6 +60,8 @@ pub(crate) struct InspectHandler {
     execs: Slots,
     file_reads: Slots,
     usage_reads: Slots,
+    scrapes: Slots,
+    monitors: Monitors,
 }
 
 type ResponseSender = mpsc::Sender<InspectionFrame>;
@@ -68,9 +71,11 @@ impl InspectHandler {
         handle: AgentHandle,
         inspectors: BTreeMap<ExecutorKind, Arc<dyn Inspector>>,
         run_dirs: PathBuf,
+        monitors: Monitors,
     ) -> InspectHandler {
-        let [execs, file_reads, usage_reads] = [MAX_EXECS, MAX_READS, MAX_READS].map(Slots::new);
-        InspectHandler { handle, inspectors, run_dirs, execs, file_reads, usage_reads }
+        let [execs, file_reads, usage_reads, scrapes] =
+            [MAX_EXECS, MAX_READS, MAX_READS, MAX_READS].map(Slots::new);
+        InspectHandler { handle, inspectors, run_dirs, execs, file_reads, usage_reads, scrapes, monitors }
     }
 
     /// Serves one request until either side closes it.
@@ -87,17 +92,19 @@ impl InspectHandler {
         let (slots, tenant) = match &open.purpose {
             Some(Purpose::Exec(exec)) => (&self.execs, self.tenant_of(exec.attempt).await),
             Some(Purpose::Files(files)) => (&self.file_reads, self.tenant_of(files.attempt).await),
+            Some(Purpose::Scrape(scrape)) => (&self.scrapes, self.tenant_of(scrape.attempt).await),
             // Usage requests are short, and can cover several tenants.
             Some(Purpose::Measure(_)) | None => (&self.usage_reads, String::new()),
         };
         let result = match slots.take(tenant) {
-            None => {
-                Err(unavailable("too many concurrent exec, file or usage requests on the node".to_owned()))
-            }
+            None => Err(unavailable(
+                "too many concurrent exec, file, usage or metrics requests on the node".to_owned(),
+            )),
             Some(_slot) => match open.purpose {
                 Some(Purpose::Exec(exec)) => self.exec(exec, &mut inputs, &responses).await,
                 Some(Purpose::Files(files)) => self.read_files(files, &responses).await,
                 Some(Purpose::Measure(measure)) => self.measure(measure, &responses).await,
+                Some(Purpose::Scrape(scrape)) => self.scrape(scrape.attempt, &responses).await,
                 None => Err(unavailable("the node's agent is too old for this request".to_owned())),
             },
         };
@@ -200,6 +207,15 @@ impl InspectHandler {
             Ok(Err(error)) => Err(InspectionError { code: Code::NoFile.into(), message: error.to_string() }),
             Err(_) => Err(unavailable("cannot read the files".to_owned())),
         }
+    }
+
+    async fn scrape(&self, attempt: u64, responses: &ResponseSender) -> Result<(), InspectionError> {
+        let text = self.monitors.scrape(AttemptHandle(attempt)).await.ok_or_else(|| InspectionError {
+            code: Code::NotRunning.into(),
+            message: "the task is not a running service".to_owned(),
+        })?;
+        let _ = responses.send(InspectionFrame { message: Some(Answer::Metrics(text)) }).await;
+        Ok(())
     }
 
     async fn measure(&self, measure: Measure, responses: &ResponseSender) -> Result<(), InspectionError> {

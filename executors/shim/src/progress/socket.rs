@@ -12,7 +12,7 @@ use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 
 use crate::launch::secrets::SecretValues;
-use crate::progress::{MarkerScanner, Tracker, Update};
+use crate::progress::{MarkerScanner, Tracker};
 
 /// The socket's name in the attempt directory.
 pub const PROGRESS_SOCKET: &str = "sock";
@@ -47,8 +47,7 @@ pub fn drain_datagrams(recv: impl Fn(&mut [u8]) -> io::Result<usize>, tracker: &
     for _ in 0..BATCH_MAX {
         let Ok(length) = recv(&mut buffer) else { break };
         let text = std::str::from_utf8(&buffer[..length]).ok().filter(|_| length <= DATAGRAM_MAX);
-        let update = text.and_then(|text| Update::parse(text).ok());
-        update.into_iter().flatten().for_each(|update| tracker.apply(update));
+        text.into_iter().for_each(|text| tracker.receive(text));
     }
 }
 
@@ -113,5 +112,6 @@ mod tests {
         socket.save(true);
         let progress = Progress::load(dir.path()).unwrap();
         assert_eq!((progress.done, progress.total, progress.note.as_str()), (4, Some(9), "up"));
+        assert!(Tracker::resume(dir.path()).notified.ready);
     }
 }

@@ -11,7 +11,8 @@ use berth_types::command::ControlInput;
 use berth_types::encoding::stored;
 use berth_types::job_spec::template::{Piece, Template, Variable};
 use berth_types::job_spec::{
-    Approval, Control, FileContent, PROCESSES_DEFAULT, ProgramSpec, TaskFile, TaskRole, TaskSpec, Values,
+    Approval, Control, FileContent, HealthCheck, PROCESSES_DEFAULT, ProgramSpec, TaskFile, TaskRole,
+    TaskSpec, Values,
 };
 use berth_types::model::{Attempt, AttemptState, Node, Run, RunOrigin, Step, TargetWindow, Task, UserIds};
 use berth_types::reason::EndReason;
@@ -175,6 +176,7 @@ impl<'a> LaunchContext<'a> {
             discovery: self.state.discovery(self.step, self.index),
             origin: Some(self.origin()),
             needs_inputs: false,
+            service: self.spec.service.clone(),
         };
         self.add_env(&mut launch)?;
         launch.needs_inputs = !self.deferred.borrow().is_empty()
@@ -315,6 +317,11 @@ impl<'a> LaunchContext<'a> {
         .into();
         if let Some(before) = self.run.upstream.and_then(|run| self.state.tables().runs.get(run)) {
             env.push(("BERTH_AFTER_RUN".to_owned(), before.id.to_string()));
+        }
+        if let Some(service) = &self.spec.service
+            && let HealthCheck::Notify { watchdog: Some(period) } = service.health.check
+        {
+            env.push(("WATCHDOG_USEC".to_owned(), period.0.saturating_mul(1000).to_string()));
         }
         if self.spec.role != TaskRole::Main {
             env.push(("BERTH_RUN_OUTCOME".to_owned(), self.outcome().to_owned()));

@@ -235,6 +235,8 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Tasks/ReadFiles", Some(Invalid)),
         ("berth.v1.Tasks/Usage", None),
         ("berth.v1.Tasks/GetCommand", Some(Invalid)),
+        ("berth.v1.Tasks/ListScrapeTargets", None),
+        ("berth.v1.Tasks/Scrape", Some(Invalid)),
         ("berth.v1.History/GetGrid", Some(Invalid)),
         ("berth.v1.History/GetTaskUsage", Some(Invalid)),
         ("berth.v1.History/GetNodeUsage", Some(UnknownNode)),

@@ -14,7 +14,7 @@ use crate::error::ApiError;
 pub(crate) struct Origin {
     pub(crate) secure: bool,
     /// The host name, followed by the port unless that is the scheme's default.
-    host: String,
+    pub(crate) host: String,
 }
 
 impl Origin {

@@ -92,6 +92,10 @@ fn topic_updates(
                 stream::unfold(topic, |mut topic| async { Some((topic.changed().await, topic)) }).boxed()
             }
             Reply::Log => logs::read_resuming(client.clone(), &call).then(throttle).boxed(),
+            Reply::Targets | Reply::Metrics => {
+                stream::iter([Err(ApiError::invalid("this path is for Prometheus and cannot be a topic"))])
+                    .boxed()
+            }
             Reply::Token | Reply::Files => unreachable!("these routes use POST"),
         },
     }

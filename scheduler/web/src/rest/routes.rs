@@ -18,6 +18,10 @@ pub(crate) enum Reply {
     Log,
     /// A directory listing or the contents of a file. See `crate::rest::files`.
     Files,
+    /// Prometheus targets. See `crate::rest::prometheus`.
+    Targets,
+    /// Metrics in the Prometheus text format.
+    Metrics,
 }
 
 #[derive(Debug)]
@@ -71,6 +75,18 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::POST, "/v1/events/{tenant}/{name}", "Events/Emit"),
     route(Method::GET, "/v1/jobs/{tenant}/{job}/events", "Events/List"),
     route(Method::GET, "/v1/search", "Search/Find"),
+    Route {
+        verb: Method::GET,
+        path: "/v1/metrics/targets",
+        method: "Tasks/ListScrapeTargets",
+        reply: Reply::Targets,
+    },
+    Route {
+        verb: Method::GET,
+        path: "/v1/runs/{run}/metrics",
+        method: "Tasks/Scrape",
+        reply: Reply::Metrics,
+    },
     route(Method::GET, "/v1/usage", "Tasks/Usage"),
     route(Method::GET, "/v1/runs/{run}/command", "Tasks/GetCommand"),
     Route { verb: Method::POST, path: "/v1/files", method: "Tasks/ReadFiles", reply: Reply::Files },

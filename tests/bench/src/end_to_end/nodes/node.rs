@@ -120,7 +120,7 @@ impl Node {
                         drop(self.connection.take_if(|connection| connection.session == session))
                     }
                     Output::Welcomed { .. } => _ = self.sessions.fetch_add(1, Ordering::Relaxed),
-                    Output::Contact(_) => {}
+                    Output::Contact(_) | Output::StartChecks(_) | Output::StopChecks(_) => {}
                     Output::Effect(effect) => effects.push(effect),
                 }
             }

@@ -1,0 +1,98 @@
+//! Access to a running attempt of a service. Errors are messages for its owner, and quote nothing that it sent.
+
+use std::sync::Arc;
+
+use berth_executors::inspect::{AttemptRef, Inspector};
+use berth_shim::cgroup::LiveUsage;
+use berth_shim::progress::Progress;
+use berth_types::id::AttemptHandle;
+use berth_types::job_spec::ServiceTask;
+use hyper::body::Incoming;
+use hyper::client::conn::http1;
+use hyper::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
+use hyper::{Request, Response};
+use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
+use tokio::task::spawn_blocking;
+
+use crate::clock::BootTime;
+use crate::runtime::network::ServiceNetwork;
+use crate::supervisor::AttemptLocation;
+
+/// The maximum size of a response's status line and headers.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Debug)]
+pub(super) struct Instance {
+    pub(super) attempt: AttemptHandle,
+    pub(super) location: AttemptLocation,
+    pub(super) service: ServiceTask,
+    pub(super) started: BootTime,
+    pub(super) inspector: Arc<dyn Inspector>,
+    pub(super) network: Option<Arc<ServiceNetwork>>,
+}
+
+impl Instance {
+    /// Connects to a declared port. Checks and scrapes open no other connections, and the node chooses the address.
+    pub(super) async fn connect(&self, port: &str) -> Result<TcpStream, String> {
+        let find = || {
+            let address = self.network.as_ref().and_then(|network| network.port_address(self.attempt, port));
+            address.ok_or_else(|| format!("cannot connect to port `{port}`: the task has no address"))
+        };
+        let stream = TcpStream::connect(find()?).await;
+        // If the task has ended meanwhile, its address may belong to another one.
+        find()?;
+        stream.map_err(|error| format!("cannot connect to port `{port}`: {}", error.kind()))
+    }
+
+    /// Sends a GET request, and keeps the connection open until `read` returns. Redirects are not followed.
+    pub(super) async fn get<T, F: Future<Output = Result<T, String>>>(
+        &self,
+        port: &str,
+        path: &str,
+        read: impl FnOnce(Response<Incoming>) -> F,
+    ) -> Result<T, String> {
+        let failed = |error: hyper::Error| format!("cannot GET {path}: {error}");
+        let request = Request::get(path)
+            .header(HOST, "localhost")
+            .header(USER_AGENT, "berth-agent")
+            .header(ACCEPT, "text/plain;version=0.0.4, */*;q=0.1")
+            .header(CONNECTION, "close")
+            .body(String::new())
+            .map_err(|error| format!("cannot GET {path}: {error}"))?;
+        let stream = TokioIo::new(self.connect(port).await?);
+        let (mut sender, connection) =
+            http1::Builder::new().max_buf_size(HEAD_BYTES_MAX).handshake(stream).await.map_err(failed)?;
+        let exchange = async { read(sender.send_request(request).await.map_err(failed)?).await };
+        // The exchange reports the connection's errors.
+        let drive = async {
+            let _ = connection.await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            result = exchange => result,
+            never = drive => never,
+        }
+    }
+
+    /// Runs `work` on the blocking pool, so that a slow disk cannot stall the threads that send heartbeats.
+    pub(super) async fn with_files<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Inspector, AttemptRef<'_>) -> T + Send + 'static,
+    ) -> Option<T> {
+        let (inspector, AttemptLocation { name, dir, .. }) =
+            (Arc::clone(&self.inspector), self.location.clone());
+        spawn_blocking(move || work(&*inspector, AttemptRef { name: &name, dir: &dir })).await.ok()
+    }
+
+    pub(super) async fn usage(&self) -> Option<LiveUsage> {
+        self.with_files(|inspector, attempt| inspector.usage(attempt)).await?.await
+    }
+
+    /// Returns the metrics that the task has reported through `BERTH_SOCK`. A value that is not a number is NaN.
+    pub(super) async fn reported_metrics(&self) -> Vec<(String, f64)> {
+        let progress = self.with_files(|_, attempt| Progress::load(attempt.dir)).await.flatten();
+        let metrics = progress.unwrap_or_default().metrics.into_iter();
+        metrics.map(|(name, value)| (name, value.parse().unwrap_or(f64::NAN))).collect()
+    }
+}

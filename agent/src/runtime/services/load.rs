@@ -1,0 +1,66 @@
+//! Reports the load of instances and the proxy's traffic to the leader, which scales and wakes services.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use berth_proto::agent::{InstanceLoad, LoadReport, ServiceTraffic};
+use berth_proxy::ServiceCounters;
+use tokio::time::{Instant, sleep};
+
+use super::Monitors;
+use crate::runtime::Request;
+
+/// How often the proxy is asked for waiting connections, which are reported at once.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const REPORT_INTERVAL: Duration = Duration::from_secs(2);
+/// The instances share this many metrics equally, which keeps a report below the size limit of a message.
+const METRICS_MAX: usize = 20_000;
+
+/// The number of connections and requests so far, by tenant and service.
+type Totals = BTreeMap<(String, String), u64>;
+
+pub(super) async fn report(monitors: Monitors) {
+    let (mut totals, mut next_report, mut was_empty) = (Totals::new(), Instant::now(), true);
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let mut services = monitors.counters().await.unwrap_or_default().services;
+        services.retain(|service| service.run.is_none());
+        if Instant::now() < next_report && services.iter().all(|service| service.waiting == 0) {
+            continue;
+        }
+        next_report = Instant::now() + REPORT_INTERVAL;
+        let report = LoadReport { instances: instances(&monitors), traffic: traffic(services, &mut totals) };
+        // One empty report tells the leader that the traffic has ended.
+        let is_empty = report == LoadReport::default();
+        if std::mem::replace(&mut was_empty, is_empty) && is_empty {
+            continue;
+        }
+        if monitors.handle.requests.send(Request::Load(report)).await.is_err() {
+            return;
+        }
+    }
+}
+
+fn instances(monitors: &Monitors) -> Vec<InstanceLoad> {
+    let running = monitors.running.borrow().clone();
+    let loads = running.iter().map(|(attempt, monitor)| {
+        let sample = monitor.sample.borrow();
+        let metrics = sample.metrics.iter().take(METRICS_MAX / running.len()).cloned().collect();
+        InstanceLoad { attempt: attempt.0, cpu_milli: sample.cpu_milli, metrics }
+    });
+    loads.collect()
+}
+
+fn traffic(services: Vec<ServiceCounters>, totals: &mut Totals) -> Vec<ServiceTraffic> {
+    let previous = std::mem::take(totals);
+    let traffic = services.into_iter().map(|counters| {
+        let ServiceCounters { tenant, name: service, active, waiting, .. } = counters;
+        let (key, total) =
+            ((tenant.clone(), service.clone()), counters.connections_total + counters.requests_total);
+        // The totals start over in a new proxy process.
+        let started = previous.get(&key).and_then(|before| total.checked_sub(*before)).unwrap_or(total);
+        totals.insert(key, total);
+        ServiceTraffic { tenant, service, active, waiting, started }
+    });
+    traffic.filter(|traffic| traffic.active > 0 || traffic.started > 0).collect()
+}

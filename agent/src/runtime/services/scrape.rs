@@ -1,0 +1,95 @@
+//! Collects an instance's metrics in the Prometheus text exposition format, version 0.0.4. The application's own
+//! response is appended unparsed, which rules out OpenMetrics and the encoder of `prometheus-client`.
+
+use std::fmt::Display;
+
+use berth_proxy::{AttemptId, Counters};
+use berth_types::time::Millis;
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+use hyper::{Response, StatusCode};
+use tokio::time::timeout;
+
+use super::checks::within;
+use super::instance::Instance;
+
+const RESPONSE_BYTES_MAX: usize = 2 << 20;
+/// The time limit for each source. Clients fail over to another server after five seconds.
+const TIMEOUT: Millis = Millis::from_secs(3);
+const PREFIX: &str = "berth_instance_";
+
+pub(super) async fn scrape(instance: &Instance, counters: impl Future<Output = Option<Counters>>) -> String {
+    let application = async {
+        let endpoint = instance.service.metrics.as_ref()?;
+        Some(within(TIMEOUT, instance.get(&endpoint.port, &endpoint.path, read_text)).await)
+    };
+    let (usage, counters, reported, application) = tokio::join!(
+        timeout(TIMEOUT.into(), instance.usage()),
+        timeout(TIMEOUT.into(), counters),
+        instance.reported_metrics(),
+        application
+    );
+    let mut text = String::new();
+    if let Ok(Some(used)) = usage {
+        text += &format_metric("cpu_seconds_total", used.usage.cpu_us as f64 / 1e6);
+        text += &format_metric("processes", used.usage.pids);
+        text.extend(used.unreclaimable_memory.map(|bytes| format_metric("memory_bytes", bytes)));
+    }
+    if let Ok(Some(counters)) = counters
+        && let Some(task) = counters.tasks.get(&AttemptId(instance.attempt.0))
+    {
+        text += &format_metric("open_connections", task.connections);
+        text += &format_metric("connections_total", task.connections_total);
+    }
+    text += &format_reported(&reported);
+    if let Some(response) = application {
+        text += &format_metric("endpoint_up", u8::from(response.is_ok()));
+        text += &response.unwrap_or_else(|cause| format!("# cannot scrape the application: {cause}"));
+        text.push('\n');
+    }
+    text
+}
+
+async fn read_text(response: Response<Incoming>) -> Result<String, String> {
+    if response.status() != StatusCode::OK {
+        return Err(format!("it returned {}", response.status()));
+    }
+    let (mut body, mut bytes) = (response.into_body(), Vec::new());
+    while let Some(frame) = body.frame().await {
+        bytes.extend_from_slice(&frame.map_err(|error| error.to_string())?.into_data().unwrap_or_default());
+        if bytes.len() > RESPONSE_BYTES_MAX {
+            return Err("the response exceeds 2 MiB".to_owned());
+        }
+    }
+    String::from_utf8(bytes).map_err(|_| "the response is not UTF-8".to_owned())
+}
+
+fn format_metric(name: &str, value: impl Display) -> String {
+    let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+    format!("# TYPE {PREFIX}{name} {kind}\n{PREFIX}{name} {value}\n")
+}
+
+/// Formats the metrics from `BERTH_SOCK`, and counts those that Prometheus could not use.
+fn format_reported(metrics: &[(String, f64)]) -> String {
+    let is_name = |name: &str| {
+        name.starts_with(|first: char| !first.is_ascii_digit())
+            && name.chars().all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
+            && !name.starts_with(PREFIX)
+    };
+    let valid = metrics.iter().filter(|(name, value)| is_name(name) && value.is_finite());
+    let lines: Vec<String> = valid.map(|(name, value)| format!("{name} {value}\n")).collect();
+    lines.concat() + &format_metric("invalid_metrics", metrics.len() - lines.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_reported_metrics_that_would_break_the_scrape() {
+        let names = ["depth", "", "1st", "a b", "a{b}", "berth_instance_processes"];
+        let mut metrics = names.map(|name| (name.to_owned(), 1.5)).to_vec();
+        metrics.push(("text".to_owned(), f64::NAN));
+        assert_eq!(format_reported(&metrics), format!("depth 1.5\n{}", format_metric("invalid_metrics", 6)));
+    }
+}

@@ -1,0 +1,112 @@
+//! Reports the health of services to the leader (`docs/adr/0122`).
+//!
+//! Reports are level-triggered: changes are sent promptly, and all statuses are repeated periodically and in each new
+//! session. An attempt has no status until its checks reach a verdict, so an agent restart changes nothing by itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_types::id::AttemptHandle;
+use berth_types::job_spec::ExecutorKind;
+use berth_types::model::HealthStatus;
+use berth_types::time::Millis;
+
+use super::{Output, Supervisor};
+use crate::clock::BootTime;
+
+/// The minimum time between two messages.
+const BATCH_INTERVAL: Millis = Millis(50);
+const BATCH_MAX: usize = 1_000;
+const REPEAT_INTERVAL: Millis = Millis::from_secs(5);
+
+/// The latest health of the live attempts of services.
+#[derive(Debug, Default)]
+pub(super) struct Readiness {
+    statuses: BTreeMap<AttemptHandle, HealthStatus>,
+    unsent: BTreeSet<AttemptHandle>,
+    next_batch: BootTime,
+    next_repeat: BootTime,
+}
+
+impl Readiness {
+    fn set(&mut self, attempt: AttemptHandle, status: HealthStatus) {
+        self.statuses.insert(attempt, status);
+        self.unsent.insert(attempt);
+    }
+
+    fn remove(&mut self, attempt: AttemptHandle) {
+        self.statuses.remove(&attempt);
+        self.unsent.remove(&attempt);
+    }
+
+    pub(super) fn repeat_all(&mut self) {
+        self.unsent.extend(self.statuses.keys());
+    }
+
+    /// Returns when the next message is due.
+    pub(super) fn next_wakeup(&self) -> Option<BootTime> {
+        let due =
+            if self.unsent.is_empty() { self.next_repeat.max(self.next_batch) } else { self.next_batch };
+        (!self.statuses.is_empty()).then_some(due)
+    }
+
+    /// Returns the statuses to send, if a message is due.
+    pub(super) fn take_due(&mut self, now: BootTime) -> Option<Vec<(AttemptHandle, HealthStatus)>> {
+        self.next_wakeup().filter(|due| *due <= now)?;
+        if self.next_repeat <= now {
+            self.next_repeat = now + REPEAT_INTERVAL;
+            self.repeat_all();
+        }
+        self.next_batch = now + BATCH_INTERVAL;
+        let batch = std::iter::from_fn(|| self.unsent.pop_first()).take(BATCH_MAX);
+        Some(batch.map(|attempt| (attempt, self.statuses[&attempt].clone())).collect())
+    }
+}
+
+impl Supervisor {
+    /// Starts checking a running attempt, if it belongs to a service. A fake one has no process, and passes.
+    pub(super) fn start_checks(&mut self, handle: AttemptHandle, out: &mut Vec<Output>) {
+        let Some(attempt) = self.attempts.get(handle).filter(|attempt| attempt.service().is_some()) else {
+            return;
+        };
+        if attempt.kind() == Some(ExecutorKind::Fake) {
+            self.readiness.set(handle, HealthStatus { ready: true, ..HealthStatus::default() });
+        } else {
+            out.push(Output::StartChecks(handle));
+        }
+    }
+
+    pub(super) fn stop_checks(&mut self, handle: AttemptHandle, out: &mut Vec<Output>) {
+        if self.attempts.get(handle).is_some_and(|attempt| attempt.service().is_some()) {
+            self.readiness.remove(handle);
+            out.push(Output::StopChecks(handle));
+        }
+    }
+
+    pub(super) fn on_health(&mut self, handle: AttemptHandle, status: HealthStatus) {
+        if self.attempts.get(handle).is_some_and(|attempt| attempt.is_live() && attempt.service().is_some()) {
+            self.readiness.set(handle, status);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn coalesces_changes_and_repeats_every_status() {
+        let status = |ready| HealthStatus { ready, ..HealthStatus::default() };
+        let (mut readiness, [first, second]) = (Readiness::default(), [1, 2].map(AttemptHandle));
+        readiness.set(first, status(true));
+        assert_eq!(readiness.take_due(BootTime(0)), Some(vec![(first, status(true))]));
+        readiness.set(second, status(true));
+        readiness.set(second, status(false));
+        assert_eq!(readiness.take_due(BootTime(1)), None);
+        assert_eq!(readiness.take_due(BootTime(BATCH_INTERVAL.0)), Some(vec![(second, status(false))]));
+        assert_eq!(readiness.next_wakeup(), Some(BootTime(REPEAT_INTERVAL.0)));
+        readiness.remove(second);
+        assert_eq!(readiness.take_due(BootTime(REPEAT_INTERVAL.0)), Some(vec![(first, status(true))]));
+        readiness.remove(first);
+        assert_eq!(readiness.next_wakeup(), None);
+    }
+}

@@ -1,0 +1,52 @@
+//! The readiness and watchdog messages of sd_notify(3). They are stored in a file, so that a restarted agent still
+//! knows of a `READY=1` that the task sent only once.
+
+use std::path::Path;
+
+use crate::record::{Error, Fields, Record};
+
+pub(super) const NOTIFY_FILE: &str = "notify.rec";
+
+/// What a task has said about its own health.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Notified {
+    pub ready: bool,
+    /// The time of the last `READY=1` or `WATCHDOG=1`, on the boot clock.
+    pub alive_boot_ms: u64,
+}
+
+impl Notified {
+    /// How far the file may lag behind the task's messages.
+    pub const LAG_MS: u64 = super::SAVE_INTERVAL_MS;
+
+    /// Reads the state of the attempt in `dir`.
+    pub fn load(dir: &Path) -> Notified {
+        Notified::read(&dir.join(NOTIFY_FILE)).ok().flatten().unwrap_or_default()
+    }
+
+    pub(super) fn apply(&mut self, datagram: &str, boot_ms: u64) {
+        for line in datagram.lines() {
+            match line {
+                "READY=1" => *self = Notified { ready: true, alive_boot_ms: boot_ms },
+                "WATCHDOG=1" => self.alive_boot_ms = boot_ms,
+                "STOPPING=1" | "WATCHDOG=trigger" => self.ready = false,
+                _ => {}
+            }
+        }
+    }
+}
+
+impl Record for Notified {
+    const KIND: &'static str = "notify";
+
+    fn fields(&self) -> Fields {
+        let mut fields = Fields::default();
+        fields.put("ready", self.ready);
+        fields.put("alive_boot", self.alive_boot_ms);
+        fields
+    }
+
+    fn from_fields(fields: &Fields) -> Result<Self, Error> {
+        Ok(Notified { ready: fields.require("ready")?, alive_boot_ms: fields.require("alive_boot")? })
+    }
+}
