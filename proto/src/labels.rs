@@ -166,6 +166,7 @@ pub fn node(node: &NodeView) -> String {
     match (&node.drain, node.attempts, &node.unhealthy) {
         (None, _, None) => state.to_owned(),
         (None, _, Some(_)) => format!("{state}, unhealthy"),
+        (Some(drain), _, _) if drain.cordon => format!("{state}, cordoned"),
         (Some(_), 0, _) => format!("{state}, drained"),
         (Some(_), _, _) => format!("{state}, draining"),
     }

@@ -43,6 +43,7 @@ pub(crate) fn show(node: &NodeView, now_ms: u64) -> String {
     let drain = node.drain.as_ref().map(|drain| {
         let deadline = match drain.deadline_ms {
             Some(at) => format!("remaining tasks will be stopped {}", units::relative(now_ms, at)),
+            None if drain.cordon => "cordoned, so running tasks and service instances stay".to_owned(),
             None => "running tasks are allowed to finish".to_owned(),
         };
         format!("requested by {} {}; {deadline}", drain.by, units::relative(now_ms, drain.since_ms))
@@ -187,7 +188,12 @@ mod tests {
             shared: None,
             unhealthy: None,
         };
-        let drain = DrainView { by: "ann".into(), since_ms: now - 60_000, deadline_ms: Some(now + 240_000) };
+        let drain = DrainView {
+            by: "ann".into(),
+            since_ms: now - 60_000,
+            deadline_ms: Some(now + 240_000),
+            cordon: false,
+        };
         let node = NodeView {
             name: "node-1".into(),
             state: NodeState::Ready.into(),

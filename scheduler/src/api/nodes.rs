@@ -47,7 +47,16 @@ impl Nodes for Api {
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let stop_after = request.stop_after_ms.or(request.force.then_some(0)).map(Millis);
         let drain_request = DrainRequest { stop_after, force: request.force };
-        let command = Command::DrainNode { node: request.name, drain: Some(drain_request) };
+        let command = if !request.cordon {
+            Command::DrainNode { node: request.name, drain: Some(drain_request) }
+        } else if stop_after.is_none() {
+            Command::CordonNode { node: request.name }
+        } else {
+            return Err(error_status(
+                ErrorCode::InvalidArgument,
+                "a cordon stops no tasks; omit `stop_after_ms` and `force`",
+            ));
+        };
         let (index, _) = admitted.write(key, command).await?;
         Ok(Response::new(v1::DrainNodeReply { index }))
     }

@@ -93,6 +93,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         Command::DrainNode { node, drain: Some(drain) } => {
             audit_event("", "drain node", node, drain.force.then(|| "force".to_owned()))
         }
+        Command::CordonNode { node } => cluster_event("cordon node", node),
         Command::DrainNode { node, drain: None } => cluster_event("undrain node", node),
         Command::RemoveNode { node, dead: false } => cluster_event("remove node", node),
         Command::RemoveNode { node, dead: true } => cluster_event("declare node dead", node),
@@ -194,6 +195,8 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         | Command::StartControlTasks(_)
         | Command::Reserve(_)
         | Command::Report(_)
+        | Command::DecideServices(_)
+        | Command::RecordHealth(_)
         | Command::Fire(_)
         | Command::SetIntervals(_)
         | Command::ResolveConditions(_)

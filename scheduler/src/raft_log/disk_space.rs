@@ -67,6 +67,10 @@ impl DiskSpace {
             | Command::RegisterNode(_)
             | Command::MarkNodeLost { .. }
             | Command::DrainNode { .. }
+            | Command::CordonNode { .. }
+            | Command::ControlService { .. }
+            | Command::DecideServices(_)
+            | Command::RecordHealth(_)
             | Command::RemoveNode { .. }
             | Command::Place(_)
             | Command::StartControlTasks(_)

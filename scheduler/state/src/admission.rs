@@ -46,6 +46,8 @@ pub enum Hold {
     Past(Timestamp),
     /// Another run for the same logical date is in progress.
     SameDate(RunId),
+    /// The instance that this one replaces is still draining.
+    Predecessor(RunId),
     Inputs(Blocker),
     /// The batch with this ID has as many runs in progress as it allows. Only retries can cause this.
     BatchLimit(u64),
@@ -69,6 +71,7 @@ impl Hold {
             | Hold::Upstream(_)
             | Hold::Past(_)
             | Hold::SameDate(_)
+            | Hold::Predecessor(_)
             | Hold::BatchLimit(_) => RunWait::Runs,
             Hold::Inputs(_) => RunWait::Inputs,
             Hold::JobPaused | Hold::BatchPaused(_) => RunWait::Paused,
@@ -102,6 +105,7 @@ impl State {
             |state, run| state.unmet_past_date(run, &mut 0).map(Hold::Past),
             |state, run| state.blocker_of_run(run).map(Hold::Inputs),
             State::same_date_hold,
+            |state, run| state.draining_predecessor(run).map(|old| Hold::Predecessor(old.id)),
             State::pause_hold,
             State::batch_hold,
             State::concurrency_hold,
@@ -126,6 +130,7 @@ impl State {
             | RunCause::Repair { .. }
             | RunCause::Manual(_)
             | RunCause::Parent { .. }
+            | RunCause::Instance { .. }
             | RunCause::TriggerEvents { .. } => false,
         }
     }
@@ -244,7 +249,10 @@ impl State {
             RunCause::Manual(_) | RunCause::Parent { .. } => {
                 !run.ad_hoc && run.params.is_none() && !run.is_forced_start()
             }
-            RunCause::Inputs { .. } | RunCause::Repair { .. } | RunCause::TriggerEvents { .. } => false,
+            RunCause::Inputs { .. }
+            | RunCause::Repair { .. }
+            | RunCause::Instance { .. }
+            | RunCause::TriggerEvents { .. } => false,
         };
         if !covers_date {
             return None;

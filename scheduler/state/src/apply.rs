@@ -22,6 +22,7 @@ mod restore;
 mod retention;
 mod run;
 mod semaphore;
+mod service;
 mod task;
 mod tenant;
 mod trigger;
@@ -161,6 +162,7 @@ impl<'a> Change<'a> {
             Command::KillRun { run } => self.kill_run(run),
             Command::RegisterNode(registration) => self.register_node(registration),
             Command::MarkNodeLost { node, epoch } => self.lose_node(node, epoch),
+            Command::CordonNode { node } => self.cordon_node(&node),
             Command::DrainNode { node, drain } => self.drain_node(&node, drain),
             Command::RemoveNode { node, dead: false } => self.remove_node(&node),
             Command::RemoveNode { node, dead: true } => self.declare_dead(&node),
@@ -204,6 +206,11 @@ impl<'a> Change<'a> {
                 self.set_semaphore(&tenant, name, permits, description)
             }
             Command::DeleteSemaphore { tenant, name } => self.delete_semaphore(&tenant, name),
+            Command::ControlService { tenant, service, action } => {
+                self.control_service(&tenant, &service, action)
+            }
+            Command::DecideServices(decisions) => Ok(self.decide_services(decisions)),
+            Command::RecordHealth(report) => self.record_health(report),
             Command::RaiseLevel(level) => Ok(self.raise_level(level)),
             Command::SetRetention(change) => self.set_retention(change),
             Command::SetStateMemory { bytes } => self.set_state_memory(bytes),
@@ -253,5 +260,8 @@ impl<'a> Change<'a> {
 
     fn emit(&mut self, event: StateEvent) {
         self.events.push(event);
+        if !self.state.tables.services.is_empty() {
+            self.wake_services(event);
+        }
     }
 }

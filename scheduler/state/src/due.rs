@@ -120,6 +120,7 @@ fn owner_of(state: &State, timer: Timer) -> Option<TenantHandle> {
     match timer {
         Timer::Fire(job)
         | Timer::StopJob(job)
+        | Timer::Service(job)
         | Timer::Resume(job)
         | Timer::EventQueue(job)
         | Timer::Missing { job, .. } => state.owner_of_job(job),
@@ -134,12 +135,14 @@ fn owner_of(state: &State, timer: Timer) -> Option<TenantHandle> {
             owner_of_step(step)
         }
         Timer::Retry(task) | Timer::ControlTimeout(task) => owner_of_step(tables.tasks.get(task)?.step),
+        Timer::Health(attempt) => owner_of_step(tables.tasks.get(tables.attempts.get(attempt)?.task)?.step),
         Timer::ExpireRun(id) => state.owner_of_job(tables.summaries.get(&id)?.job),
         Timer::RetryInstances(tenant) => Some(tenant),
         Timer::Postponed(PostponedWork::Batch(id)) => Some(tables.batches.get(&id)?.tenant),
         Timer::Postponed(PostponedWork::StartQueued(dataset)) => Some(state.dataset(dataset).tenant),
         Timer::Evacuate(_)
         | Timer::DrainDeadline(_)
+        | Timer::PerNodeServices(_)
         | Timer::ExpireRequest(_)
         | Timer::ExpireDetails
         | Timer::WorkItems => None,

@@ -6,6 +6,7 @@ mod control;
 mod details;
 mod flow;
 mod lineage;
+mod services;
 mod shares;
 mod templates;
 
@@ -53,6 +54,9 @@ pub fn check(state: &State) -> Check {
     templates::instances_match_their_version(state)?;
     templates::outdated_instances_are_revisited(state)?;
     shares::only_waiting_tasks_keep_capacity(state)?;
+    services::records_match(state)?;
+    services::indexes_are_unique(state)?;
+    services::idle_services_are_reconciled(state)?;
     node_names_are_unique(state)?;
     usages_belong_to_attempts(state)?;
     compacting_runs_are_unindexed(state)?;
@@ -76,6 +80,7 @@ pub fn check_transition(before: &State, after: &State) -> Check {
         shares::usage_grows_only_within_limits(before, after)?;
         shares::only_borrowers_are_preempted(before, after)?;
         permits_are_acquired_within_limits(before, after)?;
+        services::disruptions_stay_within_budget(before, after)?;
     }
     epochs_and_reports_are_monotonic(before, after)?;
     cursors_are_monotonic(before, after)?;

@@ -36,6 +36,7 @@ pub mod outputs;
 pub mod quota;
 mod results;
 pub mod semaphores;
+pub mod services;
 pub mod shares;
 pub mod templates;
 

@@ -19,7 +19,7 @@ use berth_types::resources::{self, MEMORY};
 
 pub(crate) use cache::FairCache;
 pub(crate) use ledger::Ledger;
-pub(crate) use memory::{Memory, checkpoint_memory, store_memory};
+pub(crate) use memory::{HEALTH_BYTES, INSTANCE_BYTES, Memory, checkpoint_memory, store_memory};
 pub(crate) use tally::{Holder, Tally};
 
 use crate::State;
@@ -254,6 +254,7 @@ impl State {
             Command::StopJob { tenant, .. }
             | Command::ReserveBlobs { tenant, .. }
             | Command::PauseJob { tenant, .. }
+            | Command::ControlService { tenant, .. }
             | Command::DeleteJob { tenant, .. }
             | Command::SetCalendar { tenant, .. }
             | Command::DeleteCalendar { tenant, .. }

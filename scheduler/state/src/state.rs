@@ -185,8 +185,12 @@ impl State {
     /// Returns an attempt's disconnect policy: the one in its spec, or else the cluster default at the time
     /// it was placed.
     pub fn on_disconnect(&self, attempt: &Attempt) -> OnDisconnect {
-        let spec = self.task_spec(self.step(self.task(attempt.task).step));
+        let step = self.step(self.task(attempt.task).step);
+        let job = self.spec(self.run(step.run).spec);
+        let spec = &job.tasks[usize::from(step.position)];
         let rule = match &spec.program {
+            // The replacement rule decides when to give up on an instance.
+            _ if job.service.is_some() && !crate::services::is_singleton(job) => OnDisconnect::KeepRunning,
             ProgramSpec::Transfer(transfer) if transfer.is_fenced() => OnDisconnect::Replace,
             // A wait task only polls for a condition, so running it twice is harmless.
             ProgramSpec::Wait(_) => OnDisconnect::Replace,

@@ -162,6 +162,11 @@ impl<K: Ord + Clone + Canonical, V: Clone + Canonical> ColdTable<K, V> {
         self.map.get(key)
     }
 
+    pub fn get_key_value(&self, key: &K) -> Option<(&K, &V)> {
+        count_access();
+        self.map.get_key_value(key)
+    }
+
     /// Inserts or replaces a record, and returns the previous one.
     pub fn insert(&mut self, key: K, record: V) -> Option<V> {
         count_access();

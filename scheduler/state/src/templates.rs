@@ -99,13 +99,14 @@ impl State {
         template.into_iter().chain(next(&ledger.instances, tenant)).min()
     }
 
-    /// Rejects a client's spec if it would replace an instance, or turn a job into a template or back.
+    /// Rejects a client's spec if it would replace an instance, or turn a job into a template or a service, or back.
     pub fn check_tenancy(&self, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
         if spec.template_tenant().is_some() {
             return Err(Rejection::Invalid("only a server can create an instance".into()));
         }
         let Some(job) = self.job_named(tenant, &spec.name) else { return Ok(()) };
         self.check_not_instance(job, "change", "change the template, or choose another name")?;
+        self.check_same_kind(job, spec)?;
         if self.is_template(job) == spec.is_template() {
             return Ok(());
         }
@@ -130,11 +131,14 @@ impl State {
         )))
     }
 
-    /// Rejects new runs of a template, and of an instance that its template has stopped.
+    /// Rejects new runs of a template, of a service, and of an instance that its template has stopped.
     pub(crate) fn check_runnable(&self, handle: JobHandle) -> Result<(), Rejection> {
         let job = self.job(handle);
         if self.is_template(handle) {
             return Err(not_runnable(&job.name));
+        }
+        if self.service(handle).is_some() {
+            return Err(crate::services::not_runnable(&job.name));
         }
         if job.enabled {
             return Ok(());

@@ -35,8 +35,16 @@ impl Client {
         })
     }
 
-    /// Stops placing tasks on a node. Running tasks are allowed to finish, unless `stop_after` is set. In
-    /// that case, they are stopped after that time and rescheduled.
+    /// Stops placing tasks on a node, and leaves its tasks and service instances running.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotFound`] if the node does not exist.
+    pub async fn cordon(&self, name: &str) -> Result<(), Error> {
+        self.send_drain(name, None, DrainNodeRequest { cordon: true, ..Default::default() }).await
+    }
+
+    /// Stops placing tasks on a node and migrates its service instances. Running tasks are allowed to finish,
+    /// unless `stop_after` is set. In that case, they are stopped after that time and rescheduled.
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if the node does not exist.

@@ -37,12 +37,12 @@ pub(crate) enum Node {
         #[arg(add = ArgValueCandidates::new(completion::nodes))]
         name: String,
     },
-    /// Mark a node as unschedulable without stopping its tasks (a drain with no deadline)
+    /// Mark a node as unschedulable without stopping its tasks or moving its service instances
     Cordon {
         #[arg(add = ArgValueCandidates::new(completion::nodes))]
         name: String,
     },
-    /// Drain a node: place no new tasks on it and let running tasks finish
+    /// Drain a node: place no new tasks on it, move its service instances, and let running tasks finish
     Drain {
         #[arg(add = ArgValueCandidates::new(completion::nodes))]
         name: String,
@@ -118,10 +118,7 @@ impl Node {
                 session.output.data(|| view::show(&node, units::now_ms()), || json::render(&node))
             }
             Node::Cordon { name } => {
-                // Do not overwrite the deadline of a drain in progress.
-                if client.node(&name).await?.drain.is_none() {
-                    client.drain(&name, None).await?;
-                }
+                client.cordon(&name).await?;
                 warn_about_volumes(session, &client, &name).await;
                 print_status(session, &client.node(&name).await?)
             }
@@ -176,6 +173,12 @@ impl Node {
                 session.output.data(|| text, || json!({ "name": name, "admitted": true }))
             }
             Node::Remove { name, dead } => {
+                let volumes = if dead { volumes_on(&client, &name).await } else { None };
+                if let Some(names) = volumes {
+                    session.output.warn(&format!(
+                        "these volumes are lost with the node, and service instances get empty ones: {names}"
+                    ));
+                }
                 client.remove_node(&name, dead).await?;
                 let text = format!("{}: removed\n", berth_spec::escape(&name));
                 session.output.data(|| text, || json!({ "name": name, "removed": true }))
@@ -209,17 +212,20 @@ async fn bind(
 
 /// Warns about volumes on a draining node, because tasks that use them cannot run anywhere else.
 async fn warn_about_volumes(session: &Session, client: &Client, node: &str) {
-    let mut volumes = client.volumes(None).await.unwrap_or_default();
-    volumes.retain(|volume| volume.node == node);
-    if !volumes.is_empty() {
-        let names: Vec<String> =
-            volumes.iter().map(|volume| format!("{}/{}", volume.tenant, volume.name)).collect();
+    if let Some(names) = volumes_on(client, node).await {
         session.output.warn(&format!(
-            "tasks that use these volumes will wait until the node is undrained: {}; to move the \
-             files, undrain the node and copy them with a job",
-            names.join(", ")
+            "tasks that use these volumes will wait until the node is undrained: {names}; to move the \
+             files, undrain the node and copy them with a job"
         ));
     }
+}
+
+/// Lists the volumes on a node, if it has any.
+async fn volumes_on(client: &Client, node: &str) -> Option<String> {
+    let volumes = client.volumes(None).await.ok()?;
+    let volumes = volumes.iter().filter(|volume| volume.node == node);
+    let names: Vec<String> = volumes.map(|volume| format!("{}/{}", volume.tenant, volume.name)).collect();
+    (!names.is_empty()).then(|| names.join(", "))
 }
 
 /// Prints the state of a node after a change.

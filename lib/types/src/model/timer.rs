@@ -1,7 +1,9 @@
 //! Timers: actions that become due at a given time.
 
 use crate::encoding::canonical::canonical;
-use crate::id::{JobHandle, NodeHandle, RequestId, RunHandle, RunId, StepHandle, TaskHandle, TenantHandle};
+use crate::id::{
+    AttemptHandle, JobHandle, NodeHandle, RequestId, RunHandle, RunId, StepHandle, TaskHandle, TenantHandle,
+};
 use crate::model::PostponedWork;
 use crate::time::Timestamp;
 
@@ -64,6 +66,8 @@ pub enum Timer {
     Service(JobHandle),
     /// Reconciles the `per_node` services after nodes have changed, beginning with this job.
     PerNodeServices(JobHandle),
+    /// The attempt of a run-scoped service has been unready for too long.
+    Health(AttemptHandle),
 }
 
 canonical!(enum Timer {
@@ -94,4 +98,5 @@ canonical!(enum Timer {
     210: RetryInstances(tenant),
     240: Service(job),
     241: PerNodeServices(from),
+    242: Health(attempt),
 });

@@ -100,6 +100,7 @@ pub(in crate::api) fn node(state: &State, handle: NodeHandle) -> v1::NodeView {
         state: node_state.into(),
         lost_ms,
         drain: node.drain.as_ref().map(|drain| v1::DrainView {
+            cordon: drain.cordon,
             by: drain.by.clone(),
             since_ms: drain.since.0,
             deadline_ms: drain.deadline.map(|deadline| deadline.0),

@@ -35,6 +35,9 @@ impl State {
             Hold::SameDate(other) => WaitReason::Overlap {
                 what: format!("run {other} for the same logical date must finish first"),
             },
+            Hold::Predecessor(old) => WaitReason::Overlap {
+                what: format!("run {old}, which this instance replaces, must stop first"),
+            },
             Hold::BatchLimit(id) => WaitReason::Overlap {
                 what: format!("batch {id} has as many runs in progress as its `--max-parallel`"),
             },

@@ -78,6 +78,9 @@ impl Change<'_> {
             Timer::WorkItems => {}
             Timer::Postponed(work) => self.enqueue_work(work.into()),
             Timer::RetryInstances(tenant) => self.sync_tenant_later(tenant),
+            Timer::Service(job) => self.reconcile_later(job),
+            Timer::PerNodeServices(from) => self.wake_per_node_services(from),
+            Timer::Health(attempt) => self.check_health_deadline(attempt),
             Timer::EventQueue(job) => self.recheck_event_queue(job),
             Timer::RetryStep(step) => self.continue_retry(step),
             Timer::CompactArray { step, from } => self.compact_step(step, from),

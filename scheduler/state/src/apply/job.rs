@@ -21,7 +21,7 @@ use super::run::RunRequest;
 use crate::injected_bugs::crash_if_poison;
 use crate::quota::Quota;
 use crate::shares::SharedResource;
-use crate::templates;
+use crate::{services, templates};
 
 /// Maximum number of old schedules retained per job. A replaced schedule is retained until all of its due
 /// times have been run or skipped.
@@ -33,6 +33,9 @@ impl Change<'_> {
     pub(super) fn submit(&mut self, submit: Submit) -> Result<Reply, Rejection> {
         if let Some(spec) = &submit.spec {
             self.state.check_tenancy(self.state.resolve_tenant(&submit.tenant)?, spec)?;
+            if spec.service.is_some() && submit.start.is_some() {
+                return Err(services::not_runnable(&submit.job));
+            }
             if spec.is_template() && submit.start.is_some() {
                 return Err(templates::not_runnable(&submit.job));
             }
@@ -107,6 +110,9 @@ impl Change<'_> {
             (Some(job), None) => (job, false),
             (None, None) => unreachable!("rejected above"),
         };
+        if changed {
+            self.begin_rollout(job, before.as_ref().map(|(_, version)| &*version.spec));
+        }
         self.record_version(job, before, std::mem::take(&mut submit.note));
         if let Some(source) = submit.source.take() {
             self.record_source(job, source);

@@ -125,6 +125,18 @@ impl Change<'_> {
         handle
     }
 
+    /// Cordons a node, unless it is draining or cordoned already.
+    pub(super) fn cordon_node(&mut self, name: &str) -> Result<Reply, Rejection> {
+        let handle = self.state.node_named(name).ok_or_else(|| Rejection::UnknownNode(name.to_owned()))?;
+        if self.state.node(handle).drain.is_none() {
+            let cordon =
+                Drain { by: self.actor.clone(), since: self.now, deadline: None, force: false, cordon: true };
+            self.state.tables.nodes.update(handle, |node| Arc::make_mut(node).drain = Some(cordon));
+            self.emit(StateEvent::NodeDrainChanged(handle));
+        }
+        Ok(Reply::Done)
+    }
+
     pub(super) fn drain_node(
         &mut self,
         name: &str,
@@ -139,6 +151,7 @@ impl Change<'_> {
             since: self.now,
             deadline: request.stop_after.map(|duration| self.now + duration),
             force: request.force,
+            cordon: false,
         });
         let deadline = drain.as_ref().and_then(|drain| drain.deadline);
         let before = self
@@ -223,6 +236,7 @@ impl Change<'_> {
         for handle in dead {
             self.deny_node(handle);
             self.set_node_state(handle, NodeState::Dead);
+            self.discard_instance_volumes(handle);
             self.evacuate(handle);
         }
         Ok(Reply::Done)

@@ -6,7 +6,7 @@
 use berth_types::command::RetentionUpdate;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::id::{RequestId, RunHandle, RunId, StepHandle, TaskHandle};
+use berth_types::id::{AttemptHandle, RequestId, RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::model::{BlobHolder, DoneTask, RequestRecord, Retention, RunState, RunSummary, Step, Timer};
 use berth_types::time::{Millis, Timestamp};
 
@@ -143,12 +143,7 @@ impl Change<'_> {
             }
             let mut attempt = record.and_then(|task| task.latest_attempt());
             while let Some(handle) = attempt {
-                self.spend_on_reads(4);
-                self.state.tables.usages.remove(&handle);
-                self.state.tables.progress.remove(&handle);
-                self.state.tables.preemptions.remove(&handle);
-                attempt =
-                    self.state.tables.attempts.remove(handle).and_then(|attempt| attempt.previous.get());
+                attempt = self.delete_attempt(handle);
             }
             self.state.tables.outputs.remove(&task);
             self.state.tables.control_attempts.remove(&task);
@@ -158,6 +153,15 @@ impl Change<'_> {
         self.state.tables.runs.update(run, |run| run.steps -= 1);
         self.spend_on_reads(8);
         true
+    }
+
+    /// Deletes the records of a finished attempt, and returns the attempt before it.
+    pub(super) fn delete_attempt(&mut self, handle: AttemptHandle) -> Option<AttemptHandle> {
+        self.spend_on_reads(4);
+        self.state.tables.usages.remove(&handle);
+        self.state.tables.progress.remove(&handle);
+        self.state.tables.preemptions.remove(&handle);
+        self.state.tables.attempts.remove(handle)?.previous.get()
     }
 
     /// Returns the highest array index of a step that still has a task record. Once the step's current task

@@ -228,7 +228,10 @@ impl Change<'_> {
 
     pub(super) fn cancel_run_with_id(&mut self, id: RunId, skip_finally: bool) -> Result<Reply, Rejection> {
         match self.state.run_with_id(id) {
-            Some(run) => self.terminate_run(run, &self.actor.clone(), Termination::Cancel { skip_finally }),
+            Some(run) => {
+                self.check_cancellable(self.state.run(run))?;
+                self.terminate_run(run, &self.actor.clone(), Termination::Cancel { skip_finally });
+            }
             None if self.state.tables.summaries.get(&id).is_some() => {}
             None => return Err(Rejection::UnknownRun(id)),
         }
@@ -312,6 +315,10 @@ impl Change<'_> {
         }
         self.emit(StateEvent::RunEnded { run: handle, id });
         self.disarm_deadline(handle);
+        // An instance has no result that anything could depend on.
+        if self.state.run(handle).cause.instance_index().is_some() {
+            return self.end_instance(handle);
+        }
         self.notify_run_ended(handle);
         self.end_window(handle, reason.is_success());
         match reason {
@@ -369,6 +376,12 @@ pub(super) fn run_id(state: &State, job: JobHandle, cause: RunCause, logical_dat
         RunCause::Inputs { at } | RunCause::Repair { at, .. } | RunCause::TriggerEvents { at } => {
             hash.update(b"data").update(&at.0.to_le_bytes())
         }
+        // A restored cluster repeats serial numbers, and a service may reuse the name of a deleted one.
+        RunCause::Instance { serial, .. } => hash
+            .update(b"instance")
+            .update(&state.tables.header.cluster_epoch.to_le_bytes())
+            .update(&job.0.to_le_bytes())
+            .update(&serial.to_le_bytes()),
         RunCause::Backfill { id, round } => hash
             .update(b"backfill")
             .update(&id.to_le_bytes())

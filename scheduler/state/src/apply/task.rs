@@ -274,6 +274,7 @@ impl Change<'_> {
         let attempt = self.state.attempt(handle).clone();
         self.state.tables.published.remove(&handle);
         self.state.tables.killed.remove(&handle);
+        self.close_service_attempt(handle);
         let (started, at) = (result.started, result.at);
         let reason = self.effective_reason(&attempt, result);
         let tenant = tenant_of(&self.state.tables, attempt.task);
@@ -292,14 +293,18 @@ impl Change<'_> {
     /// Determines why an attempt ended. If the process exits after a stop request, the reason for the stop
     /// takes precedence over its exit code. If its output cannot be stored, the attempt fails.
     fn effective_reason(&mut self, attempt: &Attempt, result: AttemptResult<'_>) -> EndReason {
+        let is_service =
+            || self.state.task_spec(self.state.step(self.state.task(attempt.task).step)).service.is_some();
         match (&attempt.state, result.reason) {
             (_, EndReason::NodeLost) => EndReason::NodeLost,
-            (AttemptState::Stopping(cause), reason) if result.stopped || !reason.is_success() => {
+            (AttemptState::Stopping(cause), reason)
+                if result.stopped || !reason.is_success() || is_service() =>
+            {
                 cause.clone()
             }
             // The server did not request this stop, so the node stopped the process on its own.
             (_, EndReason::Succeeded) if result.stopped => EndReason::Preempted,
-            (_, EndReason::Succeeded) if !result.output.is_empty() => {
+            (_, EndReason::Succeeded) if !result.output.is_empty() && !is_service() => {
                 match Outputs::parse(result.output)
                     .and_then(|outputs| self.store_outputs(attempt.task, outputs))
                 {
@@ -323,7 +328,7 @@ impl Change<'_> {
         source: FailureSource,
     ) -> TaskState {
         let step = self.state.step(self.state.task(handle).step);
-        if reason.result() != StepResult::Failed
+        if (reason.result() != StepResult::Failed && self.state.task_spec(step).service.is_none())
             || self.stop_reason(step).is_some()
             || self.state.has_lost_run_dir(step)
             || matches!(reason, EndReason::Cancelled(_))
@@ -371,7 +376,11 @@ impl Change<'_> {
         self.state.tables.tasks.update(handle, Task::reset_uncounted_failures);
         let task = self.state.task(handle);
         let counted = task.attempts - task.uncounted;
-        let retry = &self.state.task_spec(self.state.step(task.step)).retry;
+        let spec = self.state.task_spec(self.state.step(task.step));
+        if let Some(service) = &spec.service {
+            return self.apply_restart_policy(handle, service.restart, reason);
+        }
+        let retry = &spec.retry;
         if counted < retry.max_attempts && retry.includes(&reason) {
             let salt = task
                 .latest_attempt()

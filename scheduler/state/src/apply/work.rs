@@ -59,6 +59,7 @@ impl Change<'_> {
             | WorkItem::SkipDownstream { job, .. }
             | WorkItem::WakeRuns { job, .. }
             | WorkItem::EventQueue(job)
+            | WorkItem::Reconcile(job)
             | WorkItem::Dispatch(job) => state.owner_of_job(job),
             // A change to a window stays in one queue even if it reaches other tenants' datasets. Otherwise, one of
             // them could start a run on an input that is about to be marked as stale.
@@ -144,6 +145,7 @@ impl Change<'_> {
             | WorkItem::Recheck { .. }
             | WorkItem::WakeRuns { .. }
             | WorkItem::Check(_)
+            | WorkItem::Reconcile(_)
             | WorkItem::Admit(_)
             | WorkItem::OfferPermits { .. }
             | WorkItem::Dispatch(_)
@@ -177,6 +179,7 @@ impl Change<'_> {
                 self.wake_runs_from(job, date..=until, from, |_| true);
             }
             WorkItem::Check(window) => self.check_window(window),
+            WorkItem::Reconcile(job) => self.reconcile(job),
             WorkItem::Admit(run) => self.readmit(run),
             WorkItem::SyncChild(task) => self.sync_child(task),
             WorkItem::OfferPermits { tenant, semaphore, from } => self.offer_permits(tenant, semaphore, from),

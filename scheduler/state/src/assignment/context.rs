@@ -259,9 +259,9 @@ impl<'a> LaunchContext<'a> {
     fn volumes(&self) -> Vec<Volume> {
         let tenant = self.state.job(self.run.job).tenant;
         let dir = |name: &str| Some(self.state.volume(tenant, name)?.dir_name(self.tenant, name));
-        let used = self.spec.volumes.iter();
-        used.filter_map(|used| {
-            Some(Volume { dir: dir(&used.name)?, path: used.path.clone(), read_only: used.read_only })
+        let used = self.spec.volumes.iter().zip(self.state.volume_names(self.step));
+        used.filter_map(|(used, name)| {
+            Some(Volume { dir: dir(&name)?, path: used.path.clone(), read_only: used.read_only })
         })
         .collect()
     }

@@ -12,9 +12,10 @@ use berth_types::model::{AuditEventKind, Job, JobVersion, NotificationState, Run
 use berth_types::time::Timestamp;
 use imbl::{OrdMap, OrdSet};
 
+use super::memory::{HEALTH_BYTES, INSTANCE_BYTES, SERVICE_BYTES};
 use super::recovery::RecoveryTally;
 use super::{FairCache, Holder, Memory, Tally, checkpoint_memory, store_memory};
-use crate::state::RunEnd;
+use crate::state::{RunEnd, tenant_of};
 use crate::{Details, Index, QuotaTree, State, Tables};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -144,6 +145,26 @@ impl Index {
         self.count_spec(tables, job.tenant, job.spec, |users| users.active -= 1);
     }
 
+    /// Charges a job's service record, if it has one, and its stable spec.
+    pub(crate) fn charge_service(&mut self, tables: &Tables, handle: JobHandle) {
+        let Some(service) = tables.services.get(&handle) else { return };
+        let tenant = job(tables, handle).tenant;
+        self.charge(tenant, SERVICE_BYTES);
+        if let Some(stable) = service.stable {
+            self.count_spec(tables, tenant, stable.spec, |users| users.active += 1);
+        }
+    }
+
+    /// Reverses [`Index::charge_service`]. Call this before the stable spec changes.
+    pub(crate) fn refund_service(&mut self, tables: &Tables, handle: JobHandle) {
+        let Some(service) = tables.services.get(&handle) else { return };
+        let tenant = job(tables, handle).tenant;
+        self.refund(tenant, SERVICE_BYTES);
+        if let Some(stable) = service.stable {
+            self.count_spec(tables, tenant, stable.spec, |users| users.active -= 1);
+        }
+    }
+
     /// Charges an earlier version of a job.
     pub(crate) fn charge_version(&mut self, tenant: TenantHandle, version: &JobVersion) {
         self.charge(tenant, version.memory());
@@ -235,6 +256,7 @@ impl Index {
             tables.tenants.iter().map(|(handle, tenant)| (tenant.name.clone(), *handle)).collect();
         for (handle, _) in tables.jobs.iter().filter(|(_, job)| !job.deleted) {
             self.charge_job(tables, handle);
+            self.charge_service(tables, handle);
         }
         for ((handle, _), version) in tables.job_versions.iter() {
             self.charge_version(job(tables, *handle).tenant, version);
@@ -261,6 +283,12 @@ impl Index {
                     .map(|(key, revision)| (of_dataset(&key.0), revision.memory())),
             );
         records.for_each(|(tenant, bytes)| self.charge(tenant, bytes));
+        for (((job, _), _), _) in tables.service_instances.iter() {
+            self.charge(of_job(*job), INSTANCE_BYTES);
+        }
+        for attempt in tables.health.iter().filter_map(|(attempt, _)| tables.attempts.get(*attempt)) {
+            self.charge(tenant_of(tables, attempt.task), HEALTH_BYTES);
+        }
         self.charge_blobs(tables);
 
         let (ledger, quotas) = (&mut self.ledger, &self.quotas);

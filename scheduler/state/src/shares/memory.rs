@@ -10,6 +10,13 @@ use berth_types::model::{
 };
 use berth_types::time::business::BusinessCalendar;
 
+/// The size of a service's record, with the longest reason for a failed update.
+pub(super) const SERVICE_BYTES: u64 = 2048;
+/// The size of an instance's record, apart from its run.
+pub(crate) const INSTANCE_BYTES: u64 = 96;
+/// The size of an attempt's health record, with the longest message.
+pub(crate) const HEALTH_BYTES: u64 = 384;
+
 /// A record that counts toward a share by its size.
 pub(crate) trait Memory {
     /// Returns the estimated size in bytes.

@@ -1,7 +1,8 @@
 //! Data affinity: run directories and volumes that restrict a step's tasks to certain nodes.
 
 use berth_types::id::NodeHandle;
-use berth_types::model::{FileLocation, Node, Step, Volume, Writes};
+use berth_types::job_spec::VolumeMount;
+use berth_types::model::{FileLocation, Node, Run, Step, Volume, Writes};
 
 use super::State;
 
@@ -45,7 +46,8 @@ impl State {
         let files = run.files.as_ref().filter(|_| uses_run_dir).map(|files| Affinity { files, volume: None });
         let tenant = self.job(run.job).tenant;
         let volumes = self.volumes_for(step).filter_map(|(name, is_own)| {
-            let files = &self.volume(tenant, name)?.files;
+            let key = (tenant, name);
+            let ((_, name), Volume { files, .. }) = self.tables.volumes.get_key_value(&key)?;
             (is_own || !self.has_shared_run_dirs(files)).then_some(Affinity { files, volume: Some(name) })
         });
         files.into_iter().chain(volumes).collect()
@@ -61,7 +63,7 @@ impl State {
     /// Returns the volumes that constrain a step's placement, each with a flag that is true if the step
     /// itself uses the volume. Other steps' volumes can matter too, because the first task that uses the run
     /// directory pins all other tasks that use it to the same node.
-    pub fn volumes_for(&self, step: &Step) -> impl Iterator<Item = (&str, bool)> {
+    pub fn volumes_for(&self, step: &Step) -> impl Iterator<Item = (String, bool)> {
         let run = self.run(step.run);
         let record = self.spec_record(run.spec);
         let own = usize::from(step.position);
@@ -73,8 +75,14 @@ impl State {
             !task.volumes.is_empty() && (*position == own || is_pinned(*position))
         });
         tasks.flat_map(move |(position, task)| {
-            task.volumes.iter().map(move |volume| (volume.name.as_str(), position == own))
+            task.volumes.iter().map(move |volume| (volume_name(run, volume), position == own))
         })
+    }
+
+    /// Returns the names of the volumes that a step's tasks mount, in the order of the spec.
+    pub fn volume_names<'a>(&'a self, step: &Step) -> impl Iterator<Item = String> + use<'a> {
+        let run = self.run(step.run);
+        self.task_spec(step).volumes.iter().map(move |mount| volume_name(run, mount))
     }
 
     /// Returns the locations that a step's tasks can write to.
@@ -100,4 +108,8 @@ impl State {
     pub fn volume(&self, tenant: berth_types::id::TenantHandle, name: &str) -> Option<&Volume> {
         self.tables.volumes.get(&(tenant, name.to_owned()))
     }
+}
+
+fn volume_name(run: &Run, mount: &VolumeMount) -> String {
+    mount.name_for(run.cause.instance_index().unwrap_or(0))
 }

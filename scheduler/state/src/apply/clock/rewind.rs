@@ -66,6 +66,7 @@ impl Change<'_> {
         rewind_header(tables, shift);
         rewind_runs(tables, shift);
         rewind_tasks(tables, shift);
+        rewind_services(tables, shift);
         rewind_nodes(tables, shift);
         rewind_queues(tables, shift);
         rewind_retained(tables, shift);
@@ -148,6 +149,8 @@ impl State {
             Timer::ExpireRequest(key) => shift.event(tables.requests.get(&key)?.at) + REPLY_RETENTION,
             // It is armed again at the end of the command.
             Timer::ExpireDetails => return None,
+            // `rewind_services` makes every service due, which then computes its deadlines again.
+            Timer::Service(_) => return None,
             Timer::Retry(_)
             | Timer::Cancel(_)
             | Timer::Kill(_)
@@ -160,6 +163,8 @@ impl State {
             | Timer::WorkItems
             | Timer::Postponed(_)
             | Timer::RetryInstances(_)
+            | Timer::PerNodeServices(_)
+            | Timer::Health(_)
             | Timer::EventQueue(_)
             | Timer::GangTimeout { .. }
             | Timer::CompactArray { .. } => shift.deadline(at),
@@ -240,6 +245,19 @@ fn rewind_tasks(tables: &mut Tables, shift: Shift) {
         shift.move_event(&mut reservation.since);
         reservation.free_at = reservation.free_at.map(|due| shift.deadline(due));
     });
+}
+
+fn rewind_services(tables: &mut Tables, shift: Shift) {
+    rewrite(&mut tables.health, |health| shift.move_event(&mut health.since));
+    rewrite(&mut tables.services, |service| {
+        shift.move_event(&mut service.scaled);
+        shift.move_event(&mut service.rollout.started);
+        service.recycled = service.recycled.min(shift.to);
+        service.due = Some(shift.to);
+    });
+    for (job, _) in tables.services.iter() {
+        tables.timers.insert((shift.to, Timer::Service(*job)), ());
+    }
 }
 
 fn rewind_nodes(tables: &mut Tables, shift: Shift) {

@@ -98,6 +98,12 @@ pub fn find_after_error(state: &State, tenant: TenantHandle, spec: &JobSpec) -> 
         let Some(handle) = state.job_named(tenant, upstream) else {
             return Some((position, format!("job `{upstream}` not found in this tenant; submit it first")));
         };
+        if state.service(handle).is_some() {
+            return Some((
+                position,
+                format!("`{upstream}` is a service, which never finishes; remove it from `after`"),
+            ));
+        }
         if state.is_template(handle) != spec.is_template() {
             return Some((
                 position,

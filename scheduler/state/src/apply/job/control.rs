@@ -24,6 +24,11 @@ impl Change<'_> {
         pause: Option<PauseRequest>,
     ) -> Result<Reply, Rejection> {
         let job = self.resolve_job(tenant, job)?;
+        if self.state.service(job).is_some() {
+            return Err(Rejection::Invalid(
+                "cannot pause or resume a service; use `berth service stop` and `apply`".into(),
+            ));
+        }
         match pause {
             Some(PauseRequest { until: Some(until), .. }) if until <= self.now => Err(Rejection::Invalid(
                 format!("cannot pause until {}: that time is in the past", until.rfc3339()),
@@ -141,6 +146,7 @@ impl Change<'_> {
         self.state.tables.joins.remove(&handle);
         self.stop_backfills(handle);
         self.unlink_job(handle);
+        self.remove_service(handle);
         self.emit(StateEvent::JobDeleted(handle));
         self.shrink_deleted_job(handle);
         self.purge_deleted_job(handle);
@@ -166,6 +172,7 @@ impl Change<'_> {
             data: None,
             events: None,
             upload: None,
+            service: None,
             ..JobSpec::clone(self.state.spec(before))
         };
         let spec = self.replace_spec(before, &Arc::new(empty));

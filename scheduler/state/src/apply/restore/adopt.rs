@@ -37,7 +37,7 @@ impl Change<'_> {
         self.suppress_notifications = recovered.acknowledged;
         if self.state.tables.attempts.get(attempt).is_some() {
             self.replay(node, &recovered);
-        } else if let Some(step) = self.step_for(restore, &recovered) {
+        } else if let Some(step) = self.step_for(restore, node, &recovered) {
             self.adopt_in_step(restore, step, node, Arc::clone(&recovered));
         }
         // Cancel the run only after adopting its last recovered attempt, so that its successful tasks are
@@ -90,7 +90,14 @@ impl Change<'_> {
         self.create_attempt(recovered.attempt, handle, task, node);
         // The agent identifies attempts by number, so the next attempt must get a higher one.
         let number = self.state.task(task).attempts.max(recovered.labels.number.min(u32::MAX / 2));
-        self.state.tables.tasks.update(task, |task| task.attempts = number);
+        let is_service = self.state.task_spec(self.state.step(handle)).service.is_some();
+        self.state.tables.tasks.update(task, |task| {
+            task.attempts = number;
+            // Nothing shows that a service's earlier attempts were consecutive crashes.
+            if is_service {
+                task.uncounted = number - 1;
+            }
+        });
         self.state.tables.attempts.update(recovered.attempt, |attempt| attempt.number = number);
         self.replay(node, &recovered);
     }
@@ -128,10 +135,15 @@ impl Change<'_> {
 
     /// Returns the open step for a recovered attempt, or `None` if its job or task is unknown or has
     /// finished.
-    fn step_for(&mut self, restore: &Restore, recovered: &RecoveredAttempt) -> Option<StepHandle> {
+    fn step_for(
+        &mut self,
+        restore: &Restore,
+        node: NodeHandle,
+        recovered: &RecoveredAttempt,
+    ) -> Option<StepHandle> {
         let run = match self.state.run_with_id(recovered.labels.run) {
             Some(run) => run,
-            None if restore.is_frozen() => self.create_run_for(recovered)?,
+            None if restore.is_frozen() => self.create_run_for(node, recovered)?,
             // Do not recreate the run. The cluster may have created it after resuming, and deleted it since.
             None => return None,
         };
@@ -173,14 +185,14 @@ impl Change<'_> {
         (self.state.step(step).state == StepState::Open).then_some(step)
     }
 
-    fn create_run_for(&mut self, recovered: &RecoveredAttempt) -> Option<RunHandle> {
+    fn create_run_for(&mut self, node: NodeHandle, recovered: &RecoveredAttempt) -> Option<RunHandle> {
         let (labels, id) = (&recovered.labels, recovered.labels.run);
         let RunOrigin {
             cause, logical_date, params, no_downstream, upstream, version, timezone, ad_hoc, ..
         } = recovered.origin.clone()?;
         let job = self.state.job_named(self.state.tenant_named(&labels.tenant)?, &labels.job)?;
         // An ordinary job may have replaced the template after the backup.
-        if self.state.is_template(job) {
+        if self.state.is_template(job) || !self.may_adopt_run(job, cause, recovered.is_live()) {
             return None;
         }
         let upstream = upstream.and_then(|id| self.state.run_with_id(id));
@@ -205,6 +217,7 @@ impl Change<'_> {
             }
         };
         self.start_run(run);
+        self.adopt_instance(run, node, version);
         self.track_backfill_run(run);
         Some(run)
     }

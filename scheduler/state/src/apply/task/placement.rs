@@ -114,7 +114,7 @@ impl Change<'_> {
             return Err(Rejection::OverLimit { tenant, resource });
         }
 
-        let volumes = spec.spec.tasks[position].volumes.iter().map(|volume| volume.name.clone());
+        let volumes = self.state.volume_names(step);
         let new_volumes: Vec<String> =
             volumes.filter(|name| self.state.volume(tenant, name).is_none()).collect();
         let attempt = self.allocate_attempt_handle();
@@ -145,6 +145,7 @@ impl Change<'_> {
         let record = self.state.step(step);
         let (run_handle, run) = (record.run, self.state.run(record.run));
         let (class, tenant) = (self.state.step_class(record), self.state.job(run.job).tenant);
+        let is_service = self.state.task_spec(record).service.is_some();
         if run.files.is_none() && self.state.class(class).uses_run_dir {
             let files = files_on(node, self.state.node(node));
             self.state.tables.runs.update(run_handle, |run| run.files = Some(files));
@@ -166,6 +167,9 @@ impl Change<'_> {
         };
         self.state.index.reserve(&self.state.tables, attempt, &record, tenant);
         self.state.tables.attempts.insert(attempt, record);
+        if is_service {
+            self.open_service_attempt(attempt);
+        }
         self.emit(StateEvent::AttemptPlaced { attempt, node });
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{AttemptHandle, NodeHandle, RunId, TenantHandle};
-use berth_types::job_spec::{JobSpec, TaskSpec};
+use berth_types::job_spec::JobSpec;
 use berth_types::model::{FileLocation, Volume};
 
 use crate::apply::Change;
@@ -36,7 +36,9 @@ impl Change<'_> {
         tenant: TenantHandle,
         spec: &JobSpec,
     ) -> Result<(), Rejection> {
-        let names = spec.tasks.iter().flat_map(|task| &task.volumes).map(|volume| &volume.name);
+        let replicas = spec.service.as_ref().map_or(1, |service| service.replicas.max());
+        let mounts = spec.tasks.iter().flat_map(|task| &task.volumes);
+        let names = mounts.flat_map(|mount| (0..replicas).map(|index| mount.name_for(index)));
         let new: BTreeSet<_> = names.filter(|name| self.state.volume(tenant, name).is_none()).collect();
         self.state.check_share(tenant, SharedResource::Volumes, new.len() as u64)
     }
@@ -65,23 +67,22 @@ impl Change<'_> {
     /// Returns the attempt's volumes that no started task has used yet.
     fn unused_volumes(&self, handle: AttemptHandle) -> Vec<(TenantHandle, String)> {
         let step = self.state.step(self.state.task(self.state.attempt(handle).task).step);
-        let volumes = &self.state.task_spec(step).volumes;
-        if volumes.is_empty() {
+        if self.state.task_spec(step).volumes.is_empty() {
             return Vec::new();
         }
         let tenant = self.state.job(self.state.run(step.run).job).tenant;
         let is_unused = |name: &String| self.state.volume(tenant, name).is_some_and(|volume| !volume.used);
-        let names = volumes.iter().map(|volume| volume.name.clone()).filter(is_unused);
+        let names = self.state.volume_names(step).filter(is_unused);
         names.map(|name| (tenant, name)).collect()
     }
 
     /// Returns a run that has a live attempt using this volume on the node.
     fn run_using_volume(&self, tenant: TenantHandle, name: &str, node: NodeHandle) -> Option<RunId> {
-        let uses = |task: &TaskSpec| task.volumes.iter().any(|volume| volume.name == name);
         self.state.index.attempts_on(node).find_map(|attempt| {
             let step = self.state.step(self.state.task(self.state.attempt(attempt).task).step);
             let run = self.state.run(step.run);
-            let is_user = self.state.job(run.job).tenant == tenant && uses(self.state.task_spec(step));
+            let is_user = self.state.job(run.job).tenant == tenant
+                && self.state.volume_names(step).any(|used| used == name);
             is_user.then_some(run.id)
         })
     }

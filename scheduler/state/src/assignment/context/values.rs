@@ -33,6 +33,7 @@ impl LaunchContext<'_> {
             Variable::FailedTasks => self.failed_tasks()?,
             Variable::TaskName => self.spec.name.clone(),
             Variable::TaskIndex => self.index.to_string(),
+            Variable::InstanceIndex => self.run.cause.instance_index().unwrap_or(self.index).to_string(),
             Variable::TaskCount => self.step.size.to_string(),
             Variable::TaskValue => self.own_value()?,
             Variable::TaskField(path) => {

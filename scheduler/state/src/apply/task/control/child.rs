@@ -35,6 +35,7 @@ impl Change<'_> {
             .unwrap_or_else(|| self.state.child_id(task, job, cause));
         if !self.state.has_run(run) {
             self.spend_on_reads(self.state.spec(self.state.job(job).spec).tasks.len());
+            self.state.check_runnable(job).map_err(|rejection| rejection.to_string())?;
             self.state.check_child(&parent, job, spec, &params)?;
             if !spec.detached {
                 let mut reads = 0;

@@ -1,0 +1,213 @@
+//! The progress of an update.
+//!
+//! ```text
+//!   Rolling ──> Canary ── promote ──> Rolling ──> Done
+//!      └───────────┴── failure ──┬──> Reverting ──> Reverted
+//!                                └──> Paused
+//! ```
+//! A new version begins at `Rolling`, whatever the state of the previous update.
+
+use std::sync::Arc;
+
+use berth_types::command::Submit;
+use berth_types::command::event::StateEvent;
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::id::JobHandle;
+use berth_types::job_spec::{JobSpec, Replicas, ServiceSpec, UpdatePolicy};
+use berth_types::model::{NotificationEvent, Rollout, RolloutFailure, RolloutState, RunState, Service};
+
+use crate::apply::Change;
+use crate::services::{InstanceStatus, Survey, has_same_task};
+
+/// An update fails when a new instance has crashed this many times in a row.
+const CRASHES_MAX: u32 = 3;
+
+impl Change<'_> {
+    pub(super) fn update_policy(&self, job: JobHandle) -> UpdatePolicy {
+        let spec = self.state.spec(self.state.job(job).spec);
+        spec.service.as_ref().map(|service| service.update).unwrap_or_default()
+    }
+
+    /// Begins to roll out a job that was just created, changed or started again, if it is a service. `before` is its
+    /// previous spec.
+    pub(in crate::apply) fn begin_rollout(&mut self, job: JobHandle, before: Option<&JobSpec>) {
+        let (current, now) = (self.state.current_release(job), self.now);
+        let spec = Arc::clone(self.state.spec(current.spec));
+        let Some(policy) = &spec.service else { return };
+        let rollout = Rollout {
+            state: RolloutState::Rolling,
+            version: current.version,
+            started: now,
+            promoted: true,
+            failure: None,
+        };
+        let Some((service, before)) = self.state.service(job).zip(before) else {
+            let service = Service {
+                // Even a service that scales to zero starts once, to show that it works.
+                replicas: replicas_under(policy, 1),
+                scaled: now,
+                next_serial: 0,
+                stable: None,
+                previous: None,
+                rollout,
+                recycled: now,
+                crash_looping: false,
+                due: None,
+            };
+            self.state.tables.services.insert(job, service);
+            self.state.index.charge_service(&self.state.tables, job);
+            return self.emit(StateEvent::ServiceChanged(job));
+        };
+        let promoted = policy.update.canary == 0
+            || service.stable.is_none_or(|stable| has_same_task(self.state.spec(stable.spec), &spec))
+            || (service.rollout.promoted && has_same_task(before, &spec))
+            || !self.state.instances_of(job).any(|(_, run, _)| self.state.run(run).state == RunState::Active);
+        let earlier = before.service.as_ref().unwrap_or(policy);
+        let keeps_count =
+            earlier.replicas == policy.replicas && spec.tasks[0].replicas_error(service.replicas).is_none();
+        self.update_service(job, |service| {
+            service.rollout = Rollout { promoted, ..rollout };
+            if !keeps_count {
+                (service.replicas, service.scaled) = (replicas_under(policy, service.replicas), now);
+            }
+            if earlier.recycle.cron != policy.recycle.cron {
+                service.recycled = now;
+            }
+        });
+    }
+
+    /// Moves an update to its next state, and returns true, if its instances have succeeded or failed.
+    pub(super) fn advance_rollout(&mut self, job: JobHandle, survey: &Survey) -> bool {
+        let Some(service) = self.state.service(job).filter(|_| self.state.job(job).enabled) else {
+            return false;
+        };
+        let Rollout { state, promoted, .. } = service.rollout;
+        if matches!(state, RolloutState::Rolling | RolloutState::Canary)
+            && let Some(failure) = survey.instances.iter().find_map(|instance| self.failure_of(job, instance))
+        {
+            self.fail_rollout(job, failure);
+            return true;
+        }
+        let is_updated = |index: &u32| {
+            let first = survey.instances.partition_point(|instance| instance.index < *index);
+            let slot = || survey.instances[first..].iter().take_while(|instance| instance.index == *index);
+            slot().all(|instance| !instance.outdated) && slot().any(|instance| instance.healthy)
+        };
+        let are_canaries_updated =
+            || survey.slots.iter().all(|(index, slot)| !slot.is_updated || is_updated(index));
+        let are_all_updated = || survey.slots.keys().all(is_updated);
+        match state {
+            RolloutState::Rolling if !promoted && are_canaries_updated() => {
+                self.update_service(job, |service| service.rollout.state = RolloutState::Canary);
+            }
+            RolloutState::Rolling if are_all_updated() => self.finish_rollout(job, RolloutState::Done),
+            RolloutState::Reverting if are_all_updated() => self.finish_rollout(job, RolloutState::Reverted),
+            // The failure was temporary, such as a database that came up late.
+            RolloutState::Paused if has_recovered(survey) && are_all_updated() => {
+                self.finish_rollout(job, RolloutState::Done)
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    fn failure_of(&self, job: JobHandle, instance: &InstanceStatus) -> Option<RolloutFailure> {
+        let health = || self.state.tables.health.get(&instance.attempt?);
+        let problem = if instance.outdated || instance.is_draining() || instance.is_ready() {
+            return None;
+        } else if instance.crashes >= CRASHES_MAX {
+            let exit = self.state.last_exit(instance.run)?;
+            let exit = if exit.is_success() { "exit code 0".to_owned() } else { exit.to_string() };
+            format!("exited {} times in a row, most recently with {exit}", instance.crashes)
+        } else if !instance.overdue {
+            return None;
+        } else if let Some(health) = health() {
+            let problem =
+                if health.was_ready { "did not stay ready" } else { "was not ready within `start_timeout`" };
+            let message = &health.status.message;
+            if message.is_empty() { problem.to_owned() } else { format!("{problem}: {message}") }
+        } else {
+            "could not be placed; add capacity or quota, or set `update.overlap: false`".to_owned()
+        };
+        let reason = format!("{}-{} {problem}", self.state.job(job).name, instance.index);
+        Some(RolloutFailure { run: self.state.run(instance.run).id, reason })
+    }
+
+    fn fail_rollout(&mut self, job: JobHandle, mut failure: RolloutFailure) {
+        let Some(Service { stable, rollout, .. }) = self.state.service(job).cloned() else { return };
+        let (version, current) = (rollout.version, self.state.job(job).spec);
+        let target = stable.filter(|stable| {
+            self.update_policy(job).auto_revert
+                && !has_same_task(self.state.spec(stable.spec), self.state.spec(current))
+        });
+        let mut reverted = false;
+        if let Some(stable) = target {
+            let spec = Arc::clone(self.state.spec(stable.spec));
+            let actor = std::mem::replace(&mut self.actor, "auto_revert".to_owned());
+            match self.submit_again(job, &spec, format!("revert to version {}", stable.version)) {
+                Ok(_) => reverted = true,
+                Err(rejection) => failure.reason = format!("{}; cannot revert: {rejection}", failure.reason),
+            }
+            self.actor = actor;
+        }
+        self.notify(
+            job,
+            &NotificationEvent::UpdateFailed {
+                run: failure.run,
+                version,
+                reason: failure.reason.clone(),
+                reverted,
+            },
+        );
+        let state = if reverted { RolloutState::Reverting } else { RolloutState::Paused };
+        let promoted = reverted || rollout.promoted;
+        self.update_service(job, |service| {
+            service.rollout = Rollout { state, promoted, failure: Some(failure), ..rollout }
+        });
+    }
+
+    /// Registers an earlier spec as a new version, with all the checks of a submission.
+    pub(super) fn submit_again(
+        &mut self,
+        job: JobHandle,
+        spec: &JobSpec,
+        note: String,
+    ) -> Result<Reply, Rejection> {
+        let job = self.state.job(job);
+        let (tenant, name) = (self.state.tenant(job.tenant).name.clone(), job.name.clone());
+        let spec = Arc::new(JobSpec { tenant: tenant.clone(), name: name.clone(), ..spec.clone() });
+        self.submit(Submit { tenant, job: name, spec: Some(spec), note, ..Submit::default() })
+    }
+
+    /// Makes the current version the stable one.
+    fn finish_rollout(&mut self, job: JobHandle, state: RolloutState) {
+        let current = self.state.current_release(job);
+        let before = self.state.service(job).and_then(|service| service.stable);
+        let replaced = before
+            .filter(|before| !has_same_task(self.state.spec(before.spec), self.state.spec(current.spec)));
+        self.state.retain_spec(current.spec);
+        self.update_service(job, |service| {
+            service.stable = Some(current);
+            service.previous = replaced.map(|release| release.version).or(service.previous);
+            (service.rollout.state, service.rollout.promoted) = (state, true);
+            service.rollout.failure.take_if(|_| state == RolloutState::Done);
+        });
+        if let Some(before) = before {
+            self.state.release_spec(before.spec);
+        }
+    }
+}
+
+/// Returns true if there are instances, and all have been ready for long enough to reset their crash counts.
+fn has_recovered(survey: &Survey) -> bool {
+    !survey.slots.is_empty() && survey.instances.iter().all(|instance| instance.crashes == 0)
+}
+
+/// Returns the replica count for a new `replicas` setting, given the count so far.
+fn replicas_under(policy: &ServiceSpec, count: u32) -> u32 {
+    match &policy.replicas {
+        Replicas::Fixed(count) => *count,
+        Replicas::PerNode => 0,
+        Replicas::Auto(scaling) => count.max(scaling.min).min(scaling.max),
+    }
+}

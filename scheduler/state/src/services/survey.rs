@@ -1,0 +1,335 @@
+//! Reads what a service should have and what it has, including which instances are due for replacement and why.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_types::id::{JobHandle, NodeHandle, RunHandle, SpecHandle};
+use berth_types::job_spec::{JobSpec, REPLICAS_MAX, ServiceSpec};
+use berth_types::model::{
+    FileLocation, Node, NodeState, Release, ReplaceCause, RolloutState, Run, RunState, Service,
+    ServiceInstance, Task, TaskState,
+};
+use berth_types::time::{Millis, Timestamp};
+
+use super::{BACKOFF_RESET, InstanceStatus, Phase, crashes, has_same_task, is_per_node, is_singleton};
+use crate::State;
+use crate::quota::Quota;
+
+/// How long a successor waits for capacity before its predecessor makes room.
+const CAPACITY_WAIT: Millis = Millis::from_secs(60);
+/// How long a successor waits for the quota of a lost instance, so that a short partition stops nothing.
+const QUOTA_WAIT: Millis = Millis::from_secs(15);
+/// The interval for conditions whose changes do not wake the service.
+const POLL: Millis = Millis::from_secs(5);
+/// `recycle.age` is extended by up to one part in this many.
+const AGE_JITTER_DIVISOR: u64 = 10;
+const READS_PER_INSTANCE: usize = 16;
+const READS_PER_NODE: usize = 8;
+/// Comparing this many bytes of two specs costs about as much as reading a record.
+const SPEC_BYTES_PER_READ: u64 = 1024;
+
+/// A service at one point in time.
+pub(crate) struct Survey {
+    /// The indexes that should have an instance.
+    pub(crate) slots: BTreeMap<u32, Slot>,
+    /// The unfinished instances, by index and then by age.
+    pub(crate) instances: Vec<InstanceStatus>,
+    /// The number of nodes beyond [`REPLICAS_MAX`] that should have a `per_node` instance.
+    pub(crate) nodes_left_out: usize,
+    /// When the passage of time alone can change the survey.
+    pub(crate) expires: Option<Timestamp>,
+    /// The cost of the survey.
+    pub(crate) reads: usize,
+}
+
+/// What the next instance with some index will be like.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Slot {
+    pub(crate) release: Release,
+    /// See [`ServiceInstance::node`].
+    pub(crate) node: Option<NodeHandle>,
+    /// False if the index keeps its version, because it is not a canary or the update is paused.
+    pub(crate) is_updated: bool,
+}
+
+impl Survey {
+    /// Returns `None` if the job is not a service.
+    pub(crate) fn of(state: &State, job: JobHandle, now: Timestamp) -> Option<Survey> {
+        let service = state.service(job)?;
+        let current = state.current_release(job);
+        let spec = state.spec(current.spec);
+        let surveyor = Surveyor {
+            state,
+            job,
+            service,
+            current,
+            spec,
+            policy: spec.service.as_ref()?,
+            now,
+            expires: Cell::default(),
+            reads: Cell::default(),
+            compared: RefCell::default(),
+        };
+        let mut indexes = surveyor.wanted_indexes();
+        let nodes_left_out = indexes.split_off(&REPLICAS_MAX).len();
+        let slots: BTreeMap<u32, Slot> = (0..)
+            .zip(indexes)
+            .map(|(position, (index, node))| (index, surveyor.slot(position, index, node)))
+            .collect();
+        let instances = state.instances_of(job).map(|(index, run, record)| {
+            let status = surveyor.observe(index, run, record);
+            let due = slots.get(&index).and_then(|slot| surveyor.due(&status, record, slot));
+            InstanceStatus { due, ..status }
+        });
+        let instances: Vec<InstanceStatus> = instances.collect();
+        let reads = surveyor.reads.get() + READS_PER_INSTANCE * (slots.len() + instances.len());
+        Some(Survey { slots, instances, nodes_left_out, expires: surveyor.expires.get(), reads })
+    }
+
+    /// Returns true if every wanted index has exactly one instance, and there are no others.
+    pub(crate) fn is_complete(&self) -> bool {
+        self.slots.keys().eq(self.instances.iter().map(|instance| &instance.index))
+    }
+}
+
+struct Surveyor<'a> {
+    state: &'a State,
+    job: JobHandle,
+    service: &'a Service,
+    current: Release,
+    spec: &'a JobSpec,
+    policy: &'a ServiceSpec,
+    now: Timestamp,
+    expires: Cell<Option<Timestamp>>,
+    reads: Cell<usize>,
+    compared: RefCell<BTreeMap<(SpecHandle, SpecHandle), bool>>,
+}
+
+impl Surveyor<'_> {
+    /// Every comparison with the clock goes through here, so that no deadline lacks a timer.
+    fn has_passed(&self, deadline: Timestamp) -> bool {
+        if deadline > self.now {
+            self.expire_at(deadline);
+        }
+        deadline <= self.now
+    }
+
+    fn expire_at(&self, at: Timestamp) {
+        self.expires.set(Some(self.expires.get().map_or(at, |earlier| earlier.min(at))));
+    }
+
+    fn charge(&self, reads: usize) {
+        self.reads.set(self.reads.get().saturating_add(reads));
+    }
+
+    fn has_same_task(&self, a: SpecHandle, b: SpecHandle) -> bool {
+        let compare = || {
+            self.charge(usize::try_from(self.state.spec_record(a).memory / SPEC_BYTES_PER_READ).unwrap_or(0));
+            has_same_task(self.state.spec(a), self.state.spec(b))
+        };
+        a == b || *self.compared.borrow_mut().entry((a, b)).or_insert_with(compare)
+    }
+
+    /// Returns the indexes that should have an instance, each with its node if the service is `per_node`.
+    fn wanted_indexes(&self) -> BTreeMap<u32, Option<NodeHandle>> {
+        let state = self.state;
+        if !state.job(self.job).enabled {
+            return BTreeMap::new();
+        }
+        if !is_per_node(self.spec) {
+            return (0..self.service.replicas).map(|index| (index, None)).collect();
+        }
+        let (mut indexes, mut taken, mut placed) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
+        for (index, run, instance) in state.instances_of(self.job) {
+            taken.insert(index);
+            indexes.extend(instance.node.map(|node| (node, index)));
+            placed.extend(instance.node.filter(|_| state.task_of_instance(state.run(run)).is_some()));
+        }
+        self.charge(READS_PER_NODE * state.tables.nodes.len());
+        let mut free = (0..u32::MAX).filter(|index| !taken.contains(index));
+        let nodes = state
+            .tables
+            .nodes
+            .iter()
+            .filter(|(handle, node)| self.wants_node(*handle, node, placed.contains(handle)));
+        nodes
+            .filter_map(|(node, _)| Some((indexes.get(&node).copied().or_else(|| free.next())?, Some(node))))
+            .collect()
+    }
+
+    /// Returns true if a node should have an instance of a `per_node` service.
+    fn wants_node(&self, handle: NodeHandle, node: &Node, has_instance: bool) -> bool {
+        let state = self.state;
+        if !state.is_eligible_node(self.job, node) {
+            return false;
+        }
+        if node.unschedulable_reason().is_none() {
+            return true;
+        }
+        // The other tasks on a draining node may depend on the instance, so it leaves last.
+        let mut attempts = state.index.attempts_on(handle).inspect(|_| self.charge(READS_PER_NODE));
+        has_instance
+            && node.owns_name()
+            && (!node.is_draining()
+                || attempts.any(|attempt| state.pinned_node(state.step_of_attempt(attempt).run).is_none()))
+    }
+
+    fn slot(&self, position: u32, index: u32, node: Option<NodeHandle>) -> Slot {
+        let rollout = &self.service.rollout;
+        let is_paused = rollout.state == RolloutState::Paused;
+        if !is_paused && (rollout.promoted || position < self.policy.update.canary) {
+            return Slot { release: self.current, node, is_updated: true };
+        }
+        let mut runs = self.state.runs_of_index(self.job, index).map(|run| self.state.run(run));
+        let own =
+            runs.find(|run| !is_draining(run)).map(|run| Release { version: run.version, spec: run.spec });
+        // The failed version may have written files that the stable one cannot read.
+        let stable = self.service.stable.filter(|_| !(is_paused && self.spec.tasks[0].writes_volume()));
+        let earlier = own.or(stable).filter(|release| !self.has_same_task(release.spec, self.current.spec));
+        Slot { release: earlier.unwrap_or(self.current), node, is_updated: false }
+    }
+
+    /// Returns an instance's status, except for [`InstanceStatus::due`].
+    fn observe(&self, index: u32, handle: RunHandle, record: &ServiceInstance) -> InstanceStatus {
+        let (state, run) = (self.state, self.state.run(handle));
+        let (spec, task) = (state.spec(run.spec), state.task_of_instance(run));
+        let attempt = task.filter(|task| task.state == TaskState::Live).map(|task| task.latest);
+        let health = attempt.and_then(|attempt| state.tables.health.get(&attempt));
+        let since = health.map_or(run.started.unwrap_or(run.created), |health| health.since);
+        let node = attempt.map(|attempt| state.attempt(attempt).node);
+        let host = node.map(|node| state.node(node));
+        let phase = self.phase(run, task);
+
+        let is_ready_for = |duration: Millis| phase == Phase::Ready && self.has_passed(since + duration);
+        let is_unplaced = task.is_none() && run.state == RunState::Active;
+        let has_waited =
+            |duration: Millis| is_unplaced && self.has_passed(state.observed_since(since) + duration);
+        let start_timeout =
+            spec.tasks[0].service.as_ref().map_or(Millis(0), |service| service.health.start_timeout);
+        let overdue = match attempt {
+            Some(attempt) if matches!(phase, Phase::Starting | Phase::Unready) => {
+                // Otherwise, an instance whose readiness flaps could hold up an update forever.
+                let proof = state.observed_since(state.attempt(attempt).placed) + start_timeout;
+                state
+                    .health_deadline(attempt)
+                    .is_some_and(|at| self.has_passed(at) || (!record.proven && self.has_passed(proof)))
+            }
+            Some(_) => false,
+            None => record.holds_budget && has_waited(CAPACITY_WAIT + start_timeout),
+        };
+
+        let is_tied = self.is_tied(run, record);
+        let may_run_twice = !is_singleton(spec) && !is_singleton(self.spec);
+        let may_abandon =
+            host.is_some_and(|host| host.state != NodeState::Ready) && !is_tied && may_run_twice;
+        let may_share =
+            self.policy.update.overlap && may_run_twice && spec.tasks[0].overlap_conflict().is_none();
+        let is_successor = is_unplaced && state.predecessor(handle).is_some();
+        InstanceStatus {
+            run: handle,
+            index,
+            phase,
+            since,
+            attempt,
+            node,
+            outdated: record.unknown_spec || !self.has_same_task(run.spec, self.current.spec),
+            restarts: task.map_or(0, |task| task.attempts.saturating_sub(1)),
+            crashes: task
+                .map(crashes)
+                .filter(|count| *count > 0 && !is_ready_for(BACKOFF_RESET))
+                .unwrap_or(0),
+            due: None,
+            healthy: is_ready_for(self.policy.update.min_healthy),
+            holds_budget: record.holds_budget,
+            proven: record.proven,
+            overdue,
+            may_overlap: may_abandon
+                || (may_share && host.is_some_and(|host| !(is_tied && host.is_draining()))),
+            may_abandon,
+            lacks_capacity: is_successor && has_waited(CAPACITY_WAIT),
+            lacks_quota: is_successor && has_waited(QUOTA_WAIT) && self.lacks_quota(run),
+        }
+    }
+
+    fn phase(&self, run: &Run, task: Option<&Task>) -> Phase {
+        let state = self.state;
+        let attempt = match task {
+            _ if is_draining(run) => return Phase::Draining,
+            Some(Task { state: TaskState::Live, latest, .. }) => *latest,
+            Some(Task { state: TaskState::Backoff { .. }, .. }) => return Phase::Backoff,
+            Some(_) | None => return Phase::Waiting,
+        };
+        if state.is_ready(attempt) {
+            Phase::Ready
+        } else if state.node(state.attempt(attempt).node).state != NodeState::Ready {
+            Phase::Lost
+        } else if state.tables.health.get(&attempt).is_some_and(|health| health.was_ready) {
+            Phase::Unready
+        } else {
+            Phase::Starting
+        }
+    }
+
+    /// Returns true if an instance's successor would need the same node.
+    fn is_tied(&self, run: &Run, record: &ServiceInstance) -> bool {
+        record.node.is_some() || !self.state.spec(run.spec).tasks[0].volumes.is_empty()
+    }
+
+    fn lacks_quota(&self, run: &Run) -> bool {
+        let state = self.state;
+        self.expire_at(self.now + POLL);
+        // If no node is connected, the servers are the ones that are cut off, and more quota would not help.
+        state.index.disconnected.len() < state.tables.nodes.len()
+            && Quota::of(state, state.job(self.job).tenant)
+                .excess(state.claim_of(state.step(run.first_step)), 1)
+                .is_some()
+    }
+
+    /// Returns why an instance should be replaced.
+    fn due(&self, status: &InstanceStatus, record: &ServiceInstance, slot: &Slot) -> Option<ReplaceCause> {
+        let (state, run) = (self.state, self.state.run(status.run));
+        match status.phase {
+            Phase::Draining => return None,
+            Phase::Lost => {
+                return (status.may_abandon && !self.in_maintenance()).then_some(ReplaceCause::NodeLost);
+            }
+            // The replacement would get the older spec from the backup.
+            _ if record.unknown_spec && !slot.is_updated => {
+                return record.restart.filter(|cause| *cause == ReplaceCause::Restart);
+            }
+            Phase::Waiting | Phase::Starting | Phase::Ready | Phase::Unready | Phase::Backoff => {}
+        }
+        // Between attempts, only a run directory binds the instance to a node. A new run leaves it behind.
+        let home = if let Some(FileLocation::Node(home)) = run.files { Some(home) } else { None };
+        let host = status.node.or(home).and_then(|node| state.tables.nodes.get(node));
+        let is_closed = host.is_some_and(|host| host.unschedulable_reason().is_some());
+        let must_leave = record.node.is_none() && host.is_some_and(|host| host.is_draining());
+        if is_closed && self.is_tied(run, record) {
+            // A successor could not start, so only a drain justifies stopping the instance.
+            return (must_leave && status.attempt.is_some()).then_some(ReplaceCause::Drain);
+        }
+        let health = status.attempt.and_then(|attempt| state.tables.health.get(&attempt));
+        let is_old = |age: Millis| {
+            self.has_passed(run.created + age + Millis(age.0 / AGE_JITTER_DIVISOR).jitter(run.id.0))
+        };
+        let causes = [
+            (ReplaceCause::NodeLost, is_closed && status.attempt.is_none()),
+            (ReplaceCause::Drain, must_leave && status.is_ready()),
+            (ReplaceCause::Update, record.unknown_spec || !self.has_same_task(run.spec, slot.release.spec)),
+            (ReplaceCause::Drain, must_leave),
+            (ReplaceCause::Unhealthy, status.overdue && status.attempt.is_some()),
+            (ReplaceCause::Memory, record.proven && health.is_some_and(|health| health.status.over_memory)),
+            (ReplaceCause::Age, record.proven && self.policy.recycle.age.is_some_and(is_old)),
+        ];
+        causes.into_iter().find_map(|(cause, applies)| applies.then_some(cause)).or(record.restart)
+    }
+
+    fn in_maintenance(&self) -> bool {
+        let window = self.state.tables.header.maintenance;
+        window.is_some_and(|window| !self.has_passed(window.until.min(self.now + POLL)))
+    }
+}
+
+fn is_draining(run: &Run) -> bool {
+    matches!(run.state, RunState::Cancelling { .. })
+}
