@@ -17,10 +17,10 @@ use crate::commands::access::{audit, channel, context, login, secret, tenant, to
 use crate::commands::cluster::{node, operator, pool, ui};
 use crate::commands::daemon::{agent, config, dev, server};
 use crate::commands::data::{connection, cp, lineage, repair, transfer, volume};
-use crate::commands::jobs::{batch, calendar, event, explain, import, job, schedule, semaphore};
+use crate::commands::jobs::{batch, calendar, event, explain, import, job, schedule, semaphore, service};
 use crate::commands::runs::{exec, logs, notify, progress, queue, run, search, top, why};
 
-/// Berth is a multi-tenant cluster scheduler for batch jobs and data pipelines
+/// Berth is a multi-tenant cluster scheduler for batch jobs, data pipelines and services
 #[derive(Debug, Parser)]
 #[command(name = "berth", version, max_term_width = 100, after_help = EXIT_CODES)]
 pub(crate) struct Cli {
@@ -32,7 +32,7 @@ pub(crate) struct Cli {
 
 const EXIT_CODES: &str = "Exit codes: 0 success, 1 other error, 2 usage error, 3 invalid spec, 4 not found, 5 permission \
  denied, 6 quota exceeded or conflict, 7 unavailable, 8 timed out, 10 plan has changes, 11 doctor \
- found a problem, 20 run failed, 130 interrupted while waiting (the run continues).\n\nExamples:\n  \
+ found a problem, 20 run or update failed, 130 interrupted while waiting (the run continues).\n\nExamples:\n  \
  berth job run job.yaml --wait        run a job and wait for it to finish\n  berth run list --state \
  failed        list failed runs\n  berth logs nightly -f                stream the logs of a job's \
  latest run\n  berth explain tasks.retry            show the documentation of a spec field\n\nTo \
@@ -46,10 +46,13 @@ pub(crate) enum Command {
     /// Validate, register, run and stop jobs
     #[command(subcommand)]
     Job(job::Job),
+    /// Deploy, inspect, scale and roll back long-running services
+    #[command(subcommand)]
+    Service(service::Service),
     /// List, inspect, wait for, cancel and retry runs
     #[command(subcommand)]
     Run(run::Run),
-    /// Explain why a run's tasks are pending or were preempted, and suggest fixes
+    /// Explain why a run's tasks are pending or were preempted, or why a service is not ready
     Why(why::Why),
     /// List queued tasks in each tenant's scheduling order
     Queue(queue::Queue),
@@ -63,7 +66,7 @@ pub(crate) enum Command {
     /// Send and list the events that trigger jobs
     #[command(subcommand)]
     Event(event::Event),
-    /// Print the logs of a run
+    /// Print the logs of a run or a service
     Logs(logs::Logs),
     /// Search task logs, events, errors and the audit log
     Search(search::Search),

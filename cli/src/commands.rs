@@ -45,6 +45,7 @@ async fn dispatch(cli: Cli, session: &Session) -> Result<Exit, Failure> {
         Command::Server(server) => Box::pin(server.run(session)).await,
         Command::Agent(agent) => Box::pin(agent.run(session, &cli.global)).await,
         Command::Job(job) => Box::pin(job.run(session)).await,
+        Command::Service(service) => Box::pin(service.run(session)).await,
         Command::Transfer(transfer) => Box::pin(transfer.run(session)).await,
         Command::Run(run) => Box::pin(run.run(session)).await,
         Command::Why(why) => Box::pin(why.run(session)).await,

@@ -12,6 +12,7 @@ pub(crate) mod pool;
 pub(crate) mod progress;
 pub(crate) mod run;
 pub(crate) mod search;
+pub(crate) mod service;
 pub(crate) mod task;
 pub(crate) mod tenant;
 pub(crate) mod usage;

@@ -17,6 +17,7 @@ mod pagination;
 mod render;
 mod request_span;
 mod runs;
+mod services;
 mod shares;
 mod tasks;
 mod tenants;

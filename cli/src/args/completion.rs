@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use berth_client::api::{JobView, RunView};
+use berth_client::api::RunView;
 use berth_client::{Client, Error, RunFilter};
 use berth_types::job_spec::CONNECTION_PREFIX;
 use clap_complete::engine::CompletionCandidate;
@@ -33,20 +33,28 @@ pub(crate) fn runs() -> Vec<CompletionCandidate> {
 pub(crate) fn jobs() -> Vec<CompletionCandidate> {
     fetch_candidates(async |client| {
         let jobs: Vec<_> = client.jobs(None).take(MAX_CANDIDATES).try_collect().await?;
-        let name = |job: &JobView| {
-            if job.tenant == default_tenant() {
-                job.name.clone()
-            } else {
-                format!("{}/{}", job.tenant, job.name)
-            }
-        };
-        Ok(jobs.iter().map(|job| CompletionCandidate::new(name(job))).collect())
+        Ok(jobs.iter().map(|job| qualified(&job.tenant, &job.name)).collect())
     })
 }
 
-/// Completion candidates for job names (each stands for its latest run) and recent run IDs.
+pub(crate) fn services() -> Vec<CompletionCandidate> {
+    fetch_candidates(async |client| {
+        let services: Vec<_> = client.services(None, None).take(MAX_CANDIDATES).try_collect().await?;
+        Ok(services.iter().map(|service| qualified(&service.tenant, &service.name)).collect())
+    })
+}
+
+fn qualified(tenant: &str, name: &str) -> CompletionCandidate {
+    CompletionCandidate::new(if tenant == default_tenant() {
+        name.to_owned()
+    } else {
+        format!("{tenant}/{name}")
+    })
+}
+
+/// Completion candidates for job names (each stands for its latest run), services and recent run IDs.
 pub(crate) fn runs_and_jobs() -> Vec<CompletionCandidate> {
-    jobs().into_iter().chain(runs()).collect()
+    jobs().into_iter().chain(services()).chain(runs()).collect()
 }
 
 /// Completion candidates for token names, in the form that `berth token revoke` accepts.

@@ -1,4 +1,4 @@
-//! Subcommands that define jobs: specs, schedules, batches, trigger events and imports.
+//! Subcommands that define jobs: specs, services, schedules, batches, trigger events and imports.
 
 pub(crate) mod batch;
 pub(crate) mod calendar;
@@ -8,3 +8,4 @@ pub(crate) mod import;
 pub(crate) mod job;
 pub(crate) mod schedule;
 pub(crate) mod semaphore;
+pub(crate) mod service;

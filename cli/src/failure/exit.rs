@@ -26,7 +26,7 @@ pub(crate) enum Exit {
     PlanHasChanges,
     /// `berth operator doctor` found a problem.
     Unhealthy,
-    /// The awaited run did not succeed.
+    /// The awaited run or service update did not succeed.
     RunFailed,
     /// The user pressed Ctrl-C while waiting. The run or drain continues.
     Interrupted,

@@ -97,7 +97,7 @@ fn not_found_help(what: ObjectKind) -> Option<&'static str> {
         ObjectKind::Tenant => {
             Some("list tenants with `berth tenant list`, or create one with `berth tenant apply NAME`")
         }
-        ObjectKind::Job => Some("list jobs with `berth job list`"),
+        ObjectKind::Job => Some("list jobs with `berth job list`, and services with `berth service list`"),
         ObjectKind::Run => Some("list runs with `berth run list`"),
         ObjectKind::Pool => Some("list pools with `berth pool list`"),
         ObjectKind::Node => Some("list nodes with `berth node list`"),

@@ -24,6 +24,22 @@ pub(crate) struct LastLines {
     pub(crate) stderr: Option<Vec<String>>,
 }
 
+impl LastLines {
+    /// Returns each stream's lines below its name. They are not escaped.
+    pub(crate) fn render(&self) -> Vec<String> {
+        if self.stdout.is_none() && self.stderr.is_none() {
+            return vec!["its logs are currently unavailable".to_owned()];
+        }
+        let mut rendered = Vec::new();
+        for (stream, lines) in [("stdout", &self.stdout), ("stderr", &self.stderr)] {
+            let Some(lines) = lines.as_ref().filter(|lines| !lines.is_empty()) else { continue };
+            rendered.push(stream.to_owned());
+            rendered.extend(lines.iter().map(|line| format!("| {line}")));
+        }
+        rendered
+    }
+}
+
 pub(super) fn failure(failed: &FailedTask) -> String {
     let task = &failed.task;
     let name = labels::task(&task.name, task.index, &task.value, task.array);
@@ -43,15 +59,8 @@ pub(super) fn failure(failed: &FailedTask) -> String {
             "  delete a volume (`berth volume list`), or ask an operator to raise `agent.tenant_disk_quota`\n",
         );
     }
-    let Some(lines) = &failed.lines else { return text };
-    let streams = [("stdout", &lines.stdout), ("stderr", &lines.stderr)];
-    if streams.iter().all(|(_, lines)| lines.is_none()) {
-        text.push_str("  its logs are currently unavailable\n");
-    }
-    for (stream, lines) in streams {
-        let Some(lines) = lines.as_ref().filter(|lines| !lines.is_empty()) else { continue };
-        text.push_str(&format!("  {stream}\n"));
-        lines.iter().for_each(|line| text.push_str(&format!("  | {}\n", escape(line))));
+    for line in failed.lines.iter().flat_map(LastLines::render) {
+        text.push_str(&format!("  {}\n", escape(&line)));
     }
     text
 }

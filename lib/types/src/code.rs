@@ -163,6 +163,10 @@ codes! {
     Membership = "E410", "unsafe membership change",
         "Wait until the other change completes or a majority of the servers is up. Check with \
          `berth operator members`.";
+    /// A service needs more than its tenant's guarantee.
+    Borrowing = "E411", "service uses borrowed capacity",
+        "Other tenants can preempt instances beyond the guarantee. Ask an operator to raise it with \
+            `berth tenant apply`. This is only a warning.";
     /// The server encountered a bug. The message contains an ID that also appears in the server's log.
     Internal = "E500", "internal server error",
         "Report this as a bug, and include the error ID from the message and the server log lines \
@@ -205,7 +209,10 @@ pub fn catalog() -> impl Iterator<Item = (Code, &'static str)> {
 impl Code {
     /// Returns the default severity of diagnostics with this code.
     pub fn severity(self) -> Severity {
-        if matches!(self, Code::LiteralSecret | Code::Injection | Code::LocalTime | Code::QuotaQueued) {
+        if matches!(
+            self,
+            Code::LiteralSecret | Code::Injection | Code::LocalTime | Code::QuotaQueued | Code::Borrowing
+        ) {
             Severity::Warning
         } else {
             Severity::Error

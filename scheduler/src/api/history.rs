@@ -14,6 +14,7 @@ use super::authorize::Authorized;
 use super::jobs::find_job;
 use super::logs::find_attempt;
 use super::runs::list::Cursor;
+use super::services::find_service;
 use super::{Api, error_status, find_tenant, invalid, pagination, require_leader};
 use crate::auth::Resource;
 use store::{Owner, RETENTION};
@@ -53,6 +54,17 @@ impl History for Api {
             current,
             ..admitted.server.usage.lock().of_attempt(found.attempt)
         }))
+    }
+
+    async fn get_service_usage(
+        &self,
+        request: Request<v1::GetServiceUsageRequest>,
+    ) -> Result<Response<v1::UsageHistory>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        require_leader(&admitted.server.log).await?;
+        let state = &admitted.read(false).await?.state;
+        let owner = Owner::Service(find_service(state, admitted.scope(), &request.name)?.job);
+        usage_history(&admitted, owner, request.period_ms, sampler::allocation(state, owner))
     }
 
     async fn get_node_usage(

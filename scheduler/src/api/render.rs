@@ -8,6 +8,7 @@ mod explanation;
 mod job;
 mod lineage;
 mod run;
+mod service;
 mod task;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,7 @@ pub(super) use explanation::{plan, why};
 pub(super) use job::{job, next_scheduled_times, outcomes};
 pub(super) use lineage::{can_see_dataset, dataset, graph};
 pub(super) use run::{found_run, run, run_with_steps, step, step_state, summary};
+pub(super) use service::ServiceSnapshot;
 pub(super) use task::{task, with_value};
 
 /// Converts resource amounts to a map keyed by resource name.

@@ -27,6 +27,7 @@ const LEADER_METHODS: &[&str] = &[
     "/berth.v1.Tasks/Usage",
     "/berth.v1.Tasks/Scrape",
     "/berth.v1.History/GetTaskUsage",
+    "/berth.v1.History/GetServiceUsage",
     "/berth.v1.History/GetNodeUsage",
     "/berth.v1.History/GetTenantUsage",
     "/berth.v1.Recovery/TransferLeader",

@@ -59,9 +59,17 @@ impl fmt::Display for FailureExcerpt {
 }
 
 impl FailureExcerpt {
-    /// Finds the task that failed first. Returns `None` if no attempt failed, or if the run was compacted.
+    /// Finds the task that failed first, or the last crash of a service instance. Returns `None` if no attempt failed,
+    /// or if the run was compacted.
     pub(super) fn first_failure(state: &State, run: RunId) -> Option<FailureExcerpt> {
-        let run = state.run(state.run_with_id(run)?);
+        let handle = state.run_with_id(run)?;
+        let run = state.run(handle);
+        if run.cause.instance_index().is_some() {
+            // An instance that never became ready has no failed attempt.
+            let latest = || Some((state.instance_attempts(handle).next()?.0, &EndReason::TimedOut));
+            let (attempt, reason) = state.last_instance_failure(handle).or_else(latest)?;
+            return Some(FailureExcerpt::with_reason(state, attempt, reason));
+        }
         let steps = run.step_handles().filter_map(|step| state.tables().steps.get(step));
         let tasks = steps
             .filter(|step| step.failed > 0 && !step.tolerated)
@@ -81,13 +89,17 @@ impl FailureExcerpt {
     }
 
     fn of(state: &State, handle: AttemptHandle) -> Option<FailureExcerpt> {
+        let TaskState::Ended(reason) = &state.task(state.attempt(handle).task).state else { return None };
+        Some(FailureExcerpt::with_reason(state, handle, reason))
+    }
+
+    fn with_reason(state: &State, handle: AttemptHandle, reason: &EndReason) -> FailureExcerpt {
         let attempt = state.attempt(handle);
         let task = state.task(attempt.task);
-        let TaskState::Ended(reason) = &task.state else { return None };
         let spec = state.task_spec(state.step(task.step));
         let node = state.tables().nodes.get(attempt.node);
         let progress = state.tables().progress.get(&handle);
-        Some(FailureExcerpt {
+        FailureExcerpt {
             task: spec.name.clone(),
             index: (spec.count != Count::Single).then_some(task.index),
             reason: reason.clone(),
@@ -98,7 +110,7 @@ impl FailureExcerpt {
             stderr: Vec::new(),
             output_error: None,
             handle,
-        })
+        }
     }
 
     /// Returns the task's result, followed by its last progress note.

@@ -31,6 +31,9 @@ impl Message<'_> {
             | NotificationEvent::Late { .. }
             | NotificationEvent::NeverStarted { .. }
             | NotificationEvent::Data(_)
+            | NotificationEvent::CrashLoop { .. }
+            | NotificationEvent::CrashLoopEnded
+            | NotificationEvent::UpdateFailed { .. }
             | NotificationEvent::ApprovalRequested { .. }
             | NotificationEvent::Succeeded { .. } => {
                 format!("{}/{}", self.notification.tenant, self.notification.job)
@@ -61,6 +64,16 @@ impl Message<'_> {
             NotificationEvent::NeverStarted { logical_date, .. } => {
                 format!("{subject} has not started its run for {}", format_time(*logical_date))
             }
+            NotificationEvent::CrashLoop { index, reason, .. } => {
+                let cause =
+                    if reason.is_success() { "exited with code 0".to_owned() } else { reason.to_string() };
+                format!("{subject}-{index} is in a crash loop: {cause}")
+            }
+            NotificationEvent::CrashLoopEnded => format!("{subject} is no longer in a crash loop"),
+            NotificationEvent::UpdateFailed { version, reason, reverted, .. } => {
+                let consequence = if *reverted { "is being reverted" } else { "is paused" };
+                format!("the update of {subject} to version {version} has failed and {consequence}: {reason}")
+            }
             NotificationEvent::Data(event) => format!("{subject} {}", event.description),
             NotificationEvent::Test { by } => {
                 format!("{by} sent this test notification to the channel {subject}")
@@ -68,10 +81,11 @@ impl Message<'_> {
         }
     }
 
-    /// Returns the web UI link to the run, or to the job if the notification has no run.
+    /// Returns the web UI link to the service or run, or to the job if the notification has no run.
     pub(super) fn link(&self) -> Option<String> {
         let base_url = self.ui_url?.trim_end_matches('/');
         Some(match (self.notification.event.run(), &self.notification.event) {
+            (_, event) if is_about_service(event) => format!("{base_url}/services/{}", self.subject()),
             (Some(run), _) => format!("{base_url}/runs/{run}"),
             (None, NotificationEvent::Test { .. }) => format!("{base_url}/notifications"),
             (None, _) => format!("{base_url}/jobs/{}", self.subject()),
@@ -80,6 +94,15 @@ impl Message<'_> {
 
     /// Returns suggested commands to investigate and, for a failed run, to retry it.
     pub(super) fn commands(&self) -> Vec<String> {
+        if is_about_service(&self.notification.event) {
+            let (subject, event) = (self.subject(), &self.notification.event);
+            let mut commands = vec![format!("berth service show {subject}")];
+            commands.extend(event.run().map(|run| format!("berth logs {run}")));
+            if let NotificationEvent::UpdateFailed { reverted: false, version: 2.., .. } = event {
+                commands.push(format!("berth service rollback {subject}"));
+            }
+            return commands;
+        }
         let Some(run) = self.notification.event.run() else {
             return match &self.notification.event {
                 NotificationEvent::NeverStarted { logical_date, .. } => {
@@ -126,7 +149,11 @@ impl Message<'_> {
                 field("failed runs", failing.runs.to_string());
             }
             NotificationEvent::Late { due, .. } => field("was due", format_time(*due)),
-            NotificationEvent::Resolved { .. } | NotificationEvent::Succeeded { .. } => {}
+            NotificationEvent::Resolved { .. }
+            | NotificationEvent::CrashLoop { .. }
+            | NotificationEvent::CrashLoopEnded
+            | NotificationEvent::UpdateFailed { .. }
+            | NotificationEvent::Succeeded { .. } => {}
             NotificationEvent::ApprovalRequested { message, .. } => {
                 message.lines().for_each(|line| field("message", line.to_owned()))
             }
@@ -160,6 +187,15 @@ impl Message<'_> {
         }
         text
     }
+}
+
+fn is_about_service(event: &NotificationEvent) -> bool {
+    matches!(
+        event,
+        NotificationEvent::CrashLoop { .. }
+            | NotificationEvent::CrashLoopEnded
+            | NotificationEvent::UpdateFailed { .. }
+    )
 }
 
 fn describe_skip(reason: SkipReason) -> &'static str {

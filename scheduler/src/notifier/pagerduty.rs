@@ -2,7 +2,7 @@
 //!
 //! The deduplication key of an alert is the ID of the run that failed or was late. That run's success resolves the
 //! alert, and so does the recovery from a failure streak that it began. Notifications that report no problem become
-//! change events, which page nobody.
+//! change events, which page nobody. A service has one alert for all of its crash loops.
 
 use std::fmt;
 
@@ -64,9 +64,13 @@ impl PagerDuty {
     /// Returns the requests that deliver a message, in the order in which they must be sent.
     pub(super) fn requests(&self, message: &Message<'_>) -> Vec<HttpRequest<'_>> {
         let key = |run: &RunId| format!("berth/{}/{run}", message.cluster);
+        let service_key = || format!("berth/{}/{}", message.cluster, message.subject());
         match &message.notification.event {
+            NotificationEvent::CrashLoop { .. } => vec![self.trigger(&service_key(), message)],
+            NotificationEvent::CrashLoopEnded => vec![self.resolve(&service_key())],
             NotificationEvent::Failed { run, .. }
             | NotificationEvent::Late { run, .. }
+            | NotificationEvent::UpdateFailed { run, .. }
             | NotificationEvent::NeverStarted { run: Some(run), .. } => {
                 vec![self.trigger(&key(run), message)]
             }

@@ -59,7 +59,10 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
             NotificationEvent::NeverStarted { due, skipped: reason, .. } => {
                 (reason.as_ref().map(skipped), None, Some(*due))
             }
+            NotificationEvent::CrashLoop { reason, .. } => (Some(reason.to_string()), None, None),
+            NotificationEvent::UpdateFailed { reason, .. } => (Some(reason.clone()), None, None),
             NotificationEvent::Succeeded { .. }
+            | NotificationEvent::CrashLoopEnded
             | NotificationEvent::Resolved { .. }
             | NotificationEvent::Data(_)
             | NotificationEvent::ApprovalRequested { .. }

@@ -3,7 +3,9 @@
 use std::fmt::Display;
 
 use berth_state::State;
-use berth_types::command::{Command, IdentityChange, PauseRequest, Submit, TenantInTree, WindowSelector};
+use berth_types::command::{
+    Command, IdentityChange, PauseRequest, ServiceAction, Submit, TenantInTree, WindowSelector,
+};
 use berth_types::id::{RunId, TokenHash};
 use berth_types::model::{AuditEvent, AuditEventKind, NodeBinding, PoolSpec, Retention};
 use berth_types::resources;
@@ -47,6 +49,19 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         }
         Command::PauseJob { tenant, job, pause: Some(PauseRequest { note, .. }) } => {
             as_work_event(audit_event(tenant, "pause job", job, quoted_note(note)))
+        }
+        Command::ControlService { tenant, service, action } => {
+            let (action, detail) = match *action {
+                ServiceAction::Scale { replicas } => ("scale service", Some(format!("replicas: {replicas}"))),
+                ServiceAction::Restart { index } => {
+                    ("restart service", index.map(|index| format!("instance {index}")))
+                }
+                ServiceAction::Promote => ("promote service", None),
+                ServiceAction::Rollback { version } => {
+                    ("roll back service", version.map(|version| format!("to version {version}")))
+                }
+            };
+            as_work_event(audit_event(tenant, action, service, detail))
         }
         Command::KillRun { run } => run_event(state, "cancel run", *run, Some("force".to_owned())),
         Command::CancelRun { run, skip_finally } => {

@@ -30,6 +30,7 @@ use berth_proto::v1::runs_server::RunsServer;
 use berth_proto::v1::search_server::SearchServer;
 use berth_proto::v1::secrets_server::SecretsServer;
 use berth_proto::v1::semaphores_server::SemaphoresServer;
+use berth_proto::v1::services_server::ServicesServer;
 use berth_proto::v1::sso_server::SsoServer;
 use berth_proto::v1::tasks_server::TasksServer;
 use berth_proto::v1::tenants_server::TenantsServer;
@@ -106,6 +107,7 @@ pub(super) fn routes(
         .add_service(CalendarsServer::from_arc(Arc::clone(&api)))
         .add_service(SecretsServer::from_arc(Arc::clone(&api)))
         .add_service(SemaphoresServer::from_arc(Arc::clone(&api)))
+        .add_service(ServicesServer::from_arc(Arc::clone(&api)))
         .add_service(NotificationsServer::from_arc(Arc::clone(&api)))
         .add_service(NodesServer::from_arc(Arc::clone(&api)))
         .add_service(PlacementServer::from_arc(Arc::clone(&api)))

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use berth_proto::v1::history_client::HistoryClient;
 use berth_proto::v1::{
-    GetGridReply, GetGridRequest, GetTaskUsageRequest, GetUsageHistoryRequest, TaskRef, UsageHistory,
+    GetGridReply, GetGridRequest, GetServiceUsageRequest, GetTaskUsageRequest, GetUsageHistoryRequest,
+    TaskRef, UsageHistory,
 };
 
 use crate::client::pagination::Pages;
@@ -38,6 +39,21 @@ impl Client {
         let TaskRef { run, tenant, task, index, attempt } = attempt.wire();
         let request = GetTaskUsageRequest { run, tenant, task, index, attempt };
         self.read(call!(HistoryClient::get_task_usage, request)).await
+    }
+
+    /// Returns the usage and the number of instances of a service during the last `period`, which is at most 7 days.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotFound`] if the service does not exist.
+    pub async fn service_usage_history(
+        &self,
+        tenant: &str,
+        service: &str,
+        period: Duration,
+    ) -> Result<UsageHistory, Error> {
+        let GetUsageHistoryRequest { name, period_ms } = usage_request(service, period);
+        let request = GetServiceUsageRequest { tenant: tenant.to_owned(), name, period_ms };
+        self.read(call!(HistoryClient::get_service_usage, request)).await
     }
 
     /// Returns the CPU and memory usage of a node's tasks during the last `period`, which is at most 7 days.

@@ -274,9 +274,13 @@ impl Client {
         self.list_jobs(ListJobsRequest { tenant, selector, ..Default::default() })
     }
 
-    /// Lists all visible jobs whose [`Submit::source`] is in this repository.
+    /// Lists all visible jobs and services whose [`Submit::source`] is in this repository.
     pub fn jobs_from(&self, repository: &str) -> Pages<JobView> {
-        self.list_jobs(ListJobsRequest { repository: repository.to_owned(), ..Default::default() })
+        self.list_jobs(ListJobsRequest {
+            repository: repository.to_owned(),
+            with_services: true,
+            ..Default::default()
+        })
     }
 
     fn list_jobs(&self, filter: ListJobsRequest) -> Pages<JobView> {

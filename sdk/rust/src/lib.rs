@@ -53,6 +53,7 @@ mod notifications;
 mod operator;
 mod runs;
 mod semaphores;
+mod services;
 mod sso;
 mod tasks;
 mod tenants;

@@ -17,18 +17,19 @@ use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, future};
 
 use crate::commands::daemon::server::SHUTDOWN_TIMEOUT;
-use crate::commands::jobs::job::{Started, Target, print_result, start};
-use crate::commands::runs::logs::Printer;
+use crate::commands::jobs::job::{Started, Target, deploy, print_result, start};
+use crate::commands::runs::logs::{Printer, follow_service};
 use crate::config;
 use crate::daemons::web_ui;
 use crate::daemons::{self, StartedAgent, StartedServer, TaskLifetime};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::output::run_progress::{self, WaitOutcome};
-use crate::output::{info, warn};
+use crate::output::{info, units, warn};
 use crate::session::Session;
 use crate::session::local_socket;
 use crate::spec_file::{Loader, Spec, UploadArgs};
+use crate::view;
 use venv_cache::VenvCache;
 
 /// Timeout for the node to become ready.
@@ -41,7 +42,8 @@ const OUTPUTS_MAX: usize = 10;
 
 #[derive(Debug, Args)]
 pub(crate) struct Dev {
-    /// Run the job in this YAML or Python file, show its progress, print its output and exit
+    /// Run the job in this YAML or Python file, show its progress, print its output and exit; a service runs
+    /// until Ctrl-C
     #[arg(long, value_name = "FILE")]
     run: Option<String>,
     /// Job to run, if the file defines several
@@ -148,6 +150,7 @@ impl Dev {
         }
         client.set_stop_after(DISCONNECT_TIMEOUT).await?;
         match spec {
+            Some(spec) if spec.parsed.job.service.is_some() => Box::pin(serve(session, &client, *spec)).await,
             Some(spec) => Box::pin(run_once(session, &client, spec)).await,
             None => {
                 let login_methods =
@@ -241,6 +244,16 @@ async fn wait_until_ready(client: &Client, node: &str) -> Result<(), Failure> {
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+}
+
+/// Starts a service and prints its output.
+async fn serve(session: &Session, client: &Client, spec: Spec) -> Result<Exit, Failure> {
+    let service = Box::pin(deploy(session, client, spec)).await?;
+    session.output.info(&format!(
+        "\n{}\nPress Ctrl-C to stop the service.",
+        view::service::show(&service, units::now_ms())
+    ));
+    Box::pin(follow_service(session, client, service)).await
 }
 
 async fn run_once(session: &Session, client: &Client, spec: Box<Spec>) -> Result<Exit, Failure> {

@@ -15,9 +15,10 @@ mod versions;
 
 pub(crate) use crate::commands::runs::run::print_result;
 pub(crate) use crate::session::contexts::split_qualified;
+pub(crate) use apply::services::{ApplyServices, deploy};
 pub(crate) use run::{JobOrFile, Started, Target, start};
 
-use berth_client::api::JobView;
+use berth_client::api::{JobKind, JobView};
 use berth_client::{IdempotencyKey, JobSpec};
 use berth_spec::Code;
 use clap::Subcommand;
@@ -43,7 +44,7 @@ pub(crate) enum Job {
     Validate(validate::Validate),
     /// Print an example spec to start from
     Example(example::Example),
-    /// Register or update jobs without running them
+    /// Register or update jobs without running them, and services without waiting for them
     Apply(apply::Apply),
     /// Register and run a job, or run a registered job
     Run(run::Run),
@@ -162,6 +163,9 @@ impl Job {
 async fn show(session: &Session, job: &JobArg, spec: bool) -> Result<Exit, Failure> {
     let (tenant, name) = job.parts();
     let job = session.client()?.job(tenant, name, RUNS_SHOWN).await?;
+    if job.kind() == JobKind::Service && !spec {
+        session.output.info(&format!("note: this is a service; see `berth service show {tenant}/{name}`"));
+    }
     let instances = if job.is_template && !spec {
         Some(session.client()?.job_instances(tenant, name).collect().await?)
     } else {

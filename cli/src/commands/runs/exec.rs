@@ -9,7 +9,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use super::task_name;
-use crate::commands::runs::run::RunArg;
+use crate::commands::runs::run::{Named, RunArg};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::output::terminal::{self, ModeGuard};
@@ -38,7 +38,7 @@ pub(crate) struct Exec {
 }
 
 impl Exec {
-    pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
+    pub(crate) async fn run(mut self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
         let interactive = !self.no_terminal && io::stdin().is_terminal() && io::stdout().is_terminal();
         let command = if self.command.is_empty() { vec!["sh".to_owned()] } else { self.command };
@@ -48,7 +48,16 @@ impl Exec {
             terminal: interactive.then(terminal::size),
             environment: term.map(|term| ("TERM".to_owned(), term)).into_iter().collect(),
         };
-        let run = self.run.find(&client).await?.id;
+        let mut named = self.run.resolve(&client).await?;
+        if let Named::Service(selection) = &mut named
+            && selection.index.is_none()
+        {
+            selection.index = self.index.take();
+            if interactive {
+                session.output.info(&format!("using instance {}", selection.choose()?.name));
+            }
+        }
+        let run = named.into_run(&client).await?.id;
         let (task, index) = task_name::resolve(&client, &run, self.task.as_deref(), self.index).await?;
         let task = AttemptRef { index: index.unwrap_or(0), ..AttemptRef::new(run, task.unwrap_or_default()) };
         let mut program = client.exec(&task, request).await?;

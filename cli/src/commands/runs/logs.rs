@@ -3,8 +3,10 @@
 mod follow;
 mod printer;
 mod progress;
+mod service;
 
 pub(crate) use printer::Printer;
+pub(crate) use service::follow_service;
 
 use std::io::IsTerminal;
 
@@ -16,7 +18,7 @@ use futures_util::{StreamExt, TryStreamExt};
 
 use super::task_name;
 use crate::args::timestamp::PastTimestampArg;
-use crate::commands::runs::run::{RunArg, is_finished};
+use crate::commands::runs::run::{Named, RunArg, is_finished};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::output::labels;
@@ -27,7 +29,7 @@ use crate::view::control;
 /// Maximum number of tasks to print without `--follow`.
 const TASKS_MAX: usize = 100;
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 pub(crate) struct Logs {
     #[command(flatten)]
     run: RunArg,
@@ -72,7 +74,23 @@ enum StreamFilter {
 impl Logs {
     pub(crate) async fn run(mut self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
-        let run = self.run.find(&client).await?;
+        let mut named = self.run.resolve(&client).await?;
+        if let Named::Service(selection) = &mut named {
+            selection.index = selection.index.or_else(|| self.index.take());
+            if self.task.is_some() || self.index.is_some() {
+                return Err(Failure::usage("an instance has only one task; leave out --task and --index"));
+            }
+            if self.attempt.is_none() {
+                return Box::pin(service::print(session, &client, selection, &self)).await;
+            }
+            if selection.index.is_none() && selection.instances().count() > 1 {
+                return Err(Failure::usage(format!(
+                    "--attempt requires an instance, such as {}-0",
+                    selection.service.name
+                )));
+            }
+        }
+        let run = named.into_run(&client).await?;
         (self.task, self.index) =
             task_name::resolve(&client, &run.id, self.task.as_deref(), self.index).await?;
         let step = self.step(&run)?;

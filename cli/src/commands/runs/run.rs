@@ -10,9 +10,9 @@ mod named;
 mod output;
 mod wait;
 
-pub(crate) use failures::failed_tasks;
+pub(crate) use failures::{failed_tasks, last_lines};
 pub(crate) use list::parse_count;
-pub(crate) use named::{RunArg, RunArgs, find};
+pub(crate) use named::{Named, RunArg, RunArgs, find, resolve};
 pub(crate) use wait::{exit_code, print_result, report_waiting, wait};
 
 use berth_client::api::{RunState, RunView};

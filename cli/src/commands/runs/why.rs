@@ -1,5 +1,7 @@
 //! `berth why`
 
+mod service;
+
 use berth_client::api::{JobView, RunView, TaskState, TaskView, WaitingStep, WhyReply};
 use berth_client::{Client, TaskFilter};
 use berth_spec::escape;
@@ -8,7 +10,7 @@ use clap::Args;
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::Value;
 
-use super::run::find;
+use super::run::{Named, resolve};
 use super::task_name;
 use crate::args::completion;
 use crate::failure::Failure;
@@ -21,7 +23,7 @@ use crate::view;
 
 #[derive(Debug, Args)]
 pub(crate) struct Why {
-    /// Run ID or ID prefix, or a job name for its latest run; append /TASK to select one task
+    /// Run ID or ID prefix, a job name for its latest run, or a service or instance; append /TASK to select one task
     #[arg(value_name = "RUN|JOB[/TASK]", add = ArgValueCandidates::new(completion::runs_and_jobs))]
     target: String,
     /// Tenant of an unqualified job name
@@ -32,7 +34,7 @@ pub(crate) struct Why {
 impl Why {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
-        let (run, task_arg) = match Box::pin(self.find(&client)).await {
+        let (named, task_arg) = match Box::pin(self.find(&client)).await {
             Err(failure) if failure.exit() == Exit::NotFound => {
                 let (tenant, job) = split_qualified(&self.target, &self.tenant);
                 let waits = Box::pin(describe_wait_for_first_run(&client, tenant, job)).await;
@@ -41,6 +43,12 @@ impl Why {
                 return session.output.data(text, || to_json(&WhyReply::default(), &waits));
             }
             found => found?,
+        };
+        let run = match named {
+            Named::Service(selection) if task_arg.is_none() => {
+                return Box::pin(service::explain(session, &client, &selection)).await;
+            }
+            named => named.into_run(&client).await?,
         };
         let (task, index) = task_name::resolve(&client, &run.id, task_arg, None).await?;
         let task = task.as_deref();
@@ -108,13 +116,13 @@ impl Why {
     }
 
     /// Resolves `a/b` as job `b` of tenant `a`, or failing that, as task `b` of the run or job `a`.
-    async fn find(&self, client: &Client) -> Result<(RunView, Option<&str>), Failure> {
+    async fn find(&self, client: &Client) -> Result<(Named, Option<&str>), Failure> {
         // The value in `task[value]` may contain slashes.
         let slash = self.target.split('[').next().and_then(|path| path.rfind('/'));
         let parts = slash.map(|at| (&self.target[..at], &self.target[at + 1..]));
-        match (find(client, &self.target, &self.tenant).await, parts) {
+        match (resolve(client, &self.target, &self.tenant).await, parts) {
             (Err(failure), Some((run, task))) if failure.exit() != Exit::Unavailable => {
-                let run = find(client, run, &self.tenant).await.map_err(|_| failure)?;
+                let run = resolve(client, run, &self.tenant).await.map_err(|_| failure)?;
                 Ok((run, Some(task)))
             }
             (found, _) => Ok((found?, None)),

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_proto::agent::Measurement;
-use berth_proto::v1::{ResourceSample, Usage, UsageSample};
+use berth_proto::v1::{InstanceSample, ResourceSample, Usage, UsageSample};
 use berth_state::State;
 use berth_state::quota::Quota;
 use berth_types::id::{AttemptHandle, NodeHandle};
@@ -26,6 +26,8 @@ use crate::raft_log::Log;
 /// A cluster with more nodes or live attempts than this is sampled proportionally less often.
 const NODES_PER_INTERVAL: usize = 1_000;
 const ATTEMPTS_PER_INTERVAL: usize = 20_000;
+/// Only this many of the oldest services of each top-level tenant are sampled.
+const SERVICES_PER_TENANT_MAX: usize = 200;
 const CONCURRENT_POLLS: usize = 64;
 /// Measurements above this multiple of a node's capacity are discarded. A node may offer less than its hardware has.
 const PLAUSIBLE_FACTOR: u64 = 16;
@@ -129,7 +131,14 @@ fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
         .map(|&tenant| (Owner::Tenant(tenant), index.quotas.account(tenant).tree.running == 0));
     let nodes =
         index.nodes.values().map(|&node| (Owner::Node(node), index.attempts_on(node).next().is_none()));
-    for (owner, is_idle) in tenants.chain(nodes) {
+    let mut sampled = BTreeMap::new();
+    let services = state.tables().services.iter().filter_map(|(&job, _)| {
+        let count: &mut usize = sampled.entry(index.quotas.top(state.job(job).tenant)).or_default();
+        *count += 1;
+        (*count <= SERVICES_PER_TENANT_MAX)
+            .then(|| (Owner::Service(job), state.instances_of(job).next().is_none()))
+    });
+    for (owner, is_idle) in tenants.chain(nodes).chain(services) {
         let sample = round.owners.entry(owner).or_insert(allocation(state, owner));
         add_measured(sample, [is_idle.then_some(0); 2]);
     }
@@ -146,7 +155,7 @@ fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
         add_measured(&mut sample, measured);
         round.attempts.push((handle, index.quotas.top(tenant), sample));
         let tenants = index.quotas.path(tenant).map(|(tenant, _)| Owner::Tenant(tenant));
-        for owner in tenants.chain([Owner::Node(attempt.node)]) {
+        for owner in tenants.chain([Owner::Node(attempt.node), Owner::Service(state.run(step.run).job)]) {
             round.owners.entry(owner).and_modify(|sum| add_measured(sum, measured));
         }
     }
@@ -176,11 +185,12 @@ pub(super) fn task_allocation(spec: &TaskSpec) -> UsageSample {
         let requested = spec.resources.get(resource).copied().unwrap_or(0);
         Some(ResourceSample { requested, limit, ..ResourceSample::default() })
     });
-    UsageSample { time_ms: 0, cpu, memory }
+    UsageSample { time_ms: 0, cpu, memory, instances: None }
 }
 
-/// Returns the requests, guarantees and limits of a tenant or node.
+/// Returns the requests, guarantees and limits of a tenant, node or service.
 pub(super) fn allocation(state: &State, owner: Owner) -> UsageSample {
+    let service = if let Owner::Service(job) = owner { state.service_status(job) } else { None };
     let [cpu, memory] = [CPU, MEMORY].map(|resource| {
         let handle = state.index().resources.get(resource);
         let amount = |amounts: &Resources| handle.map_or(0, |handle| amounts.get(*handle));
@@ -190,6 +200,19 @@ pub(super) fn allocation(state: &State, owner: Owner) -> UsageSample {
                 limit: state.node(node).facts.capacity.get(resource).copied(),
                 ..ResourceSample::default()
             },
+            Owner::Service(_) => {
+                let live = service
+                    .iter()
+                    .flat_map(|service| &service.instances)
+                    .filter_map(|instance| instance.attempt);
+                let requests = live.filter_map(|attempt| {
+                    state.task_spec(state.step_of_attempt(attempt)).resources.get(resource).copied()
+                });
+                ResourceSample {
+                    requested: requests.fold(0, u64::saturating_add),
+                    ..ResourceSample::default()
+                }
+            }
             Owner::Tenant(tenant) => {
                 let balance = &state.index().quotas.account(tenant).tree;
                 ResourceSample {
@@ -201,7 +224,11 @@ pub(super) fn allocation(state: &State, owner: Owner) -> UsageSample {
             }
         })
     });
-    UsageSample { time_ms: 0, cpu, memory }
+    let instances = service.map(|service| InstanceSample {
+        desired: service.desired,
+        unavailable: service.desired.saturating_sub(service.ready),
+    });
+    UsageSample { time_ms: 0, cpu, memory, instances }
 }
 
 #[cfg(test)]

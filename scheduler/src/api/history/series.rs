@@ -3,14 +3,16 @@
 
 use std::collections::VecDeque;
 
-use berth_proto::v1::{ResourceSample, UsageSample};
+use berth_proto::v1::{InstanceSample, ResourceSample, UsageSample};
 use berth_types::time::{Millis, Timestamp};
 
-/// A sample in 40 bytes. NaN stands for an absent value, which `f32::max` ignores.
+/// A sample in 48 bytes. NaN stands for an absent value, which `f32::max` ignores.
 #[derive(Debug, Clone, Copy)]
 struct Point {
     time: Timestamp,
     values: [[f32; 4]; 2],
+    /// The desired and the unavailable instances of a service.
+    instances: Option<[u16; 2]>,
 }
 
 #[derive(Debug)]
@@ -34,6 +36,9 @@ impl Series {
         self.merge(Point {
             time,
             values: [sample.cpu, sample.memory].map(|one| pack(one.unwrap_or_default())),
+            instances: sample.instances.map(|counts| {
+                [counts.desired, counts.unavailable].map(|count| u16::try_from(count).unwrap_or(u16::MAX))
+            }),
         });
     }
 
@@ -42,6 +47,8 @@ impl Series {
             Some(last) => {
                 let pairs = last.values.as_flattened_mut().iter_mut().zip(point.values.as_flattened());
                 pairs.for_each(|(kept, new)| *kept = kept.max(*new));
+                let counts = last.instances.iter_mut().flatten().zip(point.instances.into_iter().flatten());
+                counts.for_each(|(kept, new)| *kept = new.max(*kept));
             }
             None => self.points.push_back(point),
         }
@@ -67,7 +74,11 @@ impl Series {
             if memory.measured == Some(0) && memory.requested > 0 {
                 (cpu.measured, memory.measured) = (None, None);
             }
-            UsageSample { time_ms: point.time.0, cpu: Some(cpu), memory: Some(memory) }
+            let instances = point.instances.map(|[desired, unavailable]| InstanceSample {
+                desired: desired.into(),
+                unavailable: unavailable.into(),
+            });
+            UsageSample { time_ms: point.time.0, cpu: Some(cpu), memory: Some(memory), instances }
         })
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_proto::v1::{UsageHistory, UsageSample};
-use berth_types::id::{AttemptHandle, NodeHandle, TenantHandle};
+use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, TenantHandle};
 use berth_types::time::{Millis, Timestamp};
 
 use super::series::Series;
@@ -12,17 +12,17 @@ use super::series::Series;
 /// The shortest time between samples.
 pub(super) const INTERVAL: Millis = Millis::from_secs(10);
 pub(super) const RETENTION: Millis = Millis::from_secs(7 * 24 * 3600);
-/// The step and the retention of each series of a node or tenant. Each has fewer than 256 points, or 10 KiB.
+/// The step and the retention of each series of an [`Owner`]. Each has fewer than 256 points, or 12 KiB.
 const TIERS: [(Millis, Millis); 3] = [
     (Millis::from_secs(20), Millis::from_secs(3600)),
     (Millis::from_secs(360), Millis::from_secs(24 * 3600)),
     (Millis::from_secs(3600), RETENTION),
 ];
-/// Maximum number of tenants and nodes with a history. Tenants and older nodes take precedence.
+/// Maximum number of owners with a history. Tenants take precedence, then older nodes, then older services.
 const OWNERS_MAX: usize = 4_000;
 /// Maximum number of attempts with a history. See [`Samples::make_room`].
 const ATTEMPTS_MAX: usize = 10_000;
-/// Maximum number of points per attempt, which take 5 KiB.
+/// Maximum number of points per attempt, which take 6 KiB.
 const ATTEMPT_POINTS_MAX: usize = 127;
 /// An attempt that has missed this many samples is taken to have finished.
 const MISSED_SAMPLES_MAX: u64 = 3;
@@ -31,12 +31,13 @@ const MISSED_SAMPLES_MAX: u64 = 3;
 pub(super) enum Owner {
     Tenant(TenantHandle),
     Node(NodeHandle),
+    Service(JobHandle),
 }
 
 /// The samples taken at one time.
 #[derive(Debug, Default)]
 pub(super) struct Round {
-    /// Every tenant and node that exists.
+    /// Every tenant and node that exists, and the sampled services.
     pub(super) owners: BTreeMap<Owner, UsageSample>,
     /// The measured attempts, each with its top-level tenant.
     pub(super) attempts: Vec<(AttemptHandle, TenantHandle, UsageSample)>,

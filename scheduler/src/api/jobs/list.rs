@@ -21,16 +21,12 @@ pub(in crate::api) fn list(
     request: &v1::ListJobsRequest,
     selector: Option<&Selector>,
 ) -> (Vec<v1::JobView>, String) {
-    let (tenant, job) = request.page_token.split_once('/').unwrap_or_default();
-    let tenants =
-        state.index().tenants.iter().filter(|(name, _)| scope.includes(name) && name.as_str() >= tenant);
-    let jobs =
-        tenants.flat_map(|(name, owner)| jobs_of(state, *owner, if name == tenant { job } else { "" }));
-    let jobs = jobs.filter(|handle| {
+    let jobs = jobs_from(state, scope, &request.page_token).filter(|handle| {
         let job = state.job(*handle);
         job.name.contains(&request.name_contains)
             && (request.repository.is_empty()
                 || job.source.as_ref().is_some_and(|source| source.repository == request.repository))
+            && (request.with_services || state.service(*handle).is_none())
             && (!request.failing_only || job.failing.is_some())
             && is_selected(state, selector, *handle)
     });
@@ -42,10 +38,25 @@ pub(in crate::api) fn list(
             String::new(),
         );
     }
-    pagination::paginate(jobs, size, view, |handle| {
-        let job = state.job(*handle);
-        format!("{}/{}", state.tenant(job.tenant).name, job.name)
-    })
+    pagination::paginate(jobs, size, view, |job| page_token(state, *job))
+}
+
+/// Returns the jobs and services in a scope by tenant and name, starting at a page token.
+pub(in crate::api) fn jobs_from<'a>(
+    state: &'a State,
+    scope: &'a Scope,
+    token: &'a str,
+) -> impl Iterator<Item = JobHandle> {
+    let (tenant, job) = token.split_once('/').unwrap_or_default();
+    let tenants =
+        state.index().tenants.iter().filter(move |(name, _)| scope.includes(name) && name.as_str() >= tenant);
+    tenants.flat_map(move |(name, owner)| jobs_of(state, *owner, if name == tenant { job } else { "" }))
+}
+
+/// Returns the token of the page that starts with a job.
+pub(in crate::api) fn page_token(state: &State, job: JobHandle) -> String {
+    let job = state.job(job);
+    format!("{}/{}", state.tenant(job.tenant).name, job.name)
 }
 
 /// Parses the `selector` field of a request, if it is set.

@@ -32,6 +32,7 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
         id: run.id.to_string(),
         tenant: state.tenant(job.tenant).name.clone(),
         job: job.name.clone(),
+        instance: instance_name(&job.name, run.cause),
         version: run.version,
         state: run_state.into(),
         reason: end.map(reason::to_proto),
@@ -127,6 +128,7 @@ pub(in crate::api) fn summary(state: &State, id: RunId, summary: &RunSummary) ->
         id: id.to_string(),
         tenant: state.tenant(job.tenant).name.clone(),
         job: job.name.clone(),
+        instance: instance_name(&job.name, summary.cause),
         version: summary.version,
         state: v1::RunState::Ended.into(),
         reason: Some(reason::to_proto(&summary.reason)),
@@ -236,6 +238,11 @@ fn known_size(step: &Step, count: &Count) -> Option<u32> {
         Count::Each(values) => u32::try_from(values.len()).ok(),
         Count::LengthOf { .. } | Count::Param(_) => None,
     }
+}
+
+/// Returns a name such as `web-0`, or an empty string if the run is not an instance of a service.
+pub(super) fn instance_name(job: &str, cause: RunCause) -> String {
+    cause.instance_index().map(|index| format!("{job}-{index}")).unwrap_or_default()
 }
 
 fn cause(cause: RunCause) -> &'static str {

@@ -10,7 +10,7 @@ use berth_proto::v1::{ErrorCode, RunStatus};
 use berth_state::State;
 use berth_types::id::{IdPrefix, JobHandle, RunHandle, RunId};
 use berth_types::job_spec::Selector;
-use berth_types::model::RunState;
+use berth_types::model::{RunCause, RunState};
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 use tonic::Status;
@@ -52,8 +52,10 @@ pub(in crate::api) struct RunFilter<'a> {
 }
 
 impl RunFilter<'_> {
-    fn includes_job(&self, state: &State, job: JobHandle) -> bool {
-        self.template.is_none_or(|template| state.is_instance_of(job, template))
+    /// The instances of a service are listed only if the filter names the service.
+    fn includes(&self, state: &State, job: JobHandle, cause: RunCause) -> bool {
+        (self.job.is_some() || cause.instance_index().is_none())
+            && self.template.is_none_or(|template| state.is_instance_of(job, template))
             && can_see_job(self.scope, state, job)
             && is_selected(state, self.selector.as_ref(), job)
     }
@@ -154,7 +156,7 @@ fn detailed<'a>(
             RunState::Active | RunState::Cancelling { .. } => (RunStatus::Running, None),
             RunState::Ended { reason, at } => (status_of_result(reason), Some(*at)),
         };
-        filter.matches(status, ended) && filter.includes_job(state, run.job)
+        filter.matches(status, ended) && filter.includes(state, run.job, run.cause)
     });
     runs.map(|(handle, run)| (handle, run.created)).filter(|(_, created)| *created <= filter.until)
 }
@@ -177,7 +179,7 @@ fn summaries<'a>(
     all.filter(|(created, _)| *created <= filter.until).filter(|(_, id)| {
         let summary = state.tables().summaries.get(id).expect("an indexed summary exists");
         filter.matches(status_of_result(&summary.reason), Some(summary.ended))
-            && filter.includes_job(state, summary.job)
+            && filter.includes(state, summary.job, summary.cause)
     })
 }
 

@@ -58,9 +58,14 @@ impl FailureCounters {
     }
 
     fn run_finished(&self, state: &State, handle: RunHandle) {
+        let run = state.tables().runs.get(handle);
+        // Replaced service instances would dilute the failure rate.
+        if run.is_some_and(|run| run.cause.instance_index().is_some()) {
+            return;
+        }
         self.finished_runs.inc();
         // The state is newer than the event, so the run may have been retried since.
-        let Some(run) = state.tables().runs.get(handle) else { return };
+        let Some(run) = run else { return };
         let RunState::Ended { reason, .. } = &run.state else { return };
         if matches!(reason, EndReason::Succeeded | EndReason::Cancelled(_) | EndReason::Skipped(_)) {
             return;

@@ -1,9 +1,11 @@
 //! `berth job apply`
 
+pub(super) mod services;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use berth_client::{Client, Error, IdempotencyKey, Submit, Validation};
+use berth_client::{Client, Error, IdempotencyKey, Submit, Submitted, Validation};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use serde_json::{Value, json};
@@ -62,6 +64,7 @@ impl Apply {
         let (mut jobs, mut names) = (Vec::new(), Vec::new());
         for (spec, validation) in specs.into_iter().zip(&validations) {
             let name = format!("{}/{}", spec.parsed.job.tenant, spec.parsed.job.name);
+            let starts_update = spec.parsed.job.service.is_some() && validation.changes && !self.plan;
             let result = if self.plan {
                 let planned = Box::pin(plan(&client, &spec, validation)).await;
                 planned.map(|(text, mut json)| {
@@ -76,6 +79,11 @@ impl Apply {
                 names => failure.note(format!("already processed: {}", names.join(", "))),
             })?;
             print_text(session, &text)?;
+            if starts_update {
+                session
+                    .output
+                    .info(&format!("the update continues; to see its result: berth service wait {name}"));
+            }
             names.push(name);
             jobs.push(json);
         }
@@ -173,14 +181,7 @@ async fn apply(
     key: Option<IdempotencyKey>,
 ) -> Result<(String, Value), Failure> {
     let (tenant, name) = (spec.parsed.job.tenant.clone(), spec.parsed.job.name.clone());
-    let origin = checkouts.iter().find_map(|checkout| Some((checkout.source_of(&spec)?, &checkout.commit)));
-    let configure = |submit: Submit| match origin {
-        Some((source, Some(commit))) => submit.source(source).note(format!("commit {commit}")),
-        Some((source, None)) => submit.source(source),
-        None => submit,
-    };
-    let (submitted, warnings) =
-        spec.submit(session, client, validation, |submit| configure(submit.key(key))).await?;
+    let (submitted, warnings) = submit(session, client, spec, validation, checkouts, key).await?;
     let outcome = if submitted.changed { "registered" } else { "unchanged" };
     let json = json!({
         "tenant": tenant,
@@ -191,6 +192,24 @@ async fn apply(
         "warnings": warnings,
     });
     Ok((format!("{tenant}/{name}: {outcome}, version {}\n", submitted.version), json))
+}
+
+/// Submits a spec together with the file and commit that it comes from. Also returns its warnings as JSON.
+async fn submit(
+    session: &Session,
+    client: &Client,
+    spec: Spec,
+    validation: &Validation,
+    checkouts: &[Checkout],
+    key: Option<IdempotencyKey>,
+) -> Result<(Submitted, Vec<Value>), Failure> {
+    let origin = checkouts.iter().find_map(|checkout| Some((checkout.source_of(&spec)?, &checkout.commit)));
+    let configure = |submit: Submit| match origin {
+        Some((source, Some(commit))) => submit.source(source).note(format!("commit {commit}")),
+        Some((source, None)) => submit.source(source),
+        None => submit,
+    };
+    Box::pin(spec.submit(session, client, validation, |submit| configure(submit.key(key)))).await
 }
 
 /// Computes what applying a spec would change. Returns the output as text and as JSON.
@@ -209,8 +228,9 @@ async fn plan(client: &Client, spec: &Spec, validation: &Validation) -> Result<(
         (true, Some(_)) if changes.is_empty() => "would be re-enabled or have its tasks reordered",
         (true, Some(_)) => "would change",
     };
-    // A template has no run to simulate. Validation has reported the tenants that would be blocked.
-    let run = if spec.is_template() { None } else { Some(client.plan(spec).await?) };
+    // Templates and services have no run to simulate. Validation has reported what would be blocked.
+    let run =
+        if spec.is_template() || spec.service.is_some() { None } else { Some(client.plan(spec).await?) };
     let json = json!({
         "tenant": spec.tenant,
         "job": spec.name,

@@ -74,6 +74,10 @@ pub(super) async fn find(
             Some(format!("`{}` is not checked out; use a full checkout, with submodules", path.display()))
         } else if let Some(dependent) = dependent {
             Some(format!("`{}` lists it in `after`", dependent.file))
+        } else if spec.service.is_some() && job.enabled {
+            Some(format!(
+                "it is a service that has not been stopped; run `berth service delete {tenant}/{name}`"
+            ))
         } else if job.active_runs > 0 {
             let runs = pluralize(job.active_runs, "active run");
             Some(format!("it has {runs}; apply again later, or after `berth job stop {tenant}/{name}`"))

@@ -27,7 +27,7 @@ use crate::view::progress::Milestones;
 use crate::view::run as view;
 
 /// Maximum number of concurrent log streams. Other tasks' output stays on their nodes and is printed later.
-const STREAMS_MAX: usize = 32;
+pub(super) const STREAMS_MAX: usize = 32;
 /// Interval for reporting why the run is waiting, while no stream is open.
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of [`STATUS_INTERVAL`] ticks between polls of task progress.

@@ -1,6 +1,6 @@
 //! The failed tasks of a run, with the last lines of their logs.
 
-use berth_client::api::{RunView, StepState, TaskView};
+use berth_client::api::{RunView, StepState};
 use berth_client::{Client, LogFrom, LogItem, LogQuery, LogStream, TaskFilter};
 use futures_util::StreamExt;
 
@@ -26,7 +26,8 @@ pub(crate) async fn failed_tasks(client: &Client, run: &RunView) -> Vec<FailedTa
         let mut is_first = true;
         while let Some(Ok(task)) = tasks.next().await {
             let lines = if is_first && !task.attempts.is_empty() {
-                Some(last_lines(client, run, &task).await)
+                let query = LogQuery { index: task.index, ..LogQuery::new(&run.id, &task.name) };
+                Some(last_lines(client, &query).await)
             } else {
                 None
             };
@@ -37,26 +38,17 @@ pub(crate) async fn failed_tasks(client: &Client, run: &RunView) -> Vec<FailedTa
     failed
 }
 
-async fn last_lines(client: &Client, run: &RunView, task: &TaskView) -> LastLines {
+/// Reads the tail of both streams of the attempt that `query` selects.
+pub(crate) async fn last_lines(client: &Client, query: &LogQuery) -> LastLines {
     LastLines {
-        stdout: last_lines_of(client, run, task, LogStream::Stdout).await,
-        stderr: last_lines_of(client, run, task, LogStream::Stderr).await,
+        stdout: last_lines_of(client, query, LogStream::Stdout).await,
+        stderr: last_lines_of(client, query, LogStream::Stderr).await,
     }
 }
 
 /// The tail of one of a task's streams, or `None` if it cannot be read.
-async fn last_lines_of(
-    client: &Client,
-    run: &RunView,
-    task: &TaskView,
-    stream: LogStream,
-) -> Option<Vec<String>> {
-    let query = LogQuery {
-        index: task.index,
-        stream: Some(stream),
-        from: LogFrom::TailLines(LINES_SHOWN),
-        ..LogQuery::new(&run.id, &task.name)
-    };
+async fn last_lines_of(client: &Client, query: &LogQuery, stream: LogStream) -> Option<Vec<String>> {
+    let query = LogQuery { stream: Some(stream), from: LogFrom::TailLines(LINES_SHOWN), ..query.clone() };
     let mut chunks = client.logs(query);
     let mut text = Vec::new();
     while let Some(chunk) = chunks.next().await {

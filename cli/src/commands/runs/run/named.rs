@@ -1,4 +1,5 @@
-//! Resolves run arguments: a run ID, an ID prefix, or a job name that stands for its latest run.
+//! Resolves run arguments: a run ID, an ID prefix, a job name that stands for its latest run, or the name of a
+//! service or of one of its instances.
 
 use berth_client::api::RunView;
 use berth_client::{Client, Error, RunFilter};
@@ -8,14 +9,15 @@ use clap_complete::engine::ArgValueCandidates;
 use futures_util::{StreamExt, TryStreamExt};
 
 use crate::args::completion;
+use crate::commands::jobs::service::Selection;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::session::contexts::{default_tenant, split_qualified};
 
 /// A command-line argument that selects one run.
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub(crate) struct RunArg {
-    /// Run ID or ID prefix, or a job name for its latest run
+    /// Run ID or ID prefix, a job name for its latest run, or a service or instance (web, web-0)
     #[arg(value_name = "RUN|JOB", add = ArgValueCandidates::new(completion::runs_and_jobs))]
     run: String,
     #[command(flatten)]
@@ -32,7 +34,7 @@ pub(crate) struct RunArgs {
     owner: Owner,
 }
 
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 struct Owner {
     /// Tenant of an unqualified job name
     #[arg(long, env = "BERTH_TENANT", default_value = default_tenant())]
@@ -40,6 +42,10 @@ struct Owner {
 }
 
 impl RunArg {
+    pub(crate) async fn resolve(&self, client: &Client) -> Result<Named, Failure> {
+        resolve(client, &self.run, &self.owner.tenant).await
+    }
+
     pub(crate) async fn find(&self, client: &Client) -> Result<RunView, Failure> {
         find(client, &self.run, &self.owner.tenant).await
     }
@@ -54,17 +60,59 @@ impl RunArgs {
     pub(crate) async fn find(&self, client: &Client) -> Result<Vec<RunView>, Failure> {
         let mut found: Vec<RunView> = Vec::new();
         for run in &self.runs {
-            let run = find(client, run, &self.owner.tenant).await?;
+            let Named::Run(run) = resolve(client, run, &self.owner.tenant).await? else {
+                return Err(Failure::usage(format!("`{run}` belongs to a service, which keeps running"))
+                    .help("use `berth service wait`, `restart` or `stop`"));
+            };
             if found.iter().all(|existing| existing.id != run.id) {
-                found.push(run);
+                found.push(*run);
             }
         }
         Ok(found)
     }
 }
 
-/// Resolves a run argument. `tenant` applies to an unqualified job name.
+/// What a run argument refers to.
+#[derive(Debug)]
+pub(crate) enum Named {
+    Run(Box<RunView>),
+    Service(Box<Selection>),
+}
+
+impl Named {
+    /// Returns the run or, for a service, the run of one instance.
+    pub(crate) async fn into_run(self, client: &Client) -> Result<RunView, Failure> {
+        match self {
+            Named::Run(run) => Ok(*run),
+            Named::Service(selection) => Ok(client.run(&selection.choose()?.run).await?),
+        }
+    }
+}
+
+/// Resolves a run argument. `tenant` applies to an unqualified name. A job takes precedence over an instance.
+pub(crate) async fn resolve(client: &Client, reference: &str, tenant: &str) -> Result<Named, Failure> {
+    let found = Box::pin(find_run_or_job(client, reference, tenant)).await.map(Box::new);
+    let (tenant, name) = split_qualified(reference, tenant);
+    let may_be_service = match &found {
+        Ok(run) => !run.instance.is_empty() && run.job == name,
+        Err(failure) => failure.exit() == Exit::NotFound,
+    };
+    if may_be_service {
+        match Box::pin(Selection::find(client, tenant, name)).await {
+            Ok(selection) => return Ok(Named::Service(Box::new(selection))),
+            Err(Error::NotFound { .. }) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    found.map(Named::Run)
+}
+
+/// Resolves a run argument to exactly one run.
 pub(crate) async fn find(client: &Client, reference: &str, tenant: &str) -> Result<RunView, Failure> {
+    resolve(client, reference, tenant).await?.into_run(client).await
+}
+
+async fn find_run_or_job(client: &Client, reference: &str, tenant: &str) -> Result<RunView, Failure> {
     let not_found = if reference.parse::<IdPrefix>().is_ok() {
         match client.run(reference).await {
             Err(error @ Error::NotFound { .. }) => Some(error),

@@ -1,0 +1,123 @@
+//! `berth service apply`: applies specs as `berth job apply` does, and then watches their updates.
+
+use std::path::Path;
+
+use berth_client::Client;
+use berth_client::api::ServiceView;
+use clap::Args;
+use serde_json::{Value, json};
+
+use super::{Checkout, SpecFiles, plan, print_text, report_takeovers, submit};
+use crate::commands::jobs::job::specs::Batch;
+use crate::commands::jobs::service::WaitArgs;
+use crate::failure::Failure;
+use crate::failure::exit::Exit;
+use crate::session::Session;
+use crate::spec_file::{Spec, UploadArgs};
+use crate::{json, view};
+
+#[derive(Debug, Args)]
+pub(crate) struct ApplyServices {
+    #[command(flatten)]
+    specs: SpecFiles,
+    /// Show the diff without applying anything; exits with code 10 if a service would change
+    #[arg(long, conflicts_with_all = ["no_wait", "wait_timeout"])]
+    plan: bool,
+    #[command(flatten)]
+    upload: UploadArgs,
+    #[command(flatten)]
+    wait: WaitArgs,
+}
+
+impl ApplyServices {
+    pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
+        let client = session.client()?;
+        let dirs = self.specs.paths.iter().map(Path::new).filter(|path| path.is_dir());
+        let checkouts = dirs.map(|dir| Checkout::identify(dir, None)).collect::<Result<Vec<_>, _>>()?;
+        let mut batch = self.load(session)?;
+        let skipped = std::mem::take(&mut batch.skipped);
+        let (specs, validations): (Vec<_>, Vec<_>) =
+            batch.validate(session, &client).await?.into_iter().unzip();
+        let takeovers = Box::pin(report_takeovers(session, &client, &checkouts, &specs)).await?;
+
+        // Services may need each other to become ready, so all are submitted before any is awaited.
+        let (mut documents, mut updates, mut failures) = (Vec::new(), Vec::new(), Vec::new());
+        for (spec, validation) in specs.into_iter().zip(&validations) {
+            if self.plan {
+                let (text, mut document) = Box::pin(plan(&client, &spec, validation)).await?;
+                document["warnings"] = spec.print_warnings(session, validation).into();
+                print_text(session, &text)?;
+                documents.push(document);
+                continue;
+            }
+            let (tenant, name) = (spec.parsed.job.tenant.clone(), spec.parsed.job.name.clone());
+            match Box::pin(submit(session, &client, spec, validation, &checkouts, None)).await {
+                Ok((submitted, warnings)) => {
+                    let outcome = if submitted.changed { "applied" } else { "unchanged" };
+                    session
+                        .output
+                        .info(&format!("{tenant}/{name}: {outcome}, version {}", submitted.version));
+                    updates.push((tenant, name, submitted, warnings));
+                }
+                Err(failure) => failures.push(failure),
+            }
+        }
+        for (tenant, name, submitted, warnings) in updates {
+            match Box::pin(self.wait.wait(session, &client, &tenant, &name, Some(submitted.version))).await {
+                Ok(service) => {
+                    // These explain why a new secret or image has changed nothing.
+                    let is_new = |text: &&String| warnings.iter().all(|shown| shown["message"] != **text);
+                    for warning in service.warnings.iter().filter(is_new).filter(|_| !submitted.changed) {
+                        session.output.warn(&berth_spec::escape(warning));
+                    }
+                    print_text(session, &view::service::summary(&service))?;
+                    let mut document: Value = json::render(&service);
+                    document["changed"] = submitted.changed.into();
+                    document["spec_warnings"] = warnings.into();
+                    documents.push(document);
+                }
+                Err(failure) if failure.is_silent() => return Err(failure),
+                Err(failure) => failures.push(failure),
+            }
+        }
+        if !failures.is_empty() {
+            let message = format!("cannot update {} of {} services", failures.len(), validations.len());
+            return Err(Failure::several(failures, validations.len(), message));
+        }
+        let document = if self.specs.is_one_job() {
+            documents.remove(0)
+        } else {
+            json!({ "services": documents, "takeovers": takeovers, "skipped": skipped })
+        };
+        session.output.data(String::new, || document)?;
+        Ok(if self.plan && validations.iter().any(|validation| validation.changes) {
+            Exit::PlanHasChanges
+        } else {
+            Exit::Ok
+        })
+    }
+
+    /// Loads the services. Jobs in a directory are skipped, and naming the file of one is an error.
+    fn load(&self, session: &Session) -> Result<Batch, Failure> {
+        let mut batch = self.specs.load(session.output, self.upload.clone(), false)?;
+        let jobs: Vec<Spec> = batch.specs.extract_if(.., |spec| spec.parsed.job.service.is_none()).collect();
+        for Spec { file, .. } in jobs {
+            if batch.count() == 0 || self.specs.paths.contains(&file) {
+                return Err(Failure::usage(format!("`{file}` defines a job, not a service"))
+                    .help("set `kind: Service`, or use `berth job apply`"));
+            }
+            session.output.info(&format!("note: skipped the job in {}", berth_spec::escape(&file)));
+            batch.skipped.push(file);
+        }
+        Ok(batch)
+    }
+}
+
+/// Applies one service and waits until it is ready.
+pub(crate) async fn deploy(session: &Session, client: &Client, spec: Spec) -> Result<ServiceView, Failure> {
+    let (tenant, name) = (spec.parsed.job.tenant.clone(), spec.parsed.job.name.clone());
+    let (spec, validation) =
+        Batch { specs: vec![spec], ..Batch::default() }.validate(session, client).await?.remove(0);
+    let (submitted, _) = Box::pin(submit(session, client, spec, &validation, &[], None)).await?;
+    Box::pin(WaitArgs::default().wait(session, client, &tenant, &name, Some(submitted.version))).await
+}

@@ -1,0 +1,141 @@
+//! `berth logs SERVICE`: prints the output of the instances, and follows them across restarts and replacements.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use berth_client::api::{ServiceInstanceView, ServiceView};
+use berth_client::{Client, Error, LogFrom, LogQuery};
+use berth_spec::Code;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+
+use super::follow::STREAMS_MAX;
+use super::{Logs, Printer};
+use crate::commands::jobs::service::Selection;
+use crate::failure::Failure;
+use crate::failure::exit::Exit;
+use crate::output::warn;
+use crate::session::Session;
+
+/// The interval at which new attempts are looked for.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Prints all output of a service until it is stopped.
+pub(crate) async fn follow_service(
+    session: &Session,
+    client: &Client,
+    service: ServiceView,
+) -> Result<Exit, Failure> {
+    follow(
+        session,
+        client,
+        &mut Selection { service, index: None },
+        &Logs { follow: true, ..Logs::default() },
+    )
+    .await
+}
+
+pub(super) async fn print(
+    session: &Session,
+    client: &Client,
+    selection: &mut Selection,
+    logs: &Logs,
+) -> Result<Exit, Failure> {
+    if logs.follow && selection.service.status != "stopped" {
+        return follow(session, client, selection, logs).await;
+    }
+    let mut instances: Vec<_> = selection.instances().filter(|instance| instance.attempt.is_some()).collect();
+    if instances.is_empty() {
+        instances.push(selection.choose()?);
+    }
+    let mut failures = Vec::new();
+    for instance in &instances {
+        let (printer, query) = reader(session, selection, logs, instance);
+        match printer.print(client, query).await {
+            Err(failure) if failure.is_silent() => return Err(failure),
+            result => failures
+                .extend(result.err().map(|failure| failure.note(format!("instance {}", instance.name)))),
+        }
+    }
+    if failures.is_empty() {
+        return Ok(Exit::Ok);
+    }
+    let message = format!("cannot read the logs of {} of {} instances", failures.len(), instances.len());
+    Err(Failure::several(failures, instances.len(), message))
+}
+
+async fn follow(
+    session: &Session,
+    client: &Client,
+    selection: &mut Selection,
+    logs: &Logs,
+) -> Result<Exit, Failure> {
+    if selection.index.is_some() {
+        selection.choose()?;
+    }
+    let ServiceView { tenant, name, .. } = selection.service.clone();
+    // For each run, the last attempt that has been opened or that is not wanted.
+    let finished = selection.service.history.iter().map(|instance| (instance.run.clone(), u32::MAX));
+    let earlier = selection
+        .instances()
+        .map(|instance| (instance.run.clone(), instance.attempt.unwrap_or(1).saturating_sub(1)));
+    let mut opened: BTreeMap<String, u32> = finished.chain(earlier).collect();
+    let (mut streams, mut ticker) = (FuturesUnordered::new(), tokio::time::interval(POLL_INTERVAL));
+    ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (mut is_first_pass, mut is_stopped, mut unreadable) = (true, false, 0);
+    loop {
+        if selection.index.is_none() && selection.service.desired as usize > STREAMS_MAX {
+            return Err(Failure::usage(format!("cannot follow more than {STREAMS_MAX} instances"))
+                .help(format!("name one, such as {name}-0, or use `berth search`")));
+        }
+        let before = std::mem::take(&mut opened);
+        let known = selection.service.history.iter().chain(&selection.service.instances);
+        for instance in known.filter(|instance| selection.includes(instance)) {
+            let (done, latest) =
+                (before.get(&instance.run).copied().unwrap_or(0), instance.attempt.unwrap_or(0));
+            opened.insert(instance.run.clone(), done.max(latest));
+            for previous in done..latest {
+                let (printer, query) = reader(session, selection, logs, instance);
+                let from = if is_first_pass { query.from } else { LogFrom::Beginning };
+                let printed = printer.print(client, LogQuery { attempt: Some(previous + 1), from, ..query });
+                let name = instance.name.clone();
+                streams.push(printed.map(|result| (name, result)).boxed());
+            }
+        }
+        is_first_pass = false;
+        tokio::select! {
+            Some((name, result)) = streams.next() => match result {
+                Err(failure) if failure.is_silent() => return Err(failure),
+                Err(failure) => {
+                    unreadable += 1;
+                    warn(&format!("cannot read the logs of {name}: {}", failure.summary()));
+                }
+                Ok(()) => {}
+            },
+            _ = ticker.tick(), if !is_stopped => match client.service(&tenant, &name).await {
+                Ok(service) => (is_stopped, selection.service) = (service.status == "stopped", service),
+                Err(Error::NotFound { .. }) => is_stopped = true,
+                Err(error) => return Err(error.into()),
+            },
+            else => break,
+        }
+    }
+    if unreadable > 0 {
+        let message = format!("cannot read the logs of {unreadable} of the attempts");
+        return Err(Failure::new(Exit::NotFound, Code::LogsUnavailable, message));
+    }
+    Ok(Exit::Ok)
+}
+
+/// Returns what prints the latest attempt of an instance. Lines have a prefix unless the user named the instance.
+fn reader(
+    session: &Session,
+    selection: &Selection,
+    logs: &Logs,
+    instance: &ServiceInstanceView,
+) -> (Printer, LogQuery) {
+    let task = &selection.service.name;
+    let printer = logs.printer(session, task, instance.index);
+    let printer = if selection.index.is_none() { printer.with_prefix(&instance.name) } else { printer };
+    (printer, logs.query(&instance.run, task, 0, instance.attempt))
+}

@@ -1,0 +1,179 @@
+//! Renders services, their instances and the progress of an update.
+
+use std::collections::BTreeMap;
+
+use berth_client::api::{ServiceInstanceView, ServiceUpdateView, ServiceView};
+use berth_spec::escape;
+
+use crate::output::labels::short_id;
+use crate::output::table::{Table, key_values};
+use crate::output::units;
+
+/// Number of finished instances in text output.
+const HISTORY_SHOWN: usize = 5;
+
+pub(crate) fn list(services: &[ServiceView], now_ms: u64) -> String {
+    let mut table = Table::new(["SERVICE", "TENANT", "STATUS", "READY", "VERSION", "UPDATED", "PORTS"])
+        .right([3, 4])
+        .colored(2, color);
+    for service in services {
+        table.row([
+            service.name.clone(),
+            service.tenant.clone(),
+            service.status.clone(),
+            format!("{}/{}", service.ready, service.desired),
+            service.version.to_string(),
+            service.update.iter().map(|update| units::relative(now_ms, update.started_ms)).collect(),
+            ports(service),
+        ]);
+    }
+    table.render()
+}
+
+pub(crate) fn show(service: &ServiceView, now_ms: u64) -> String {
+    let labels: Vec<String> = service.labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    let fields = [
+        ("service", format!("{}/{}", service.tenant, service.name)),
+        ("description", service.description.clone()),
+        ("owner", service.owner.clone()),
+        ("labels", labels.join(", ")),
+        ("status", format!("{}, {} of {} ready", service.status, service.ready, service.desired)),
+        ("version", service.version.to_string()),
+        ("update", service.update.iter().filter(|latest| latest.state != "done").map(update).collect()),
+        ("next", next_step(service).unwrap_or_default()),
+        ("scaling", service.scaling.clone()),
+        ("ports", ports(service)),
+        ("health", service.health_check.clone()),
+    ];
+    let mut text = key_values(
+        fields.into_iter().chain(service.warnings.iter().map(|warning| ("warning", warning.clone()))),
+    );
+    let history = &service.history[..service.history.len().min(HISTORY_SHOWN)];
+    for (title, instances) in [("INSTANCE", service.instances.as_slice()), ("EARLIER", history)] {
+        let mut table = Table::new([title, "STATE", "SINCE", "VERSION", "RESTARTS", "NODE", "RUN", "WHY"])
+            .right([3, 4])
+            .colored(1, color);
+        for instance in instances {
+            table.row([
+                instance.name.clone(),
+                instance.state.clone(),
+                units::relative(now_ms, instance.since_ms),
+                instance.version.to_string(),
+                instance.restarts.to_string(),
+                instance.node.clone(),
+                short_id(&instance.run).to_owned(),
+                explanation(instance),
+            ]);
+        }
+        if !instances.is_empty() {
+            text += &format!("\n{}", table.render());
+        }
+    }
+    text
+}
+
+/// Renders the result of a command that changed a service.
+pub(crate) fn summary(service: &ServiceView) -> String {
+    [status(service)].into_iter().chain(next_step(service)).map(|line| escape(&line) + "\n").collect()
+}
+
+/// Formats a line such as `acme/web: healthy, version 2, 3 of 3 ready`.
+pub(crate) fn status(service: &ServiceView) -> String {
+    let ServiceView { tenant, name, status, version, ready, desired, .. } = service;
+    format!("{tenant}/{name}: {status}, version {version}, {ready} of {desired} ready")
+}
+
+pub(crate) fn update(update: &ServiceUpdateView) -> String {
+    let state = match update.state.as_str() {
+        "rolling" => "is in progress",
+        "canary" => "has healthy canaries",
+        "reverting" => "failed and is being reverted",
+        "reverted" => "failed and was reverted",
+        "paused" => "is paused",
+        _ => "has finished",
+    };
+    let reason = update.failure.as_ref().map(|failure| format!(": {}", failure.reason)).unwrap_or_default();
+    format!("the update to version {} {state}{reason}", update.version)
+}
+
+/// Returns the commands that continue an update that waits for the user.
+pub(crate) fn next_step(service: &ServiceView) -> Option<String> {
+    let (update, name) = (service.update.as_ref()?, format!("{}/{}", service.tenant, service.name));
+    let rollback = update
+        .stable_version
+        .map(|_| format!(", or undo it with `berth service rollback {name}`"))
+        .unwrap_or_default();
+    match service.status.as_str() {
+        "canary" => Some(format!("continue the update with `berth service promote {name}`{rollback}")),
+        "paused" => {
+            Some(format!("apply a fix, or resume the update with `berth service promote {name}`{rollback}"))
+        }
+        _ => None,
+    }
+}
+
+/// Formats a line such as `web-0 (version 2): backoff on n1: failed(exit code 3)`.
+pub(crate) fn instance(instance: &ServiceInstanceView) -> String {
+    let ServiceInstanceView { name, version, state, node, .. } = instance;
+    let after = |separator: &str, text: &str| {
+        if text.is_empty() { String::new() } else { format!("{separator}{text}") }
+    };
+    format!(
+        "{name} (version {version}): {state}{}{}",
+        after(" on ", node),
+        after(": ", &explanation(instance))
+    )
+}
+
+fn explanation(instance: &ServiceInstanceView) -> String {
+    let ServiceInstanceView { message, replaced, state, .. } = instance;
+    match state.as_str() {
+        _ if !message.is_empty() || replaced.is_empty() => message.clone(),
+        "draining" | "ended" => format!("stopped by {replaced}"),
+        _ => format!("awaiting replacement ({replaced})"),
+    }
+}
+
+fn ports(service: &ServiceView) -> String {
+    let ports = service.ports.iter().map(|port| {
+        let published = port.publish.map(|number| format!(" (published on {number})")).unwrap_or_default();
+        format!("{} {}{published}", port.name, port.port)
+    });
+    ports.collect::<Vec<_>>().join(", ")
+}
+
+fn color(state: &str) -> &'static str {
+    match state {
+        "healthy" | "ready" => "\x1b[32m",
+        "degraded" | "paused" | "canary" | "reverting" | "waiting" => "\x1b[33m",
+        "failing" | "unready" | "backoff" | "lost" => "\x1b[31m",
+        _ => "",
+    }
+}
+
+/// Turns successive views of a service into lines about what has changed.
+#[derive(Debug, Default)]
+pub(crate) struct Progress {
+    /// The state and the message of each run in the previous view.
+    previous: Option<BTreeMap<String, (String, String)>>,
+}
+
+impl Progress {
+    /// Instances that are ready in the first view are left out.
+    pub(crate) fn lines(&mut self, service: &ServiceView) -> Vec<String> {
+        let (mut current, mut lines) = (BTreeMap::new(), Vec::new());
+        for view in &service.instances {
+            let now = (view.state.clone(), view.message.clone());
+            if self
+                .previous
+                .as_ref()
+                .map_or(view.state != "ready", |previous| previous.get(&view.run) != Some(&now))
+            {
+                lines.push(escape(&instance(view)));
+            }
+            current.insert(view.run.clone(), now);
+        }
+        self.previous = Some(current);
+        lines
+    }
+}

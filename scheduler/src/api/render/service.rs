@@ -1,0 +1,343 @@
+//! Renders a service, and decides for all clients whether a change to it has succeeded.
+
+use std::collections::BTreeSet;
+
+use berth_planner::explain;
+use berth_proto::convert::reason;
+use berth_proto::v1;
+use berth_state::State;
+use berth_state::services::{CRASH_LOOP, InstanceStatus, Phase, ServiceStatus};
+use berth_types::id::{JobHandle, RunHandle};
+use berth_types::job_spec::{HealthCheck, JobSpec, ProgramSpec, Replicas, ScaleTarget, TaskSpec};
+use berth_types::model::{RolloutState, RunState, Service};
+use berth_types::name::pluralize;
+use berth_types::reason::EndReason;
+use berth_types::time::Timestamp;
+
+use super::run::instance_name;
+use super::task::node_name;
+use crate::raft_log::admission;
+
+/// Maximum number of finished instances returned with a service.
+const HISTORY_MAX: usize = 20;
+/// Maximum length of an instance's messages, in bytes. With it, the largest service fits in one response.
+const MESSAGE_BYTES_MAX: usize = 400;
+
+/// A service in one view of the state.
+#[derive(Debug)]
+pub(in crate::api) struct ServiceSnapshot<'a> {
+    pub(in crate::api) job: JobHandle,
+    state: &'a State,
+    record: &'a Service,
+    spec: &'a JobSpec,
+    task: &'a TaskSpec,
+    status: ServiceStatus,
+}
+
+impl<'a> ServiceSnapshot<'a> {
+    /// Returns `None` if the job is not a service.
+    pub(in crate::api) fn of(state: &'a State, job: JobHandle) -> Option<ServiceSnapshot<'a>> {
+        let record = state.service(job)?;
+        let spec: &JobSpec = state.spec(state.job(job).spec);
+        Some(ServiceSnapshot {
+            job,
+            state,
+            record,
+            spec,
+            task: spec.instance_task()?,
+            status: state.service_status(job)?,
+        })
+    }
+
+    /// Renders the service without its instances and warnings.
+    pub(in crate::api) fn summary(&self, awaited_version: Option<u64>) -> v1::ServiceView {
+        let (job, rollout) = (self.state.job(self.job), &self.record.rollout);
+        let ports =
+            self.task.service.iter().flat_map(|service| &service.ports).map(|port| v1::ServicePortView {
+                name: port.name.clone(),
+                port: port.port.into(),
+                protocol: port.protocol.as_str().to_owned(),
+                publish: port.publish.map(u32::from),
+            });
+        let (outcome, failure) = self.outcome(awaited_version);
+        v1::ServiceView {
+            tenant: self.state.tenant(job.tenant).name.clone(),
+            name: job.name.clone(),
+            description: self.spec.metadata.description.clone(),
+            owner: self.spec.metadata.owner.clone(),
+            labels: self.spec.metadata.labels.clone(),
+            version: job.version,
+            status: self.status_name().to_owned(),
+            settled: self.status.settled,
+            desired: self.status.desired,
+            ready: self.status.ready,
+            updated: self.status.updated,
+            scaling: self.spec.service.iter().map(|service| describe_scaling(&service.replicas)).collect(),
+            health_check: self
+                .task
+                .service
+                .iter()
+                .map(|service| describe_check(&service.health.check))
+                .collect(),
+            ports: ports.collect(),
+            update: Some(v1::ServiceUpdateView {
+                state: rollout.state.as_str().to_owned(),
+                version: rollout.version,
+                started_ms: rollout.started.0,
+                stable_version: self.record.stable.map(|stable| stable.version),
+                failure: self.update_failure(),
+            }),
+            outcome: outcome.to_owned(),
+            failure,
+            ..Default::default()
+        }
+    }
+
+    pub(in crate::api) fn details(&self, awaited_version: Option<u64>) -> v1::ServiceView {
+        let state = self.state;
+        let runs = (self.job, Timestamp(0), RunHandle(0))..=(self.job, Timestamp::MAX, RunHandle(u64::MAX));
+        let finished = state
+            .index()
+            .runs_of_job
+            .range(runs)
+            .rev()
+            .filter_map(|(_, _, run)| finished_instance(state, *run));
+        v1::ServiceView {
+            instances: self
+                .status
+                .instances
+                .iter()
+                .map(|status| unfinished_instance(state, status))
+                .collect(),
+            history: finished.take(HISTORY_MAX).collect(),
+            warnings: self.warnings(),
+            ..self.summary(awaited_version)
+        }
+    }
+
+    pub(in crate::api) fn is_unhealthy(&self) -> bool {
+        matches!(self.status_name(), "failing" | "degraded" | "paused")
+    }
+
+    fn status_name(&self) -> &'static str {
+        if !self.state.job(self.job).enabled {
+            return if self.status.instances.is_empty() { "stopped" } else { "stopping" };
+        }
+        match self.record.rollout.state {
+            RolloutState::Paused => "paused",
+            _ if self.crash_loop().is_some() => "failing",
+            RolloutState::Rolling => "updating",
+            RolloutState::Reverting => "reverting",
+            _ if self.status.ready < self.status.desired => "degraded",
+            RolloutState::Canary => "canary",
+            RolloutState::Done | RolloutState::Reverted if self.status.desired == 0 => "idle",
+            RolloutState::Done | RolloutState::Reverted => "healthy",
+        }
+    }
+
+    /// Returns the values of `outcome` and `failure`. An update that fails is pending until it has been reverted.
+    fn outcome(&self, awaited_version: Option<u64>) -> (&'static str, Option<v1::ServiceFailureView>) {
+        let (job, rollout) = (self.state.job(self.job), &self.record.rollout);
+        let is_draining = self.status.instances.iter().any(|instance| instance.phase == Phase::Draining);
+        match (awaited_version, rollout.state) {
+            (Some(version), _) if version > job.version => return ("pending", None),
+            (Some(version), _) if version < rollout.version || !job.enabled => return ("superseded", None),
+            (Some(_), RolloutState::Paused) => return ("failed", self.update_failure()),
+            (Some(version), RolloutState::Reverting | RolloutState::Reverted)
+                if version == rollout.version =>
+            {
+                let is_reverted = rollout.state == RolloutState::Reverted && !is_draining;
+                let is_over = is_reverted || self.crash_loop().is_some();
+                return if is_over { ("failed", self.update_failure()) } else { ("pending", None) };
+            }
+            _ => {}
+        }
+        match self.crash_loop() {
+            Some(failure) => ("failed", Some(failure)),
+            None if self.status.settled => ("succeeded", None),
+            None => ("pending", None),
+        }
+    }
+
+    fn update_failure(&self) -> Option<v1::ServiceFailureView> {
+        let failure = self.record.rollout.failure.as_ref()?;
+        let last = self.state.run_with_id(failure.run).and_then(|run| last_failure(self.state, run));
+        Some(v1::ServiceFailureView {
+            reason: failure.reason.clone(),
+            run: failure.run.to_string(),
+            attempt: last.and_then(|last| last.attempt),
+        })
+    }
+
+    /// Describes an instance that keeps crashing and that is not about to be replaced.
+    fn crash_loop(&self) -> Option<v1::ServiceFailureView> {
+        let instance = self.status.instances.iter().find(|instance| {
+            instance.crashes >= CRASH_LOOP
+                && instance.due.is_none()
+                && !matches!(instance.phase, Phase::Ready | Phase::Draining)
+        })?;
+        let last = last_failure(self.state, instance.run)?;
+        let name = &self.state.job(self.job).name;
+        let reason = format!(
+            "{name}-{} has crashed {} times in a row: {}",
+            instance.index, instance.crashes, last.reason
+        );
+        Some(v1::ServiceFailureView { reason, ..last })
+    }
+
+    fn warnings(&self) -> Vec<String> {
+        let (state, job) = (self.state, self.state.job(self.job));
+        let restart = format!("`berth service restart {}/{}`", state.tenant(job.tenant).name, job.name);
+        let mut warnings = Vec::from_iter(admission::services::borrowing(
+            state,
+            job.tenant,
+            &job.name,
+            self.task,
+            self.status.desired,
+        ));
+        let live = self.status.instances.iter().filter_map(|instance| instance.attempt);
+        let placed: Vec<Timestamp> = live.map(|attempt| state.attempt(attempt).placed).collect();
+        for name in self.task.secrets().collect::<BTreeSet<_>>() {
+            let Some(secret) = state.tables().secrets.get(&(job.tenant, name.clone())) else {
+                warnings.push(format!("secret `{name}` was deleted, so no instance can start; set it again"));
+                continue;
+            };
+            let stale = placed.iter().filter(|placed| **placed < secret.changed).count();
+            if stale > 0 {
+                let instances = pluralize(stale, "instance");
+                warnings.push(format!(
+                    "secret `{name}` changed after {instances} had started; {restart} picks up the new value"
+                ));
+            }
+        }
+        if let ProgramSpec::Docker { image, .. } = &self.task.program
+            && !image.to_string().contains('@')
+        {
+            warnings.push(format!(
+                "pushing a new image as `{image}` does not update the service; apply a new tag or a digest"
+            ));
+        }
+        let lost = self
+            .status
+            .instances
+            .iter()
+            .filter(|instance| instance.phase == Phase::Lost && self.task.writes_volume());
+        for node in lost.filter_map(|instance| instance.node).collect::<BTreeSet<_>>() {
+            let node = node_name(state, node);
+            warnings.push(format!(
+                "instances wait for the lost node {node}, which has their volumes; after `berth node remove --dead \
+                 {node}`, they start elsewhere with empty volumes"
+            ));
+        }
+        warnings
+    }
+}
+
+/// Renders what finished and unfinished instances have in common.
+fn instance(state: &State, handle: RunHandle) -> v1::ServiceInstanceView {
+    let run = state.run(handle);
+    let attempts = || state.instance_attempts(handle).map(|(_, attempt)| attempt);
+    v1::ServiceInstanceView {
+        name: instance_name(&state.job(run.job).name, run.cause),
+        index: run.cause.instance_index().unwrap_or_default(),
+        run: run.id.to_string(),
+        version: run.version,
+        created_ms: run.created.0,
+        node: attempts().next().map(|latest| node_name(state, latest.node)).unwrap_or_default(),
+        attempt: attempts().find(|attempt| attempt.started.is_some()).map(|attempt| attempt.number),
+        restarts: attempts().next().map_or(0, |latest| latest.number.saturating_sub(1)),
+        last_failure: last_failure(state, handle),
+        ..Default::default()
+    }
+}
+
+fn unfinished_instance(state: &State, status: &InstanceStatus) -> v1::ServiceInstanceView {
+    let (view, run) = (instance(state, status.run), state.run(status.run));
+    let message = match status.phase {
+        Phase::Waiting => {
+            let wait = run.step_handles().next().and_then(|step| explain::step_wait_reason(state, step));
+            wait.map(|wait| reason::wait_to_proto(&wait).text)
+        }
+        Phase::Starting | Phase::Unready => {
+            let health = status.attempt.and_then(|attempt| state.tables().health.get(&attempt));
+            health.map(|health| health.status.message.clone())
+        }
+        Phase::Backoff => view.last_failure.as_ref().map(|failure| failure.reason.clone()),
+        Phase::Lost => Some("its node is disconnected".to_owned()),
+        Phase::Ready | Phase::Draining => None,
+    };
+    let replaced = match &run.state {
+        RunState::Cancelling { by, .. } => by.clone(),
+        _ => status.due.map(|cause| cause.to_string()).unwrap_or_default(),
+    };
+    v1::ServiceInstanceView {
+        state: status.phase.as_str().to_owned(),
+        since_ms: status.since.0,
+        outdated: status.outdated,
+        message: shorten(message.unwrap_or_default()),
+        replaced,
+        ..view
+    }
+}
+
+fn finished_instance(state: &State, run: RunHandle) -> Option<v1::ServiceInstanceView> {
+    let RunState::Ended { reason, at } = &state.run(run).state else { return None };
+    let replaced =
+        if let EndReason::Cancelled(cause) = reason { cause.to_string() } else { reason.to_string() };
+    Some(v1::ServiceInstanceView {
+        state: "ended".to_owned(),
+        since_ms: at.0,
+        replaced,
+        ..instance(state, run)
+    })
+}
+
+fn last_failure(state: &State, run: RunHandle) -> Option<v1::ServiceFailureView> {
+    let (attempt, reason) = state.last_instance_failure(run)?;
+    Some(v1::ServiceFailureView {
+        reason: if reason.is_success() {
+            "exited with code 0".to_owned()
+        } else {
+            shorten(reason.to_string())
+        },
+        run: state.run(run).id.to_string(),
+        attempt: Some(state.attempt(attempt).number),
+    })
+}
+
+fn shorten(text: String) -> String {
+    if text.len() <= MESSAGE_BYTES_MAX {
+        text
+    } else {
+        format!("{}...", &text[..text.floor_char_boundary(MESSAGE_BYTES_MAX)])
+    }
+}
+
+fn describe_scaling(replicas: &Replicas) -> String {
+    let scaling = match replicas {
+        Replicas::Fixed(_) => return String::new(),
+        Replicas::PerNode => return "one per node".to_owned(),
+        Replicas::Auto(scaling) => scaling,
+    };
+    let target = match &scaling.target {
+        None => String::new(),
+        Some(ScaleTarget::Cpu(percent)) => format!(", at {percent}% CPU"),
+        Some(ScaleTarget::Connections(count)) => format!(", at {} each", pluralize(*count, "connection")),
+        Some(ScaleTarget::Metric { name, value_milli }) => {
+            format!(", at {name} {} each", *value_milli as f64 / 1000.0)
+        }
+    };
+    let schedule = if scaling.schedule.is_empty() { "" } else { ", with a schedule" };
+    format!("{} to {}{target}{schedule}", scaling.min, scaling.max)
+}
+
+fn describe_check(check: &HealthCheck) -> String {
+    match check {
+        HealthCheck::Running => "the process is running".to_owned(),
+        HealthCheck::Tcp { port } => format!("TCP on port {port}"),
+        HealthCheck::Http { port, path } => format!("GET {path} on port {port}"),
+        HealthCheck::Command(command) => shorten(command.join(" ")),
+        HealthCheck::Notify { watchdog: None } => "sd_notify".to_owned(),
+        HealthCheck::Notify { watchdog: Some(_) } => "sd_notify with a watchdog".to_owned(),
+    }
+}

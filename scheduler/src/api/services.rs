@@ -1,0 +1,119 @@
+//! The `Services` API: shows, scales, restarts, promotes and rolls back services.
+
+use berth_proto::v1::services_server::Services;
+use berth_proto::v1::{self, ErrorCode};
+use berth_state::State;
+use berth_types::command::reply::Reply;
+use berth_types::command::{Command, ServiceAction};
+use tonic::{Request, Response, Status};
+
+use super::jobs::list;
+use super::render::ServiceSnapshot;
+use super::{Api, error_status, find_tenant, invalid, pagination, parse_idempotency_key, unexpected};
+use crate::auth::{Resource, Scope};
+
+#[tonic::async_trait]
+impl Services for Api {
+    async fn get(
+        &self,
+        request: Request<v1::GetServiceRequest>,
+    ) -> Result<Response<v1::GetServiceReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let view = admitted.read(request.stale_ok).await?;
+        let service =
+            find_service(&view.state, admitted.scope(), &request.name)?.details(request.awaited_version);
+        Ok(Response::new(v1::GetServiceReply { service: Some(service), as_of_index: view.applied.index }))
+    }
+
+    async fn list(
+        &self,
+        request: Request<v1::ListServicesRequest>,
+    ) -> Result<Response<v1::ListServicesReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
+        let view = admitted.read(request.stale_ok).await?;
+        let (state, selector) = (&view.state, list::parse_selector(&request.selector)?);
+        let matching = list::jobs_from(state, admitted.scope(), &request.page_token)
+            .filter(|job| state.job(*job).name.contains(&request.name_contains))
+            .filter(|job| list::is_selected(state, selector.as_ref(), *job))
+            .filter_map(|job| ServiceSnapshot::of(state, job))
+            .filter(|service| !request.unhealthy_only || service.is_unhealthy());
+        let (services, next_page_token) = pagination::paginate(
+            matching,
+            pagination::size(request.page_size),
+            |service| service.summary(None),
+            |service| list::page_token(state, service.job),
+        );
+        Ok(Response::new(v1::ListServicesReply {
+            services,
+            next_page_token,
+            as_of_index: view.applied.index,
+        }))
+    }
+
+    async fn scale(
+        &self,
+        request: Request<v1::ScaleServiceRequest>,
+    ) -> Result<Response<v1::ScaleServiceReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let key = parse_idempotency_key(&request.idempotency_key)?;
+        let replicas = request.replicas.ok_or_else(|| invalid("replicas", "missing"))?;
+        let action = ServiceAction::Scale { replicas };
+        let command = Command::ControlService { tenant: request.tenant, service: request.name, action };
+        let (index, _) = admitted.write(key, command).await?;
+        Ok(Response::new(v1::ScaleServiceReply { index }))
+    }
+
+    async fn restart(
+        &self,
+        request: Request<v1::RestartServiceRequest>,
+    ) -> Result<Response<v1::RestartServiceReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let key = parse_idempotency_key(&request.idempotency_key)?;
+        let action = ServiceAction::Restart { index: request.instance };
+        let command = Command::ControlService { tenant: request.tenant, service: request.name, action };
+        let (index, _) = admitted.write(key, command).await?;
+        Ok(Response::new(v1::RestartServiceReply { index }))
+    }
+
+    async fn promote(
+        &self,
+        request: Request<v1::PromoteServiceRequest>,
+    ) -> Result<Response<v1::PromoteServiceReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let key = parse_idempotency_key(&request.idempotency_key)?;
+        let action = ServiceAction::Promote;
+        let command = Command::ControlService { tenant: request.tenant, service: request.name, action };
+        let (index, _) = admitted.write(key, command).await?;
+        Ok(Response::new(v1::PromoteServiceReply { index }))
+    }
+
+    async fn rollback(
+        &self,
+        request: Request<v1::RollbackServiceRequest>,
+    ) -> Result<Response<v1::RollbackServiceReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
+        let key = parse_idempotency_key(&request.idempotency_key)?;
+        let action = ServiceAction::Rollback { version: request.version };
+        let command = Command::ControlService { tenant: request.tenant, service: request.name, action };
+        match admitted.write(key, command).await? {
+            (index, Reply::Submitted { version, .. }) => {
+                Ok(Response::new(v1::RollbackServiceReply { version, index }))
+            }
+            (_, other) => Err(unexpected(&other)),
+        }
+    }
+}
+
+/// Finds a service by name in the topmost tenant of `scope`.
+pub(super) fn find_service<'a>(
+    state: &'a State,
+    scope: &Scope,
+    name: &str,
+) -> Result<ServiceSnapshot<'a>, Status> {
+    let tenant = scope.top().ok_or_else(|| invalid("tenant", "must be set with a service name"))?;
+    let job = state.job_named(find_tenant(state, tenant)?, name);
+    job.and_then(|job| ServiceSnapshot::of(state, job)).ok_or_else(|| {
+        let hint = if job.is_some() { "; this is the name of a job" } else { "" };
+        error_status(ErrorCode::UnknownJob, format!("service `{name}` not found in tenant `{tenant}`{hint}"))
+    })
+}
