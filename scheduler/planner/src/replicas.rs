@@ -185,7 +185,7 @@ impl ReplicaScaler {
 
 /// Returns the spec of a service, unless it is stopped or does not exist.
 fn running_spec(state: &State, job: JobHandle) -> Option<&ServiceSpec> {
-    let job = state.tables().jobs.get(job).filter(|job| !job.stopped && !job.deleted)?;
+    let job = state.tables().jobs.get(job).filter(|job| job.enabled && !job.deleted)?;
     state.spec(job.spec).service.as_deref()
 }
 

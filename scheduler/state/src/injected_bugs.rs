@@ -9,6 +9,8 @@ pub enum Bug {
     FireWithoutCompare,
     /// Attempts on a lost node are abandoned immediately, regardless of their disconnect policy.
     PrematureAbandon,
+    /// A service replaces one instance more at a time than `max_parallel` allows.
+    BudgetOffByOne,
 }
 
 #[cfg(feature = "injected-bugs")]

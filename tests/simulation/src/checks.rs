@@ -1,10 +1,11 @@
 //! The invariants that a simulation checks.
 //!
 //! [`machine`] reports every applied entry to the [`history`], which checks it immediately, using [`fires`] for
-//! schedules. [`final_state`] and [`overlap`] run when the cluster has become idle.
+//! schedules and [`services`] for services. [`final_state`] and [`overlap`] run when the cluster has become idle.
 
 mod final_state;
 mod fires;
 pub(crate) mod history;
 pub(crate) mod machine;
 mod overlap;
+pub(crate) mod services;

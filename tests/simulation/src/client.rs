@@ -1,6 +1,7 @@
 //! Simulated users. Their client uses the SDK's retry logic. When it gives up, the user resubmits with the
 //! same idempotency key.
 
+pub(crate) mod services;
 mod workload;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +21,7 @@ use berth_types::resources::CPU;
 use berth_types::time::Millis;
 
 use crate::agent::AGENTS;
+use crate::client::services::Phase;
 use crate::client::workload::{CPU_MAX, SEMAPHORES, TENANTS};
 use crate::options::Options;
 use crate::runtime::events::Event;
@@ -73,6 +75,7 @@ pub(crate) struct Client {
     random: Random,
     request_every: u64,
     schedules_per_mille: u64,
+    pub(crate) services: Phase,
     pending: Vec<PendingRequest>,
     open: usize,
     preferred: u64,
@@ -87,6 +90,7 @@ impl Client {
             random: Random::new(options.seed, "workload"),
             request_every: options.request_every,
             schedules_per_mille: options.schedules_per_mille,
+            services: if options.services { Phase::Changing } else { Phase::Absent },
             pending: Vec::new(),
             open: 0,
             preferred: 1,
@@ -147,6 +151,9 @@ impl Client {
         let tenant = self.random.pick(&TENANTS);
         if self.random.chance(self.schedules_per_mille) {
             return self.next_schedule_command(tenant, now);
+        }
+        if self.services == Phase::Changing && self.random.chance(500) {
+            return (services::next_command(&mut self.random), 0);
         }
         let node = format!("node-{}", self.random.below(AGENTS as u64));
         let command = match self.random.below(100) {
@@ -285,6 +292,9 @@ impl Simulation {
         // Only some clusters have guarantees.
         if seconds % 2 == 1 {
             self.submit_request(guarantees(), 3_000);
+        }
+        if self.options.services {
+            self.apply_working_services(2_500);
         }
         self.events.schedule(3_000, Event::NextRequest);
     }

@@ -19,7 +19,7 @@ macro_rules! counts {
 
         impl fmt::Display for Counts {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                $(writeln!(f, "  {:<20} {}", stringify!($name), self.$name)?;)*
+                $(writeln!(f, "  {:<22} {}", stringify!($name), self.$name)?;)*
                 Ok(())
             }
         }
@@ -91,4 +91,10 @@ counts! {
     /// Attempts that overlapped with an abandoned attempt of the same task, which some disconnect policies
     /// allow.
     overlaps,
+    /// Ready instances of services that got a successor.
+    replacements,
+    /// Ready instances that were stopped before their successor started.
+    replacements_in_place,
+    /// Attempts of service tasks, excluding each task's first.
+    service_restarts,
 }

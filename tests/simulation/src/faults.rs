@@ -7,7 +7,9 @@ use crate::runtime::network::{Endpoint, Partition};
 use crate::runtime::random::Random;
 use crate::server::SERVERS;
 use crate::simulation::Simulation;
+use berth_agent::supervisor;
 use berth_raft::driver::Input;
+use berth_types::model::HealthStatus;
 
 /// A kind of fault. Each kind recurs at random intervals.
 #[derive(Debug, Clone, Copy)]
@@ -24,6 +26,8 @@ pub(crate) enum Fault {
     WrongClock,
     /// A host's reported properties (facts) change while its agent is running.
     FactsChange,
+    /// The health check of a service task has a new result.
+    HealthChange,
 }
 
 pub(crate) const FAULTS: [Fault; 9] = [
@@ -37,6 +41,9 @@ pub(crate) const FAULTS: [Fault; 9] = [
     Fault::WrongClock,
     Fault::SlowDisks,
 ];
+
+/// The mean interval between changes to the health of service tasks, in milliseconds.
+const HEALTH_CHANGE_EVERY: u64 = 1_500;
 
 /// Possible wall clock offsets, in milliseconds.
 const CLOCK_OFFSETS: [i64; 5] = [-3_600_000, -10_000, 10_000, 120_000, 3_600_000];
@@ -154,6 +161,7 @@ impl Faults {
             Fault::AgentCrash => options.agent_crash_every,
             Fault::FactsChange => options.facts_change_every,
             Fault::WrongClock => options.wrong_clock_every,
+            Fault::HealthChange => HEALTH_CHANGE_EVERY,
         }
     }
 
@@ -236,6 +244,7 @@ impl Simulation {
                 let agent = self.faults.pick_agent();
                 self.change_node_facts(agent);
             }
+            Fault::HealthChange => self.change_random_health(),
             Fault::WrongClock => {
                 let server = self.faults.pick_server();
                 let by = self.faults.random.pick(&CLOCK_OFFSETS);
@@ -282,6 +291,23 @@ impl Simulation {
             // Stay below a lease. Longer pauses are safe only with the quorum check in the server's leader
             // runner, which is not simulated.
             self.server(server).paused_until = self.now + duration.min(4_000);
+        }
+    }
+
+    fn change_random_health(&mut self) {
+        let number = self.faults.pick_agent();
+        let (agent, random) = (&self.agents[number], &mut self.faults.random);
+        let mut attempts = agent.world.running();
+        attempts.retain(|attempt| self.history.lock().latest().is_service_attempt(*attempt));
+        if !attempts.is_empty() && agent.paused_until <= self.now {
+            let status = HealthStatus {
+                ready: random.chance(500),
+                over_memory: random.chance(200),
+                message: String::new(),
+            };
+            let (generation, input) =
+                (agent.generation, supervisor::Input::Health(random.pick(&attempts), status));
+            self.feed_agent(number, generation, input);
         }
     }
 

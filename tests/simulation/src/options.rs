@@ -60,6 +60,8 @@ pub struct Options {
     pub request_every: u64,
     /// Share of client requests that create or update a schedule.
     pub schedules_per_mille: u64,
+    /// Whether users also run services, whose health checks fail at random.
+    pub services: bool,
     /// Number of log entries between two snapshots.
     pub snapshot_every: u64,
     /// Number of log entries retained after a snapshot.
@@ -100,6 +102,7 @@ impl Options {
             slow_session_per_mille: 200,
             request_every: random.between(300, 900),
             schedules_per_mille: 120,
+            services: false,
             snapshot_every: random.pick(&[60, 150, 400]),
             log_retained: random.pick(&[10, 40, 100]),
             idle_heartbeats: random.between(1, 3) == 1,
@@ -148,6 +151,7 @@ impl Options {
                 scenario,
                 ..self
             },
+            Scenario::Services => Options { services: true, schedules_per_mille: 0, scenario, ..self },
             Scenario::LyingDisks => Options { disks_lie: true, server_crash_every: 3_000, scenario, ..self },
         }
     }
@@ -167,6 +171,8 @@ pub enum Scenario {
     WrongClocks,
     /// On all servers, fsyncs take 0.6 to 1.5 s for almost the entire simulation.
     SlowDisks,
+    /// Services are updated, scaled and restarted beside the jobs, and their instances crash or become unready.
+    Services,
     /// Injected bug: the servers' disks acknowledge fsyncs without performing them.
     LyingDisks,
 }
@@ -180,6 +186,7 @@ impl Scenario {
             Scenario::ScheduleChurn,
             Scenario::WrongClocks,
             Scenario::SlowDisks,
+            Scenario::Services,
             Scenario::LyingDisks,
         ];
         all.into_iter().find(|scenario| scenario.name() == name)
@@ -193,6 +200,7 @@ impl Scenario {
             Scenario::ScheduleChurn => "schedule-churn",
             Scenario::WrongClocks => "wrong-clocks",
             Scenario::SlowDisks => "slow-disks",
+            Scenario::Services => "services",
             Scenario::LyingDisks => "lying-disks",
         }
     }

@@ -10,8 +10,9 @@ use crate::agent::{AGENTS, Agent};
 use crate::checks::history::History;
 use crate::checks::machine::SharedHistory;
 use crate::client::Client;
+use crate::client::services::Phase;
 use crate::counts::Counts;
-use crate::faults::{FAULTS, Faults};
+use crate::faults::{FAULTS, Fault, Faults};
 use crate::options::Options;
 use crate::runtime::events::{Event, EventQueue, Trace};
 use crate::runtime::network::Network;
@@ -100,7 +101,7 @@ impl Simulation {
         }
         self.start_client();
         self.events.schedule(self.options.seconds * 1_000, Event::Quiet);
-        for fault in FAULTS {
+        for fault in FAULTS.into_iter().chain(self.options.services.then_some(Fault::HealthChange)) {
             self.schedule_fault(fault);
         }
         while let Some((at, event)) = self.events.next() {
@@ -217,6 +218,7 @@ impl Simulation {
             self.stop_schedules();
         }
         self.remove_dead_hosts();
+        self.wind_down_services();
         if self.now > self.options.seconds * 1_000 + self.options.quiet_max {
             let message = self.describe_pending_work();
             return self.fail(message);
@@ -225,7 +227,10 @@ impl Simulation {
     }
 
     fn is_finished(&self) -> bool {
-        self.schedules_stopped && self.client.is_idle() && self.is_idle()
+        self.schedules_stopped
+            && self.client.services == Phase::Absent
+            && self.client.is_idle()
+            && self.is_idle()
     }
 
     fn all_counts(&self) -> Counts {

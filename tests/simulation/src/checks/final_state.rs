@@ -5,6 +5,7 @@ use berth_state::{State, due, invariants, snapshot};
 use berth_types::model::RunState;
 use berth_types::time::Timestamp;
 
+use crate::checks::services::find_unsettled;
 use crate::client::find_lost_write;
 use crate::simulation::{EPOCH, Simulation};
 
@@ -48,6 +49,14 @@ impl Simulation {
             message.push_str(&format!(
                 "\n  {} {:?} reported {} drain {:?}",
                 node.name, node.state, node.reported, node.drain
+            ));
+        }
+        if let Some(job) = find_unsettled(state) {
+            message.push_str(&format!(
+                "\n  {} {:?} {:#?}",
+                state.job(job).name,
+                state.service(job),
+                state.service_status(job)
             ));
         }
         for (_, run) in state.index().active_runs.iter().copied().take(3) {

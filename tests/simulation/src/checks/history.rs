@@ -10,6 +10,7 @@ use berth_types::command::{Command, Envelope};
 use berth_types::time::{Millis, Timestamp};
 
 use crate::checks::fires::Fires;
+use crate::checks::services::Services;
 use crate::counts::Counts;
 use crate::simulation::EPOCH;
 
@@ -38,6 +39,7 @@ pub(crate) struct History {
     latest: State,
     leaders: BTreeMap<u64, u64>,
     fires: Fires,
+    pub(crate) services: Services,
     counts: Counts,
     violation: Option<String>,
     /// The current simulated time in milliseconds.
@@ -53,6 +55,7 @@ impl History {
             latest: State::new(),
             leaders: BTreeMap::new(),
             fires: Fires::default(),
+            services: Services::default(),
             counts: Counts::default(),
             violation: None,
             now: 0,
@@ -124,7 +127,10 @@ impl History {
             .and_then(|()| if full_check { invariants::check(after) } else { Ok(()) });
         let time = self.check_time_not_ahead(after);
         let fires = time.and_then(|()| self.fires.check(before, after, &applied.events));
-        if let Some(message) = result.err().map(|result| result.to_string()).or(fires.err()) {
+        let services = self.services.check(after, &mut self.counts);
+        if let Some(message) =
+            result.err().map(|result| result.to_string()).or(fires.err()).or(services.err())
+        {
             self.record_violation(format!("at log index {}: {message}", entry.index));
         }
         self.latest = after.clone();
@@ -206,6 +212,8 @@ impl History {
             StateEvent::AttemptPlaced { attempt, .. } => {
                 counts.attempts += 1;
                 let task = after.task_spec(after.step_of_attempt(*attempt));
+                counts.service_restarts +=
+                    u64::from(task.service.is_some() && after.attempt(*attempt).number > 1);
                 counts.permits += u64::from(!task.placement.semaphores.is_empty());
             }
             StateEvent::RunRetried { .. } => counts.retried_runs += 1,

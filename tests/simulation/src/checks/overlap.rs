@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use berth_executors::fake::Execution;
 use berth_state::State;
-use berth_types::id::{AttemptHandle, NodeHandle, TaskHandle};
+use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, TaskHandle};
 use berth_types::job_spec::OnDisconnect;
 
 use crate::simulation::{EPOCH, Simulation};
@@ -23,12 +23,20 @@ impl Simulation {
     pub(crate) fn check_attempts_run_once(&mut self, state: &State) -> Result<(), String> {
         let mut starts: BTreeMap<AttemptHandle, usize> = BTreeMap::new();
         let mut tasks: BTreeMap<TaskHandle, Vec<AgentExecution>> = BTreeMap::new();
+        let services = self.history.lock().services.attempts.clone();
+        let mut singletons: BTreeMap<(JobHandle, u32), Vec<AgentExecution>> = BTreeMap::new();
         let done = state.tables().done_tasks.iter();
         let done: BTreeMap<AttemptHandle, (TaskHandle, NodeHandle)> =
             done.map(|(task, done)| (done.attempt, (task, done.node))).collect();
         for (agent, host) in self.agents.iter().enumerate() {
             for execution in host.world.history() {
                 *starts.entry(execution.attempt).or_default() += 1;
+                if let Some(singleton) = services.get(&execution.attempt) {
+                    if let Some(index) = singleton {
+                        singletons.entry(*index).or_default().push(AgentExecution { agent, execution });
+                    }
+                    continue;
+                }
                 let known = state.tables().attempts.get(execution.attempt);
                 let known = known.map(|attempt| (attempt.task, attempt.node));
                 let Some((task, node)) = known.or_else(|| done.get(&execution.attempt).copied()) else {
@@ -45,19 +53,29 @@ impl Simulation {
         if let Some((attempt, count)) = starts.iter().find(|(_, count)| **count > 1) {
             return Err(format!("{attempt:?} was started {count} times"));
         }
-        for (task, mut executions) in tasks {
-            executions.sort_by_key(|entry| entry.execution.started);
-            for pair in executions.windows(2) {
-                self.check_overlap(state, task, pair[0], pair[1])?;
-            }
+        for (task, executions) in tasks {
+            let policy = state
+                .tables()
+                .tasks
+                .get(task)
+                .and_then(|task| state.task_spec(state.step(task.step)).on_disconnect);
+            self.check_overlaps(policy, executions)?;
         }
-        Ok(())
+        singletons.into_values().try_for_each(|executions| self.check_overlaps(None, executions))
+    }
+
+    fn check_overlaps(
+        &mut self,
+        policy: Option<OnDisconnect>,
+        mut executions: Vec<AgentExecution>,
+    ) -> Result<(), String> {
+        executions.sort_by_key(|entry| entry.execution.started);
+        executions.windows(2).try_for_each(|pair| self.check_overlap(policy, pair[0], pair[1]))
     }
 
     fn check_overlap(
         &mut self,
-        state: &State,
-        task: TaskHandle,
+        policy: Option<OnDisconnect>,
         first: AgentExecution,
         second: AgentExecution,
     ) -> Result<(), String> {
@@ -66,11 +84,10 @@ impl Simulation {
             return Ok(());
         }
         self.counts.overlaps += 1;
-        let spec = state.task_spec(state.step(state.task(task).step));
         let (from, to) = (first.execution.started.0 - EPOCH, ended.saturating_sub(EPOCH));
         let unsupervised = &self.agents[first.agent].unsupervised;
         let supervised = !unsupervised.iter().any(|(gone, back)| *gone < to && *back > from);
-        let allowed = match spec.on_disconnect {
+        let allowed = match policy {
             Some(OnDisconnect::Replace) => true,
             Some(OnDisconnect::StopAfter(_)) | None => !supervised,
             Some(OnDisconnect::KeepRunning) => false,
@@ -78,7 +95,7 @@ impl Simulation {
         if allowed {
             Ok(())
         } else {
-            Err(format!("two attempts of {task:?} ran concurrently: {first:?} and {second:?}"))
+            Err(format!("two attempts of one task or singleton ran concurrently: {first:?} and {second:?}"))
         }
     }
 }

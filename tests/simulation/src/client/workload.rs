@@ -135,7 +135,7 @@ fn spec(tenant: &str, name: &str, schedule: Option<Schedule>, tasks: Vec<TaskSpe
     JobSpec { tenant: tenant.to_owned(), schedule, ..fixtures::test_job(name, tasks) }
 }
 
-fn task(random: &mut Random, name: &str, after: Vec<u16>, count: Count) -> TaskSpec {
+pub(super) fn task(random: &mut Random, name: &str, after: Vec<u16>, count: Count) -> TaskSpec {
     let runs_for = if random.chance(100) { random.between(3_000, 9_000) } else { random.between(20, 2_000) };
     let fails = random.chance(150);
     let parts = random.below(5);

@@ -120,6 +120,19 @@ fn elects_and_commits_in_batches_with_slow_disks() {
     assert!(counts.batching_transfers > 0, "no transfer began while proposals were held");
 }
 
+#[test]
+fn services_stay_within_their_budget_and_recover() {
+    let seeds = size(1, 100, 1_000);
+    let counts = run_scenario(Scenario::Services, seeds);
+    assert!(counts.replacements >= 15 * seeds, "only {} replacements", counts.replacements);
+    assert!(
+        counts.replacements_in_place >= 2 * seeds,
+        "only {} without overlap",
+        counts.replacements_in_place
+    );
+    assert!(counts.service_restarts >= 5 * seeds, "only {} restarts", counts.service_restarts);
+}
+
 /// Returns the first seed on which an injected bug causes a violation, and that violation.
 fn detect(bug: Option<Bug>, scenario: Scenario) -> Option<(u64, Box<Violation>)> {
     inject(bug);
@@ -165,4 +178,12 @@ fn detects_fire_without_compare_and_set() {
 fn detects_premature_rescheduling() {
     let (seed, _) = detect(Some(Bug::PrematureAbandon), Scenario::Any).expect("the bug is found");
     assert_passes(seed, Scenario::Any);
+}
+
+#[test]
+#[ignore = "searches up to 200 seeds; needs an optimized build"]
+fn detects_exceeded_disruption_budget() {
+    let (seed, violation) = detect(Some(Bug::BudgetOffByOne), Scenario::Services).expect("the bug is found");
+    assert!(violation.message.contains("disruption budget"), "{violation}");
+    assert_passes(seed, Scenario::Services);
 }

@@ -1,0 +1,169 @@
+//! The services of the simulated users.
+
+use std::sync::Arc;
+
+use berth_types::command::{Command, ServiceAction, Submit};
+use berth_types::fixtures;
+use berth_types::id::RequestId;
+use berth_types::job_spec::{
+    Count, Cron, FakeProgram, JobSpec, ProgramSpec, Replicas, ServiceSpec, ServiceTask, TaskSpec,
+    UpdatePolicy,
+};
+use berth_types::resources::CPU;
+use berth_types::time::Millis;
+
+use super::workload::{self, FIRST_TASK, TENANTS};
+use crate::checks::services::find_unsettled;
+use crate::runtime::random::Random;
+use crate::simulation::Simulation;
+
+/// Longer than any simulation.
+const FOREVER: Millis = Millis::from_secs(30 * 86_400);
+
+/// What the users are doing with their services.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Changing,
+    /// They have applied working versions after the faults, and wait for those to be rolled out.
+    Settling,
+    Absent,
+}
+
+/// What all versions of a service have in common.
+#[derive(Clone, Copy)]
+struct Profile {
+    tenant: &'static str,
+    name: &'static str,
+    /// `None` means `per_node`.
+    replicas: Option<u32>,
+    max_parallel: u32,
+    overlap: bool,
+    distinct: bool,
+}
+
+const WEB: Profile = Profile {
+    tenant: TENANTS[0],
+    name: "web",
+    replicas: Some(3),
+    max_parallel: 1,
+    overlap: true,
+    distinct: false,
+};
+const PROFILES: [Profile; 4] = [
+    WEB,
+    Profile { tenant: TENANTS[1], name: "api", max_parallel: 2, distinct: true, ..WEB },
+    Profile { tenant: TENANTS[2], name: "queue", overlap: false, ..WEB },
+    Profile { name: "monitor", replicas: None, ..WEB },
+];
+
+impl Profile {
+    fn policy(self) -> ServiceSpec {
+        let Profile { max_parallel, overlap, .. } = self;
+        let update =
+            UpdatePolicy { max_parallel, overlap, min_healthy: Millis(500), ..UpdatePolicy::default() };
+        ServiceSpec {
+            replicas: self.replicas.map_or(Replicas::PerNode, Replicas::Fixed),
+            update,
+            ..ServiceSpec::default()
+        }
+    }
+
+    fn apply(self, policy: ServiceSpec, crashes_after: Millis) -> Command {
+        let task = TaskSpec { one_per_node: self.distinct, ..service_task(self.name, crashes_after) };
+        submit(
+            self.tenant,
+            JobSpec { service: Some(Arc::new(policy)), ..fixtures::test_job(self.name, vec![task]) },
+            None,
+        )
+    }
+
+    fn control(self, action: ServiceAction) -> Command {
+        Command::ControlService { tenant: self.tenant.to_owned(), service: self.name.to_owned(), action }
+    }
+
+    fn stop(self) -> Command {
+        Command::StopJob { tenant: self.tenant.to_owned(), job: self.name.to_owned() }
+    }
+}
+
+fn service_task(name: &str, runs_for: Millis) -> TaskSpec {
+    let mut service = ServiceTask::default();
+    (service.health.replace_after, service.health.start_timeout) = (Millis(3_000), Millis(30_000));
+    service.restart.max = Millis(2_000);
+    let mut task = TaskSpec {
+        program: ProgramSpec::Fake(FakeProgram {
+            runs_for,
+            fail_first: 0,
+            exit_code: 1,
+            output: String::new(),
+        }),
+        resources: [(CPU.to_owned(), 250)].into(),
+        service: Some(Arc::new(service)),
+        ..fixtures::test_task(name, &[])
+    };
+    task.runtime.stop_grace = Millis(500);
+    task
+}
+
+fn submit(tenant: &str, spec: JobSpec, start: Option<RequestId>) -> Command {
+    let (tenant, job) = (tenant.to_owned(), spec.name.clone());
+    let spec = Some(Arc::new(JobSpec { tenant: tenant.clone(), ..spec }));
+    Command::Submit(Submit { tenant, job, spec, start, ..Submit::default() })
+}
+
+/// Returns a random request about a service.
+pub(super) fn next_command(random: &mut Random) -> Command {
+    let profile = random.pick(&PROFILES);
+    // The jitter makes every version differ from the previous one.
+    let crashes_after =
+        random.pick(&[Millis(50), Millis(5_000), FOREVER, FOREVER]) + Millis(random.below(200));
+    match random.below(20) {
+        0..=7 => {
+            let mut policy = profile.policy();
+            policy.update.canary = u32::from(random.chance(200));
+            policy.update.auto_revert = random.chance(700);
+            policy.recycle.cron = random
+                .chance(300)
+                .then(|| Cron { expression: "* * * * *".to_owned(), timezone: String::new() });
+            profile.apply(policy, crashes_after)
+        }
+        8..=10 => profile.control(ServiceAction::Scale { replicas: random.pick(&[0, 1, 2, 3, 3, 4]) }),
+        11..=13 => profile.control(ServiceAction::Restart { index: random.pick(&[None, Some(0), Some(2)]) }),
+        14..=15 => profile.control(ServiceAction::Promote),
+        16 => profile.control(ServiceAction::Rollback { version: None }),
+        17 => profile.stop(),
+        _ => {
+            let database = TaskSpec { count: Count::Fixed(2), ..service_task("db", crashes_after) };
+            let tasks = vec![database, workload::task(random, FIRST_TASK, vec![0], Count::Single)];
+            submit(profile.tenant, fixtures::test_job("with-db", tasks), Some(RequestId(random.next_u128())))
+        }
+    }
+}
+
+impl Simulation {
+    /// Applies a new version of each service that never crashes.
+    pub(super) fn apply_working_services(&mut self, wait: u64) {
+        for profile in PROFILES {
+            self.submit_request(profile.apply(profile.policy(), FOREVER + Millis(self.now)), wait);
+        }
+    }
+
+    /// Whatever state the faults have left a service in, one `apply` must repair it. The services are stopped once
+    /// that has happened.
+    pub(crate) fn wind_down_services(&mut self) {
+        match self.client.services {
+            _ if !self.client.is_idle() => {}
+            Phase::Changing => {
+                // A delayed request may have drained a node or lowered a limit again.
+                self.finish_client();
+                self.apply_working_services(0);
+                self.client.services = Phase::Settling;
+            }
+            Phase::Settling if find_unsettled(self.history.lock().latest()).is_none() => {
+                PROFILES.into_iter().for_each(|profile| self.submit_request(profile.stop(), 0));
+                self.client.services = Phase::Absent;
+            }
+            Phase::Settling | Phase::Absent => {}
+        }
+    }
+}
