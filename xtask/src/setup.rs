@@ -58,6 +58,7 @@ pub(crate) enum Prerequisite {
     /// uv and the system's Python, for `python` tasks.
     Uv,
     GoAndNode,
+    Prometheus,
     Promtool,
     Qemu,
     PackagingTools,
@@ -121,7 +122,11 @@ impl Environment {
                 }
                 return host.require(&[("go", "golang-go"), ("protoc", "protobuf-compiler"), ("npm", "npm")]);
             }
-            Promtool => return test::alerts::require_promtool(host),
+            Promtool => return test::alerts::require_program(host, "promtool").map(drop),
+            Prometheus => {
+                host.require(&[("curl", "curl")])?;
+                ("BERTH_TEST_PROMETHEUS", test::alerts::require_program(host, "prometheus")?)
+            }
             Qemu => return guest::require(host),
             PackagingTools => return dist::require(host, true),
             Uv => ("BERTH_TEST_UV", uv(host)?),

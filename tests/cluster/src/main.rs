@@ -13,6 +13,7 @@ mod jobs;
 mod nodes;
 mod observability;
 mod security;
+mod services;
 mod stores;
 mod upgrade;
 #[path = "../../../executors/tests/support/hung_engine.rs"]

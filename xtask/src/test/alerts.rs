@@ -12,22 +12,20 @@ use crate::command::{command, find, quiet, run};
 use crate::host::Host;
 use crate::workspace;
 
-/// The packages that may contain `promtool`. Older distributions ship it in the `prometheus` package.
-const PACKAGES: [&str; 2] = ["promtool", "prometheus"];
 const HEADINGS: [&str; 3] = ["## Meaning", "## Diagnosis", "## Mitigation"];
 
-fn find_promtool() -> Result<Option<PathBuf>> {
-    let unpacked = work_dir()?.join("usr/bin/promtool");
-    Ok(find("promtool").or_else(|| unpacked.is_file().then_some(unpacked)))
+fn find_program(name: &str) -> Result<Option<PathBuf>> {
+    let unpacked = work_dir()?.join("usr/bin").join(name);
+    Ok(find(name).or_else(|| unpacked.is_file().then_some(unpacked)))
 }
 
-/// Makes `promtool` available. Unpacks its package instead of installing it, which would start a Prometheus
-/// server.
-pub(crate) fn require_promtool(host: &Host) -> Result<()> {
-    if find_promtool()?.is_some() {
-        return Ok(());
+/// Returns the path of `prometheus` or `promtool`. Unpacks its package instead of installing it, which would start a
+/// Prometheus server.
+pub(crate) fn require_program(host: &Host, name: &'static str) -> Result<PathBuf> {
+    if let Some(path) = find_program(name)? {
+        return Ok(path);
     }
-    host.update_package_lists("promtool", &["prometheus"])?;
+    host.update_package_lists(name, &["prometheus"])?;
     let work_dir = work_dir()?;
     let download = |package| {
         quiet(
@@ -35,13 +33,14 @@ pub(crate) fn require_promtool(host: &Host) -> Result<()> {
                 .current_dir(&work_dir),
         )
     };
-    download(PACKAGES[0]).or_else(|_| download(PACKAGES[1]))?;
+    // Older distributions ship both programs in one package.
+    download(name).or_else(|_| download("prometheus"))?;
     quiet(command("sh", &["-c", "dpkg-deb -x *.deb . && rm *.deb"]).current_dir(&work_dir))?;
-    Ok(())
+    find_program(name)?.with_context(|| format!("cannot find {name} in its package"))
 }
 
 pub(super) fn test(_: &Context) -> Result<()> {
-    let promtool = &find_promtool()?.context("cannot find promtool")?;
+    let promtool = &find_program("promtool")?.context("cannot find promtool")?;
     check_tests_and_runbooks()?;
     let queries = work_dir()?.join("dashboard-queries.yml");
     fs::write(&queries, dashboard_as_rules()?.to_string())?;

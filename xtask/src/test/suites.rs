@@ -176,7 +176,10 @@ pub(super) const SUITES: &[Suite] = &[
     Suite {
         name: "cluster",
         about: "the remaining tests with real server and agent processes",
-        steps: &[tests("cluster", &[], "cluster", &[])],
+        steps: &[
+            tests("cluster", &[], "cluster", &[]),
+            tests("cluster: Prometheus", &[Prometheus], "cluster", &["services::prometheus::"]),
+        ],
     },
     Suite {
         name: "simulation",
@@ -189,7 +192,10 @@ pub(super) const SUITES: &[Suite] = &[
     Suite {
         name: "docker",
         about: "the Docker executor against a real engine",
-        steps: &[tests("docker", &[Docker], "docker", &[])],
+        steps: &[
+            tests("docker", &[Docker], "docker", &[]),
+            tests("docker: health checks", &[Docker], "cluster", &["services::health::checks_containers"]),
+        ],
     },
     Suite {
         name: "upgrade",

@@ -13,6 +13,8 @@ const HOLD_MAX: Millis = Millis::from_secs(30);
 const STABLE_AFTER: Millis = Millis::from_secs(60);
 /// The pause between the first checks of a new attempt.
 const PAUSE_MIN: Millis = Millis(100);
+/// How often the messages of a `notify` check are read.
+const NOTIFY_INTERVAL: Millis = Millis(500);
 
 #[derive(Debug)]
 pub(super) struct Verdict {
@@ -30,10 +32,11 @@ pub(super) struct Verdict {
 
 impl Verdict {
     pub(super) fn new(health: &Health, started: BootTime) -> Verdict {
+        // A watchdog's deadline is its tolerance.
+        let is_notify = matches!(health.check, HealthCheck::Notify { .. });
         Verdict {
-            interval: health.interval,
-            // A watchdog's deadline is its tolerance.
-            threshold: if matches!(health.check, HealthCheck::Notify { .. }) { 1 } else { health.failures },
+            interval: if is_notify { NOTIFY_INTERVAL } else { health.interval },
+            threshold: if is_notify { 1 } else { health.failures },
             started,
             failures: 0,
             current: None,

@@ -18,6 +18,8 @@ pub(crate) struct SecureServer {
     pub(crate) dir: PathBuf,
     pub(crate) socket: String,
     pub(crate) port: String,
+    /// The address of the web UI and the REST API.
+    pub(crate) ui: String,
     pub(crate) daemon: Daemon,
 }
 
@@ -25,13 +27,14 @@ impl SecureServer {
     pub(crate) async fn start(cluster: &Cluster) -> Result<SecureServer> {
         let dir = cluster.directory("secure")?;
         let (socket, port) = (dir.join("server.sock"), ports::free().to_string());
+        let ui = ports::free().to_string();
         let mut command = programs::command("berth");
-        command.args(["server", "--listen", &port, "--peer-listen", "127.0.0.1:0"]);
+        command.args(["server", "--listen", &port, "--ui-listen", &ui, "--peer-listen", "127.0.0.1:0"]);
         command.args(["--metrics-listen", "127.0.0.1:0"]).arg("--socket").arg(&socket);
         command.arg("--data-dir").arg(dir.join("server")).stdout(Stdio::null());
         let server = Daemon::start("the secure server", &mut command, &dir.join("server.log"))?;
         let socket = format!("unix:{}", socket.display());
-        let secure = SecureServer { dir, socket, port, daemon: server };
+        let secure = SecureServer { dir, socket, port, ui, daemon: server };
         until("a leader", READY_TIMEOUT, async || {
             Ok(secure.local(&["tenant", "list"])?.status.success().then_some(()))
         })

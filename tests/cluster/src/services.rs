@@ -1,0 +1,4 @@
+//! Services.
+
+mod health;
+mod prometheus;
