@@ -71,7 +71,7 @@ fn releases(
     now: Timestamp,
 ) -> Vec<Scale> {
     let mut instances: Vec<_> =
-        state.instances_of(pool).filter(|(_, instance)| instance.state.is_active()).collect();
+        state.pool_instances(pool).filter(|(_, instance)| instance.state.is_active()).collect();
     instances.sort_by_cached_key(|(name, instance)| (attempts_on(state, name), Reverse(instance.requested)));
     let mut active = state.count_instances(pool, InstanceState::is_active);
     let in_maintenance = state.tables().header.maintenance.is_some_and(|maintenance| maintenance.until > now);

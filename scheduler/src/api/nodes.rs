@@ -53,7 +53,7 @@ impl Nodes for Api {
             Command::CordonNode { node: request.name }
         } else {
             return Err(error_status(
-                ErrorCode::InvalidArgument,
+                ErrorCode::Invalid,
                 "a cordon stops no tasks; omit `stop_after_ms` and `force`",
             ));
         };

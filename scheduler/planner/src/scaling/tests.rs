@@ -82,7 +82,13 @@ impl TestPool {
     }
 
     fn first(&self) -> String {
-        self.cluster.state.instances_of("p").min_by_key(|(_, instance)| instance.requested).unwrap().0.clone()
+        self.cluster
+            .state
+            .pool_instances("p")
+            .min_by_key(|(_, instance)| instance.requested)
+            .unwrap()
+            .0
+            .clone()
     }
 
     fn register(&mut self, cores: u64) -> NodeHandle {

@@ -33,7 +33,7 @@ pub(in crate::api) fn pools(state: &State) -> BTreeMap<&str, v1::PoolView> {
 
 /// Renders a pool's instances, oldest first.
 pub(in crate::api) fn instances(state: &State, pool: &str) -> Vec<v1::InstanceView> {
-    let instances = state.instances_of(pool).map(|(name, instance)| v1::InstanceView {
+    let instances = state.pool_instances(pool).map(|(name, instance)| v1::InstanceView {
         name: name.clone(),
         state: instance.state.to_proto(),
         since_ms: instance.since.0,

@@ -173,6 +173,12 @@ impl Change<'_> {
                 self.state.check_room_for_run(tenant)?;
                 if let Some(new) = self.create_instance(job, index, survey.slots[&index], false) {
                     self.admit(new);
+                    // Queued tasks must not fill a new node first.
+                    if let Some(node) =
+                        survey.slots[&index].node.filter(|_| self.state.predecessor(new).is_none())
+                    {
+                        self.keep_capacity(self.state.run(new).first_step, node);
+                    }
                 }
             }
             Action::Replace { index, old, cause, overlap, holds_budget } => {
@@ -246,22 +252,16 @@ impl Change<'_> {
         }
     }
 
-    /// Deletes the record of an instance whose run has finished, and hands its capacity to a waiting successor.
+    /// Deletes the record of an instance whose run has finished, and admits a successor that waits for it.
     pub(super) fn end_instance(&mut self, handle: RunHandle) {
         let run = self.state.run(handle);
         let Some((job, index)) = slot_of(run) else { return };
-        let last = self.state.task_of_instance(run).and_then(|task| task.latest_attempt());
-        let (tenant, node) =
-            (self.state.job(job).tenant, last.map(|attempt| self.state.attempt(attempt).node));
+        let tenant = self.state.job(job).tenant;
         self.state.tables.service_instances.remove(&((job, index), handle));
         self.state.index.refund(tenant, INSTANCE_BYTES);
         self.reconcile_later(job);
-        let Some(successor) = self.state.successor(handle) else { return };
-        self.admit_instance(successor);
-        self.open_steps();
-        let step = self.state.run(successor).first_step;
-        if let Some(node) = node.filter(|_| self.state.step(step).ready() > 0) {
-            self.keep_capacity(step, 0, node);
+        if let Some(successor) = self.state.successor(handle) {
+            self.admit_instance(successor);
         }
     }
 

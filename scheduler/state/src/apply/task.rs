@@ -242,6 +242,7 @@ impl Change<'_> {
         if changed {
             self.use_volumes(handle);
             self.emit(StateEvent::AttemptStarted { attempt: handle, node });
+            self.mark_ready_if_unchecked(handle);
         }
     }
 

@@ -13,6 +13,7 @@ mod random;
 mod restore;
 mod retention;
 mod run;
+mod services;
 mod shares;
 mod templates;
 mod tokens;

@@ -160,7 +160,7 @@ impl Surveyor<'_> {
     /// Returns true if a node should have an instance of a `per_node` service.
     fn wants_node(&self, handle: NodeHandle, node: &Node, has_instance: bool) -> bool {
         let state = self.state;
-        if !state.is_eligible_node(self.job, node) {
+        if !state.is_eligible_node(self.job, handle) {
             return false;
         }
         if node.unschedulable_reason().is_none() {
@@ -170,8 +170,7 @@ impl Surveyor<'_> {
         let mut attempts = state.index.attempts_on(handle).inspect(|_| self.charge(READS_PER_NODE));
         has_instance
             && node.owns_name()
-            && (!node.is_draining()
-                || attempts.any(|attempt| state.pinned_node(state.step_of_attempt(attempt).run).is_none()))
+            && (!node.is_draining() || attempts.any(|attempt| !state.is_per_node(attempt)))
     }
 
     fn slot(&self, position: u32, index: u32, node: Option<NodeHandle>) -> Slot {
@@ -185,6 +184,8 @@ impl Surveyor<'_> {
             runs.find(|run| !is_draining(run)).map(|run| Release { version: run.version, spec: run.spec });
         // The failed version may have written files that the stable one cannot read.
         let stable = self.service.stable.filter(|_| !(is_paused && self.spec.tasks[0].writes_volume()));
+        let stable =
+            stable.filter(|stable| self.state.spec(stable.spec).tasks[0].replicas_error(index + 1).is_none());
         let earlier = own.or(stable).filter(|release| !self.has_same_task(release.spec, self.current.spec));
         Slot { release: earlier.unwrap_or(self.current), node, is_updated: false }
     }

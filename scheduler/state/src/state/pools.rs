@@ -20,7 +20,7 @@ impl State {
     }
 
     /// Returns a pool's instances by name, including recently terminated ones.
-    pub fn instances_of<'a>(&'a self, pool: &'a str) -> impl Iterator<Item = (&'a String, &'a Instance)> {
+    pub fn pool_instances<'a>(&'a self, pool: &'a str) -> impl Iterator<Item = (&'a String, &'a Instance)> {
         // Instance names start with the pool name.
         let from_here = self.tables.instances.range(pool.to_owned()..);
         from_here
@@ -30,7 +30,7 @@ impl State {
 
     /// Counts a pool's instances whose state matches `include`.
     pub fn count_instances(&self, pool: &str, include: impl Fn(InstanceState) -> bool) -> u32 {
-        self.instances_of(pool).map(|(_, instance)| u32::from(include(instance.state))).sum()
+        self.pool_instances(pool).map(|(_, instance)| u32::from(include(instance.state))).sum()
     }
 
     /// Returns the number of instances that count toward a pool's `max`.
@@ -40,7 +40,7 @@ impl State {
 
     /// Returns the error that the pool's provider reported for an instance that has not come up yet, if any.
     pub fn scale_up_error<'a>(&'a self, pool: &'a str) -> Option<&'a str> {
-        self.instances_of(pool)
+        self.pool_instances(pool)
             .find_map(|(_, instance)| instance.error.as_deref().filter(|_| instance.state.is_pending()))
     }
 

@@ -14,6 +14,7 @@ mod shares;
 mod records;
 mod restore;
 mod specs;
+mod service_records;
 mod templates;
 
 use std::collections::BTreeMap;
@@ -33,6 +34,7 @@ impl Hashes {
         specs::add(&mut hashes);
         calendars::add(&mut hashes);
         templates::add(&mut hashes);
+        service_records::add(&mut hashes);
         params::add(&mut hashes);
         records::add(&mut hashes);
         commands::add(&mut hashes);

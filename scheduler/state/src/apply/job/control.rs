@@ -109,6 +109,11 @@ impl Change<'_> {
         let remedy = "add the tenant to `for_each_tenant.except` there, or move it out of its parent";
         self.state.check_not_instance(handle, "delete", remedy)?;
         self.check_instances_deletable(handle)?;
+        if self.state.instances_of(handle).next().is_some() {
+            return Err(Rejection::InUse(format!(
+                "cannot delete service `{name}`: it still has instances; run `berth service stop {name}` first"
+            )));
+        }
         self.delete_idle_job(handle).map(|()| Reply::Done)
     }
 

@@ -196,7 +196,8 @@ impl Change<'_> {
 
     /// Deletes the records of a pool's terminated instances, except for the most recent `retained`.
     pub(super) fn prune_instances(&mut self, pool: &str, retained: usize) {
-        let off = self.state.instances_of(pool).filter(|(_, instance)| instance.state == InstanceState::Off);
+        let off =
+            self.state.pool_instances(pool).filter(|(_, instance)| instance.state == InstanceState::Off);
         let mut off: Vec<_> = off.map(|(name, instance)| (instance.since, name.clone())).collect();
         off.sort_unstable();
         for (_, name) in off.iter().rev().skip(retained) {

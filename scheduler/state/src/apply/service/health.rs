@@ -4,7 +4,7 @@ use berth_types::command::HealthReport;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{AttemptHandle, TaskHandle};
-use berth_types::job_spec::Restart;
+use berth_types::job_spec::{HealthCheck, Restart};
 use berth_types::model::{AttemptHealth, HealthStatus, NodeState, TaskState, Timer};
 use berth_types::reason::EndReason;
 
@@ -60,6 +60,15 @@ impl Change<'_> {
             self.state.tables.health.remove(&attempt);
             let tenant = tenant_of(&self.state.tables, self.state.attempt(attempt).task);
             self.state.index.refund(tenant, HEALTH_BYTES);
+        }
+    }
+
+    /// Marks an attempt that has started as ready, if it belongs to a service task without a health check.
+    pub(in crate::apply) fn mark_ready_if_unchecked(&mut self, attempt: AttemptHandle) {
+        let Some(health) = self.state.tables.health.get(&attempt) else { return };
+        let service = self.state.task_spec(self.state.step_of_attempt(attempt)).service.as_ref();
+        if service.is_some_and(|service| service.health.check == HealthCheck::Running) {
+            self.set_health(attempt, HealthStatus { ready: true, ..health.status.clone() });
         }
     }
 

@@ -35,7 +35,6 @@ impl Change<'_> {
             .unwrap_or_else(|| self.state.child_id(task, job, cause));
         if !self.state.has_run(run) {
             self.spend_on_reads(self.state.spec(self.state.job(job).spec).tasks.len());
-            self.state.check_runnable(job).map_err(|rejection| rejection.to_string())?;
             self.state.check_child(&parent, job, spec, &params)?;
             if !spec.detached {
                 let mut reads = 0;
@@ -152,6 +151,7 @@ impl State {
         if !self.job(job).enabled {
             return Err("it is stopped; run `berth job apply` to start it again".to_owned());
         }
+        self.check_runnable(job).map_err(|rejection| rejection.to_string())?;
         if let Some(error) = request.mismatch(spec).or_else(|| job_spec::params_error(&spec.params, params)) {
             return Err(error);
         }
