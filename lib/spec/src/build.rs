@@ -4,6 +4,7 @@ pub(crate) mod data;
 pub(crate) mod groups;
 pub(crate) mod implicit_tasks;
 pub(crate) mod schedule;
+pub(crate) mod service;
 
 use std::collections::BTreeSet;
 
@@ -54,7 +55,7 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
         params.push(Events::param());
     }
     Some(JobSpec {
-        kind: fields.kind.value()?.0,
+        service: None,
         tenant: fields.tenant.value()?.0.clone(),
         tenancy: fields.for_each_tenant.value().map(|tenancy| tenancy.0.clone()).unwrap_or_default(),
         name: fields.name.value()?.0.clone(),
@@ -196,6 +197,7 @@ fn task(
         processes: fields.resources.value()?.processes.value().map(|limit| limit.0),
         security: fields.security.value()?.rights()?,
         placement: placing(fields),
+        service: None,
     })
 }
 

@@ -10,6 +10,7 @@ use crate::code::{Code, Severity};
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::{list, quote};
 use crate::fields::DefaultsFields;
+use crate::fields::service::entry_layout;
 use crate::limits::{EXPANDED_BYTES_MAX, NODES_MAX};
 use crate::reader::Reader;
 use crate::shape::Shape;
@@ -81,17 +82,19 @@ impl Merger<'_> {
     fn apply_to_lists(&mut self, map: &Node) -> Option<Vec<Entry>> {
         let mut fields = map.entries().to_vec();
         for field in &mut fields {
+            let is_service = field.key == "services";
             if let Value::List(tasks) = &field.value.value
-                && TaskRole::ALL.iter().any(|role| role.as_str() == field.key)
+                && (is_service || TaskRole::ALL.iter().any(|role| role.as_str() == field.key))
             {
-                let tasks = tasks.iter().map(|task| self.apply_to_task(task)).collect::<Option<_>>()?;
+                let tasks =
+                    tasks.iter().map(|task| self.apply_to_task(task, is_service)).collect::<Option<_>>()?;
                 field.value = field.value.with_value(Value::List(tasks));
             }
         }
         Some(fields)
     }
 
-    fn apply_to_task(&mut self, task: &Arc<Node>) -> Option<Arc<Node>> {
+    fn apply_to_task(&mut self, task: &Arc<Node>, is_service: bool) -> Option<Arc<Node>> {
         let Value::Map(_) = task.value else { return Some(Arc::clone(task)) };
         // A delay runs on no node, so no default applies to it.
         if let Some(wait) = task.get("wait")
@@ -100,8 +103,10 @@ impl Merger<'_> {
             return Some(Arc::clone(task));
         }
         let mut fields = self.apply_to_lists(task)?;
-        let applies =
-            |default: &&Entry| executors(&default.key).iter().any(|executor| task.get(executor).is_some());
+        let applies = |default: &&Entry| {
+            executors(&default.key).iter().any(|executor| task.get(executor).is_some())
+                && (!is_service || entry_layout().field(&default.key).is_some())
+        };
         for default in self.defaults.iter().filter(applies) {
             self.used.insert(&default.key);
             self.nodes += default.value.nodes;

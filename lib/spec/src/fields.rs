@@ -8,6 +8,7 @@ mod defaults;
 mod duckdb;
 mod program;
 mod python;
+pub(crate) mod service;
 mod task;
 
 use crate::reader::Spanned;
@@ -20,6 +21,7 @@ use crate::shape::schedule::{
     AfterShape, BusinessDaysShape, CatchUpShape, DateTime, DayPosition, DeadlineShape, Expression, Interval,
     Upstream,
 };
+use crate::shape::service::ServiceList;
 use crate::shape::tenancy::{TenancyShape, TenantParams};
 use crate::shape::text::{
     DialectWord, DstWord, Flag, FreeText, JoinWord, MissedWord, Name, OccasionWord, OverlapWord, ParamType,
@@ -47,7 +49,7 @@ object! {
     JobFields, "the job" {
         /// Spec format version: `berth/v1`.
         required api_version as "apiVersion": ApiVersion, aka "version", aka "api";
-        /// Document type: `Job`, a workload that runs to completion.
+        /// Document type: `Job` runs to completion, and `Service` runs until it is stopped.
         required kind: Kind, aka "type";
         /// Job name, unique within the tenant.
         required name: Name, aka "job", aka "id", aka "metadata";
@@ -79,7 +81,8 @@ object! {
         /// limit by default.
         optional timeout: Timeout, aka "run_timeout", aka "max_runtime", aka "time_limit", aka "dagrun_timeout";
         /// Maximum time a run may wait for its first task to be placed on a node. A run that exceeds it
-        /// fails. No limit by default.
+        /// fails. No limit by default. It also limits how long `services` may run while no task can be placed, which
+        /// is `1h` by default.
         optional queue_timeout: Timeout, aka "pending_timeout", aka "start_timeout", aka "wait_timeout";
         /// Maximum time for each task that runs after the run was cancelled or exceeded its `timeout`, such
         /// as a `finally` task. It includes retries and the wait for capacity. Defaults to `1h`.
@@ -113,6 +116,9 @@ object! {
         optional params: Params, aka "parameters", aka "args", aka "arguments";
         /// Values for the tasks that do not set a field themselves.
         optional defaults: DefaultsFields, aka "default_args", aka "templatedefaults", aka "task_defaults";
+        /// Up to 32 services that live as long as a run needs them, such as a scratch database. A task with
+        /// `after: [NAME]` starts once the service is ready. The service stops when the `tasks` downstream of it have finished.
+        optional services: ServiceList, aka "sidecars";
         /// The tasks that make up a run.
         required tasks: TaskList, aka "steps", aka "task", aka "jobs", aka "taskgroups", aka "spec";
         /// Tasks that run after all of `tasks` have finished, if at least one failed. To start a different
@@ -335,5 +341,16 @@ pub(crate) fn layouts() -> Vec<Layout> {
         BackoffFields::LAYOUT,
         StopAfterFields::LAYOUT,
         DefaultsFields::LAYOUT,
+        service::document_layout(),
+        service::entry_layout(),
+        service::PortFields::LAYOUT,
+        service::HealthFields::LAYOUT,
+        service::RestartFields::LAYOUT,
+        service::UpdateFields::LAYOUT,
+        service::RecycleFields::LAYOUT,
+        service::MetricsFields::LAYOUT,
+        service::ReplicasFields::LAYOUT,
+        service::TargetFields::LAYOUT,
+        service::ScaleWindowFields::LAYOUT,
     ]
 }

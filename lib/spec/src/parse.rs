@@ -7,6 +7,7 @@ use berth_types::job_spec::{JobSpec, TaskSpec};
 use berth_types::name::pluralize;
 
 use crate::build::implicit_tasks::merge_handlers;
+use crate::build::service::Services;
 use crate::build::{self, data};
 use crate::check::{check, check_expansion};
 use crate::code::Code;
@@ -123,9 +124,15 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<(JobSpec, Arc<
         reader.inside(job::TODO, |reader| job::report_todo(todo, reader));
         return None;
     }
-    let root = duckdb::expand(root, reader)?;
-    let root = defaults::apply(&root, reader)?;
-    let mut fields = JobFields::read(&root, reader)?;
+    let (root, mut fields, services) = if job::is_service(root) {
+        let (fields, services) = Services::read_document(root, reader)?;
+        (Arc::clone(root), fields, services)
+    } else {
+        let root = defaults::apply(&duckdb::expand(root, reader)?, reader)?;
+        let mut fields = JobFields::read(&root, reader)?;
+        let services = Services::extract(&mut fields, reader);
+        (root, fields, services)
+    };
     build::groups::flatten(&mut fields, reader)?;
     check_expansion(&fields, reader)?;
     merge_handlers(&mut fields);
@@ -133,7 +140,9 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<(JobSpec, Arc<
     if reader.has_errors() {
         return None;
     }
-    build::job(&fields, &graph).inspect(|job| data::check(&fields, job, reader)).map(|job| (job, root))
+    let job = services.attach(build::job(&fields, &graph)?)?;
+    data::check(&fields, &job, reader);
+    Some((job, root))
 }
 
 /// Returns the path from `parent` to a task in one of its lists, or in a group within that list.
@@ -174,7 +183,10 @@ impl Parsed {
     fn check_rules(&self) -> Option<Diagnostic> {
         let Violation { task, field, message } = self.job.validate().err()?;
         let (path, subject) = match task.map(|position| &self.job.tasks[position]) {
-            Some(task) => (self.source_path(task, &field), format!("task {} {field}", quote(&task.name))),
+            Some(task) => {
+                let noun = if task.service.is_some() { "service" } else { "task" };
+                (self.source_path(task, &field), format!("{noun} {} {field}", quote(&task.name)))
+            }
             None => (field.clone(), field),
         };
         let message = escape(&format!("{}: {message}", subject.trim_end()));
@@ -225,7 +237,10 @@ impl Parsed {
     /// Returns the path of a field in the named task, such as `tasks[1].resources.cpu`. The index is the
     /// task's position in the source, which may differ from its position in the job.
     pub fn task_path(&self, task: &str, field: &str) -> Option<String> {
-        let path = ["tasks", "on_failure", "finally"]
+        if self.job.service.is_some() {
+            return (task == self.job.name).then(|| field.to_owned());
+        }
+        let path = ["services", "tasks", "on_failure", "finally"]
             .into_iter()
             .find_map(|list| find_task(&self.root, list, task))?;
         Some(if field.is_empty() { path } else { format!("{path}.{field}") })

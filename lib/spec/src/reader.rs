@@ -11,6 +11,8 @@ use crate::shape::Shape;
 use crate::syntax::source::{Source, Span};
 use crate::syntax::tree::{Node, Scalar, ScalarKind, Value};
 
+pub(crate) use map::CheckedMap;
+
 /// Maximum number of diagnostics to collect. A malicious document could otherwise produce millions.
 const COLLECTED_MAX: usize = 1_000;
 

@@ -5,17 +5,27 @@ pub(crate) mod explain;
 use std::fmt::Write;
 
 use berth_types::code::{Code, catalog};
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::fields::{JobFields, layouts};
+use crate::fields::{JobFields, layouts, service};
 use crate::reader::object::{Object, Presence};
 use crate::shape::job::API_VERSION;
 
 pub fn json_schema() -> Value {
-    let mut schema = JobFields::LAYOUT.schema();
-    schema["$schema"] = "https://json-schema.org/draft/2020-12/schema".into();
-    schema["title"] = format!("{API_VERSION} Job").into();
-    schema
+    json!({
+        "$schema": "https://json-schema.org/draft/2020-12/schema",
+        "title": format!("{API_VERSION} spec"),
+        "oneOf": documents(),
+    })
+}
+
+/// Returns the schemas of a job and of a service.
+fn documents() -> [Value; 2] {
+    [("Job", JobFields::LAYOUT), ("Service", service::document_layout())].map(|(kind, layout)| {
+        let mut schema = layout.schema();
+        schema["properties"]["kind"]["enum"] = json!([kind]);
+        schema
+    })
 }
 
 /// Returns the Markdown reference of fields and error codes, which is checked in as `docs/reference/spec.md`.

@@ -15,6 +15,7 @@ pub(crate) mod program;
 pub(crate) mod python;
 pub(crate) mod schedule;
 pub(crate) mod secret;
+pub(crate) mod service;
 pub(crate) mod standalone;
 pub(crate) mod task;
 pub(crate) mod template;

@@ -4,6 +4,7 @@ mod transfer;
 mod data;
 pub(crate) mod diff;
 mod schedule;
+mod service;
 mod tenancy;
 
 use std::fmt::Write;
@@ -29,10 +30,7 @@ pub use schedule::schedule_fields;
 /// Returns the job as canonical YAML. Rarely used fields are omitted if they have their default value.
 pub fn to_yaml(job: &JobSpec) -> String {
     let mut text = String::new();
-    let kind = match job.kind {
-        JobKind::Job => "Job",
-        JobKind::Service => "Service",
-    };
+    let kind = kind(job);
     let mut line = |indent: usize, words: &str| {
         let _ = writeln!(text, "{:indent$}{words}", "");
     };
@@ -99,20 +97,45 @@ pub fn to_yaml(job: &JobSpec) -> String {
     if let Some(Deadline { after, cancel }) = &job.deadline {
         line(0, &format!("deadline: {{ after: {after}, cancel: {cancel} }}"));
     }
-    let mut role = None;
-    for task in &job.tasks {
-        if role.replace(task.role) != Some(task.role) {
-            line(0, &format!("{}:", task.role.as_str()));
+    if let Some(task) = job.instance_task() {
+        for (field, value) in service::document_fields(job, task) {
+            // Nested lines are indented for an entry of `tasks`.
+            line(0, &task_field(task, field, value).replace("\n    ", "\n"));
+        }
+        return text;
+    }
+    let (services, tasks): (Vec<_>, Vec<_>) = job.tasks.iter().partition(|task| task.service.is_some());
+    let mut current = None;
+    for task in services.into_iter().chain(tasks) {
+        if current.replace(list_of(task)) != Some(list_of(task)) {
+            line(0, &format!("{}:", list_of(task)));
         }
         for (index, (field, value)) in task_fields(job, task).into_iter().enumerate() {
             let mark = if index == 0 { "-" } else { " " };
-            let value = if field == "files" { task.files.iter().map(readable_file).collect() } else { value };
-            // Multi-line values, such as `env`, start on the next line.
-            let space = if value.starts_with('\n') { "" } else { " " };
-            line(2, &format!("{mark} {field}:{space}{value}"));
+            line(2, &format!("{mark} {}", task_field(task, field, value)));
         }
     }
     text
+}
+
+fn kind(job: &JobSpec) -> &'static str {
+    match job.kind() {
+        JobKind::Job => "Job",
+        JobKind::Service => "Service",
+    }
+}
+
+/// Returns the key of the list that holds a task.
+fn list_of(task: &TaskSpec) -> &'static str {
+    if task.service.is_some() { "services" } else { task.role.as_str() }
+}
+
+/// Formats one of the pairs of [`task_fields`].
+fn task_field(task: &TaskSpec, field: &str, value: String) -> String {
+    let value = if field == "files" { task.files.iter().map(readable_file).collect() } else { value };
+    // Multi-line values, such as `env`, start on the next line.
+    let space = if value.starts_with('\n') { "" } else { " " };
+    format!("{field}:{space}{value}")
 }
 
 /// Returns (spec key, YAML value) pairs. A field that is not set has no value.
@@ -218,6 +241,7 @@ pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, 
     ]
     .into_iter()
     .flatten()
+    .chain(task.service.as_deref().into_iter().flat_map(service::process_fields))
     .collect()
 }
 

@@ -10,7 +10,7 @@ use berth_spec::{Code, Severity, json_schema, parse, to_yaml};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     AllowFailure, CatchUp, Condition, ConditionKind, Constraint, Container, ControlFlow, Count, Deadline,
-    Dst, FailureKind, FakeProgram, FileContent, JobKind, JobSpec, JoinPolicy, Metadata, Missed, Network,
+    Dst, FailureKind, FakeProgram, FileContent, JobSpec, JoinPolicy, Metadata, Missed, Network,
     NotificationTrigger, Notify, OnDisconnect, Overlap, Param, ParamKind, Pattern, Port, Predicate,
     ProgramSpec, Recurrence, Remote, Retry, RuntimeOptions, Schedule, SecurityOptions, StopOptions,
     StopScope, StopSignal, TaskFile, TaskRole, TaskSpec, Tenancy, Transfer, Trigger, UpstreamJobs,
@@ -84,7 +84,7 @@ fn random_job(rng: &mut Rng) -> JobSpec {
         upload: None,
         data: None,
         events: None,
-        kind: JobKind::Job,
+        service: None,
         metadata: Metadata { description: rng.text(), ..Metadata::default() },
         tenant: ["default", "acme", "0", "true", "no"][rng.index(5)].to_owned(),
         name: ["orders", "1", "null", "a_b-c"][rng.index(4)].to_owned(),
@@ -283,6 +283,7 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
             display_group: rng.maybe(|_| "stage".to_owned()),
             skip_exit_codes: rng.maybe(|_| vec![99, 3]).unwrap_or_default(),
         },
+        service: None,
         one_per_node: rng.index(4) == 0,
         placement: berth_types::job_spec::PlacementOptions {
             semaphores: rng.maybe(|_| ("db".to_owned(), 2)).into_iter().collect(),
@@ -590,14 +591,15 @@ fn warnings_never_displace_errors() {
 
 #[test]
 fn schema_describes_fields_and_defaults() {
-    let schema = json_schema();
+    let whole = json_schema();
+    let schema = &whole["oneOf"][0];
     let task = &schema["properties"]["tasks"]["items"];
     assert_eq!(schema["properties"]["priority"]["default"], 50);
     assert_eq!(task["properties"]["stop_grace"]["default"], "10s");
     assert_eq!(task["properties"]["resources"]["properties"]["cpu"]["default"], "100m");
     assert_eq!(task["oneOf"].as_array().unwrap().len(), 12);
     assert_eq!(schema["additionalProperties"], false);
-    insta::assert_snapshot!("schema", serde_json::to_string_pretty(&schema).unwrap());
+    insta::assert_snapshot!("schema", serde_json::to_string_pretty(&whole).unwrap());
 }
 
 /// Checks that the generated spec reference is current. Run with `UPDATE_GOLDEN=1` to regenerate it.

@@ -67,9 +67,6 @@ codes! {
     WrongDocument = "E107", "unsupported document",
         "Start the spec with `apiVersion: berth/v1` and `kind: Job`. To convert another scheduler's \
          files, run `berth import`.";
-    /// The field is part of the spec format but not implemented yet. It is rejected rather than ignored.
-    NotHonoured = "E108", "field not supported yet",
-        "Remove the field. A later release will support it.";
     /// The value has the wrong type, for example a list where a string is expected.
     WrongType = "E109", "wrong value type",
         "Run `berth explain FIELD` to see the expected type. Quote strings that look like a number \

@@ -1,13 +1,15 @@
 //! Test fixtures for all crates. Each is a complete record with simple values, so a test sets only the fields
 //! that it cares about.
 
+use std::sync::Arc;
+
 use crate::assignment::{Labels, Launch, Limits, Program};
 use crate::command::Registration;
 use crate::id::{JournalId, RunId};
 use crate::job_spec::{
-    Calendar, Container, ControlFlow, Count, ExecutorKind, FakeProgram, JobKind, JobSpec, Metadata,
-    OnDisconnect, Overlap, Pattern, ProgramSpec, Recurrence, Retry, RuntimeOptions, Schedule, ScheduleOwner,
-    SecurityOptions, TaskSpec, Tenancy, Trigger,
+    Calendar, Container, ControlFlow, Count, ExecutorKind, FakeProgram, JobSpec, Metadata, OnDisconnect,
+    Overlap, Pattern, ProgramSpec, Recurrence, Replicas, Retry, RuntimeOptions, Schedule, ScheduleOwner,
+    SecurityOptions, ServiceSpec, TaskSpec, Tenancy, Trigger,
 };
 use crate::model::{DEFAULT_TENANT, ExecutorStatus, NodeFacts};
 use crate::time::window::{Grid, Offset, Size};
@@ -30,7 +32,7 @@ pub fn test_node(name: &str) -> Registration {
 /// An unscheduled job in the default tenant.
 pub fn test_job(name: &str, tasks: Vec<TaskSpec>) -> JobSpec {
     JobSpec {
-        kind: JobKind::Job,
+        service: None,
         metadata: Metadata::default(),
         tenant: DEFAULT_TENANT.to_owned(),
         name: name.to_owned(),
@@ -52,6 +54,17 @@ pub fn test_job(name: &str, tasks: Vec<TaskSpec>) -> JobSpec {
         semaphores: [].into(),
         max_active_runs: None,
     }
+}
+
+/// A service without ports in the default tenant. Each instance simulates a day of work on one core.
+pub fn service(name: &str, replicas: u32) -> JobSpec {
+    let runs_for = Millis::from_secs(86_400);
+    let program =
+        ProgramSpec::Fake(FakeProgram { runs_for, fail_first: 0, exit_code: 0, output: String::new() });
+    let task =
+        TaskSpec { program, service: Some(Arc::default()), on_disconnect: None, ..test_task(name, &[]) };
+    let service = ServiceSpec { replicas: Replicas::Fixed(replicas), ..ServiceSpec::default() };
+    JobSpec { service: Some(Arc::new(service)), ..test_job(name, vec![task]) }
 }
 
 /// A task that simulates 10 ms of work on one core. `after` lists the positions of its upstream tasks.
@@ -85,6 +98,7 @@ pub fn test_task(name: &str, after: &[u16]) -> TaskSpec {
         files: Vec::new(),
         flow: ControlFlow::default(),
         one_per_node: false,
+        service: None,
         placement: Default::default(),
         cpu_max: None,
         disk_max: None,

@@ -16,6 +16,7 @@ mod python;
 mod remote;
 mod retry;
 pub mod rules;
+mod run_services;
 mod runtime;
 mod schedule;
 mod security;
@@ -52,6 +53,7 @@ pub use placement::{
 pub use python::{PackageIndex, Python, PythonEntry};
 pub use remote::Remote;
 pub use retry::{CAUSES_MAX, FailureKind, Retry};
+pub use run_services::{Footprint, RUN_SERVICES_MAX, RunServices, ServiceSet};
 pub use runtime::{
     Container, FILE_PATH_BYTES_MAX, FILES_MAX, FileContent, Network, OnDisconnect, PORTS_MAX, Port,
     RuntimeOptions, STOP_AFTER_MIN, StopOptions, StopScope, StopSignal, TaskFile, VOLUME_PATH_BYTES_MAX,
@@ -286,6 +288,17 @@ pub enum Count {
 }
 
 canonical!(enum Count { 1: Single, 2: Fixed(count), 3: LengthOf { 1: task, 2: key }, 4: Each(values), 150: Param(name) });
+
+impl Count {
+    /// Returns the size of an array, if the spec determines it.
+    pub fn fixed_size(&self) -> Option<u64> {
+        match self {
+            Count::Fixed(size) => Some(u64::from(*size)),
+            Count::Each(values) => Some(values.len() as u64),
+            Count::Single | Count::LengthOf { .. } | Count::Param(_) => None,
+        }
+    }
+}
 
 /// The workload of a task, before variable substitution.
 #[derive(Debug, Clone, PartialEq, Eq)]

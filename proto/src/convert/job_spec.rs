@@ -7,6 +7,7 @@ mod file;
 mod params;
 mod program;
 mod schedule;
+mod service;
 mod task;
 mod tenancy;
 
@@ -42,8 +43,18 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
              `berth operator upgrade status`"
         ))));
     }
+    if (JobKind::from_proto(spec.kind, "kind")? == JobKind::Service) != spec.service.is_some() {
+        return Err(Error::at(
+            "kind",
+            ErrorKind::Invalid("a service must set `service`, and a job must not"),
+        ));
+    }
     Ok(JobSpec {
-        kind: JobKind::from_proto(spec.kind, "kind")?,
+        service: spec
+            .service
+            .map(service::from_proto)
+            .transpose()
+            .map_err(|error| error.in_field("service"))?,
         tenant: spec.tenant,
         tenancy: spec.for_each_tenant.map(tenancy::from_proto).unwrap_or_default(),
         name: spec.name,
@@ -98,7 +109,8 @@ pub fn from_client(spec: v1::JobSpec) -> Result<JobSpec, Error> {
 pub fn to_proto(spec: &JobSpec) -> v1::JobSpec {
     v1::JobSpec {
         feature_level: level::required_for(spec).unwrap_or(0),
-        kind: spec.kind.to_proto(),
+        kind: spec.kind().to_proto(),
+        service: spec.service.as_deref().map(service::to_proto),
         tenant: spec.tenant.clone(),
         for_each_tenant: spec.for_each_tenant().map(tenancy::to_proto),
         name: spec.name.clone(),

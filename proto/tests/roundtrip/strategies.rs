@@ -9,7 +9,7 @@ use berth_types::id::{AttemptHandle, RunId};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     AllowFailure, CatchUp, Condition, ConditionKind, Constraint, Container, ControlFlow, Count, Deadline,
-    Dst, ExecutorKind, FailureKind, FakeProgram, FileContent, JobKind, JobSpec, Metadata, Missed, Network,
+    Dst, ExecutorKind, FailureKind, FakeProgram, FileContent, JobSpec, Metadata, Missed, Network,
     NotificationTrigger, Notify, OnDisconnect, Overlap, PackageIndex, Param, ParamKind, Pattern, Port,
     Predicate, ProgramSpec, Python, PythonEntry, Recurrence, Remote, Retry, RuntimeOptions, Schedule,
     SecurityOptions, Sql, TaskFile, TaskSpec, Tenancy, Transfer, Trigger, VolumeMount, Wait,
@@ -209,6 +209,7 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
                     display_group: Some("stage".to_owned()),
                 },
                 one_per_node: index == 1,
+                service: (index == 2).then(Default::default),
                 placement: berth_types::job_spec::PlacementOptions {
                     semaphores: [("db".to_owned(), 2)].into(),
                     max_parallel,
@@ -358,12 +359,21 @@ fn params() -> impl Strategy<Value = Vec<Param>> {
 pub(crate) fn spec() -> impl Strategy<Value = JobSpec> {
     let tasks =
         (1u16..5).prop_flat_map(|size| (0..size).map(|index| task(index).boxed()).collect::<Vec<_>>());
-    let kind = prop_oneof![Just(JobKind::Job), Just(JobKind::Service)];
+    let is_service = any::<bool>();
     let options = (option::of(notify()), option::of(deadline()), option::of(1u32..=1_000_000));
-    (kind, name(), name(), 0u8..=100, option::of(schedule()), tasks, params(), options).prop_map(
-        |(kind, tenant, name, priority, schedule, tasks, params, (notify, deadline, max_active_runs))| {
+    (is_service, name(), name(), 0u8..=100, option::of(schedule()), tasks, params(), options).prop_map(
+        |(
+            is_service,
+            tenant,
+            name,
+            priority,
+            schedule,
+            tasks,
+            params,
+            (notify, deadline, max_active_runs),
+        )| {
             JobSpec {
-                kind,
+                service: is_service.then(Default::default),
                 metadata: Metadata {
                     description: name.clone(),
                     owner: tenant.clone(),

@@ -136,7 +136,7 @@ def test_sync_client_has_all_methods_and_works_in_event_loop(client: berth.Clien
 
 
 def test_typed_fields_match_spec_schema(cluster: Cluster) -> None:
-    job = cluster.berth("schema")["properties"]
+    job = cluster.berth("schema")["oneOf"][0]["properties"]
     assert job.keys() ^ JobFields.__optional_keys__ == {
         "apiVersion",
         "kind",

@@ -13,7 +13,7 @@ use crate::shape::text::{NetworkWord, StopScopeWord, StopSignalWord};
 
 object! {
     /// Default values of task fields, for the tasks that run on a node. A task's own value replaces the default,
-    /// except where the two are merged key by key.
+    /// except where the two are merged key by key. `services` inherit all but `retry`, `timeout` and `semaphores`.
     DefaultsFields, "defaults" {
         /// Environment variables. Merged.
         optional env: Env;

@@ -101,8 +101,8 @@ impl RightsFields {
 object! {
     /// A volume and its mount point.
     VolumeFields, "volume" {
-        /// Volume name, unique within the tenant.
-        required name: Name, aka "volume", aka "source";
+        /// Volume name, unique within the tenant. In a `kind: Service`, it can contain `${instance.index}`.
+        required name: FreeText, aka "volume", aka "source";
         /// Absolute path at which the volume is mounted.
         required path: VolumePath, aka "target", aka "destination", aka "mount_path", aka "mountpath";
         /// Mounts the volume read-only.

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::{did_you_mean, list, nearest, quote};
-use crate::fields::{ApprovalFields, ChildJobFields, EventsFields, JobFields, ScheduleFields, TaskFields};
+use crate::fields::{
+    ApprovalFields, ChildJobFields, EventsFields, JobFields, ScheduleFields, TaskFields, service,
+};
 use crate::reader::object::{Field, Layout, Object, Presence};
 use crate::reader::{Reader, Slot, Spanned};
 use crate::shape::Shape;
@@ -150,9 +152,11 @@ impl Reader<'_> {
     }
 
     fn report_unknown_field(&mut self, entry: &Entry, layout: &Layout, map: &CheckedMap<'_>) {
+        let misuse = service::misuse_hint(&entry.key, layout);
         let suggested = layout.suggest(&entry.key).filter(|name| !map.fields.contains_key(name));
         let executors: Vec<&str> = layout.names(Presence::Executor).collect();
-        let is_executor = !executors.is_empty()
+        let is_executor = misuse.is_none()
+            && !executors.is_empty()
             && match suggested {
                 Some(name) => executors.contains(&name),
                 None => entry.value.get("command").is_some() || entry.value.get("image").is_some(),
@@ -173,6 +177,8 @@ impl Reader<'_> {
                  value with `*name`"
                     .to_owned(),
             )
+        } else if misuse.is_some() {
+            misuse
         } else if is_task_field_in_control(&entry.key, layout) {
             Some(format!("{} is a field of the task; move it up one level", quote(&entry.key)))
         } else if is_run_limit_in_trigger(&entry.key, layout) {

@@ -5,9 +5,10 @@
 use serde_json::{Value, json};
 
 use crate::diagnostic::wording::nearest;
+use crate::reader::{CheckedMap, Reader};
 
 /// One field of a layout.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Field {
     /// The key as written in a spec.
     pub(crate) name: &'static str,
@@ -46,6 +47,9 @@ pub(crate) struct Layout {
 /// A map with a fixed layout.
 pub(crate) trait Object {
     const LAYOUT: Layout;
+
+    /// Reads the fields from a map whose keys have been checked, possibly against a layout that combines several.
+    fn from_map(map: &CheckedMap<'_>, reader: &mut Reader<'_>) -> Self;
 }
 
 impl Field {
@@ -189,19 +193,22 @@ macro_rules! object {
                 }),+],
                 other: object!(@option $(<$other as $crate::shape::Shape>::schema)?),
             };
+
+            fn from_map(map: &$crate::reader::CheckedMap<'_>, reader: &mut $crate::reader::Reader<'_>) -> Self {
+                let mut fields = Self::LAYOUT.fields.iter();
+                let mut field = || fields.next().expect("the layout has an entry for each field");
+                $name {
+                    $($field: reader.slot(map, field()),)+
+                    others: reader.others(map),
+                    incomplete: map.incomplete,
+                }
+            }
         }
 
         impl $crate::shape::Shape for $name {
             fn read(node: &$crate::syntax::tree::Node, reader: &mut $crate::reader::Reader<'_>) -> Option<Self> {
-                const LAYOUT: $crate::reader::object::Layout = <$name as $crate::reader::object::Object>::LAYOUT;
-                let opened = reader.open(node, &LAYOUT)?;
-                let mut fields = LAYOUT.fields.iter();
-                let mut field = || fields.next().expect("the layout has an entry for each field");
-                Some($name {
-                    $($field: reader.slot(&opened, field()),)+
-                    others: reader.others(&opened),
-                    incomplete: opened.incomplete,
-                })
+                let map = reader.open(node, &<Self as $crate::reader::object::Object>::LAYOUT)?;
+                Some($crate::reader::object::Object::from_map(&map, reader))
             }
 
             fn schema() -> serde_json::Value {

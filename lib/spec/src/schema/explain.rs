@@ -5,7 +5,7 @@ use std::fmt::Write;
 use serde_json::Value;
 
 use crate::diagnostic::wording::{did_you_mean, nearest};
-use crate::schema::json_schema;
+use crate::schema::documents;
 
 /// Maximum nesting depth to traverse when listing fields.
 const DEPTH_MAX: usize = 6;
@@ -19,19 +19,19 @@ pub struct NoSuchField {
 }
 
 /// Describes a field: its type, default, an example and its nested fields. `path` is a spec path such as
-/// `tasks.retry`, optionally prefixed with `job.`, or just a field name.
+/// `tasks.retry`, optionally prefixed with `job.`, a path such as `service.health`, or just a field name.
 ///
 /// # Errors
 /// Returns [`NoSuchField`] if no field matches.
 pub fn explain(path: &str) -> Result<String, NoSuchField> {
-    let schema = json_schema();
+    let [job, service] = documents();
     let segments: Vec<&str> = path.split('.').filter(|step| !step.is_empty()).collect();
     let steps = segments.strip_prefix(&["job"]).unwrap_or(&segments);
-    if let Some(found) = steps.iter().try_fold(&schema, |schema, step| child(schema, step)) {
+    let (root, rest) = steps.strip_prefix(&["service"]).map_or((&job, steps), |rest| (&service, rest));
+    if let Some(found) = rest.iter().try_fold(root, |schema, step| child(schema, step)) {
         return Ok(describe_field(&steps.join("."), found));
     }
-    let mut all = Vec::new();
-    collect(&schema, "", &mut all);
+    let all = all_fields();
     let has_suffix = |known: &&(String, Value)| {
         known.0 == path || known.0.strip_suffix(path).is_some_and(|before| before.ends_with('.'))
     };
@@ -51,9 +51,15 @@ pub fn explain(path: &str) -> Result<String, NoSuchField> {
 
 /// Returns the paths of all fields, such as `tasks.retry`.
 pub fn field_paths() -> Vec<String> {
+    all_fields().into_iter().map(|(path, _)| path).collect()
+}
+
+fn all_fields() -> Vec<(String, Value)> {
     let mut all = Vec::new();
-    collect(&json_schema(), "", &mut all);
-    all.into_iter().map(|(path, _)| path).collect()
+    for (schema, prefix) in documents().iter().zip(["", "service"]) {
+        collect(schema, prefix, &mut all);
+    }
+    all
 }
 
 /// Returns the schema of the nested field `name`, searching every alternative of `schema` that is a map.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use berth_types::job_spec::{CHANNELS_MAX, JobKind, Notify, PARAMS_MAX, TASKS_MAX, TaskRole};
+use berth_types::job_spec::{CHANNELS_MAX, Notify, PARAMS_MAX, TASKS_MAX, TaskRole};
 use serde_json::{Value, json};
 
 use crate::code::Code;
@@ -31,7 +31,9 @@ pub(crate) struct ApiVersion;
 
 /// The `kind` field.
 #[derive(Debug)]
-pub(crate) struct Kind(pub(crate) JobKind);
+pub(crate) struct Kind;
+
+const KINDS: [&str; 2] = ["Job", "Service"];
 
 impl Shape for ApiVersion {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
@@ -65,25 +67,18 @@ impl Shape for ApiVersion {
 
 impl Shape for Kind {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let text = &reader.scalar(node, "the document kind, `Job`")?.text;
-        let diagnostic = match text.as_str() {
-            "Job" => return Some(Kind(JobKind::Job)),
-            "Service" => {
-                let message = "kind `Service` is not yet supported by this version of Berth";
-                Diagnostic::new(Code::NotHonoured, node.span, message).help("set `kind: Job`")
-            }
-            other => {
-                let message = format!("unsupported kind {}; {API_VERSION} supports only `Job`", quote(other));
-                let help =
-                    if is_misspelled(other) { did_you_mean("Job") } else { "set `kind: Job`".to_owned() };
-                Diagnostic::new(Code::WrongDocument, node.span, message).help(help)
-            }
-        };
-        reader.reject(diagnostic)
+        let text = &reader.scalar(node, "the document kind, `Job` or `Service`")?.text;
+        if KINDS.contains(&text.as_str()) {
+            return Some(Kind);
+        }
+        let message = format!("unsupported kind {}; {API_VERSION} supports `Job` and `Service`", quote(text));
+        let help =
+            intended_kind(text).map_or_else(|| "set `kind: Job` or `kind: Service`".to_owned(), did_you_mean);
+        reader.reject(Diagnostic::new(Code::WrongDocument, node.span, message).help(help))
     }
 
     fn schema() -> Value {
-        json!({ "enum": ["Job"] })
+        json!({ "enum": KINDS })
     }
 }
 
@@ -111,8 +106,7 @@ pub(crate) fn report_todo(todo: &Node, reader: &mut Reader<'_>) {
 pub(crate) fn is_foreign(root: &Node) -> bool {
     let text = |key| root.get(key).and_then(|node| node.scalar()).map(|scalar| scalar.text.as_str());
     let other_version = text("apiVersion").is_some_and(|version| version != API_VERSION);
-    let other_kind =
-        text("kind").is_some_and(|kind| !matches!(kind, "Job" | "Service") && !is_misspelled(kind));
+    let other_kind = text("kind").is_some_and(|kind| intended_kind(kind).is_none());
     other_version || other_kind
 }
 
@@ -127,8 +121,14 @@ pub(crate) fn report_foreign(root: &Node, reader: &mut Reader<'_>) {
     }
 }
 
-fn is_misspelled(kind: &str) -> bool {
-    nearest(kind, ["Job"]).is_some()
+/// Returns the kind that `text` is, or is a misspelling of.
+fn intended_kind(text: &str) -> Option<&'static str> {
+    KINDS.into_iter().find(|kind| *kind == text).or_else(|| nearest(text, KINDS))
+}
+
+/// Returns true if the document is meant to be a `kind: Service`.
+pub(crate) fn is_service(root: &Node) -> bool {
+    root.get("kind").and_then(|kind| intended_kind(&kind.scalar()?.text)) == Some("Service")
 }
 
 /// The tasks that were parsed successfully.

@@ -16,6 +16,13 @@ pub(crate) struct IntIn<const MIN: u64, const MAX: u64>(pub(crate) u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Factor(pub(crate) u32);
 
+impl<const MIN: u64, const MAX: u64> IntIn<MIN, MAX> {
+    /// Converts to a smaller type. It succeeds for any type that can hold `MAX`.
+    pub(crate) fn narrow<T: TryFrom<u64>>(&self) -> Option<T> {
+        T::try_from(self.0).ok()
+    }
+}
+
 impl<const MIN: u64, const MAX: u64> Shape for IntIn<MIN, MAX> {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let number = read_integer(node, reader, "an integer")?;

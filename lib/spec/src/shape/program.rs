@@ -298,11 +298,13 @@ impl Shape for VolumeShape {
             let message = format!("volume {} has no mount path", quote(&text));
             return reader.reject(reader.invalid_value(node.span, message).help(VOLUME_HELP));
         };
-        if !berth_types::name::NameKind::Object.is_valid(name) {
+        if !VolumeMount::is_valid_name(name) {
             let message = format!("invalid volume name {}", quote(name));
             let help = if name.contains('/') {
                 "volumes are referenced by name; host directories can only be mounted through the \
                  node's policy"
+            } else if name.contains("${") {
+                "the only variable in a volume's name is `${instance.index}`, in a `kind: Service`"
             } else {
                 VOLUME_HELP
             };
@@ -313,7 +315,7 @@ impl Shape for VolumeShape {
     }
 
     fn schema() -> Value {
-        json!({ "oneOf": [{ "type": "string", "pattern": "^[a-z0-9][a-z0-9_-]*:/.*$" }, VolumeFields::schema()] })
+        json!({ "oneOf": [{ "type": "string", "pattern": r"^([a-z0-9_-]|\$\{instance\.index\})+:/.*$" }, VolumeFields::schema()] })
     }
 }
 

@@ -4,7 +4,7 @@ use std::convert::identity;
 
 use berth_types::job_spec::{
     Approval, ApprovalTimeout, Dst, JoinPolicy, Missed, Network, NotificationTrigger, Overlap, ParamKind,
-    Remote, StopScope, StopSignal, Trigger, UpstreamResult,
+    Protocol, Remote, StopScope, StopSignal, Trigger, UpstreamResult,
 };
 use berth_types::model::Role;
 use berth_types::name::{NAME_MAX, NameKind};
@@ -120,6 +120,7 @@ word!(
 );
 
 word!(TriggerWord(Option<Trigger>), Trigger::ALL.into_iter().map(Some).chain([None]), trigger);
+word!(ProtocolWord(Protocol), Protocol::ALL, Protocol::as_str);
 word!(NetworkWord(Network), Network::ALL, Network::as_str);
 word!(StopSignalWord(StopSignal), StopSignal::ALL, StopSignal::as_str);
 word!(StopScopeWord(StopScope), StopScope::ALL, StopScope::as_str);

@@ -1,12 +1,12 @@
 //! Computes the differences between a spec and the version that is currently registered.
 
-use berth_types::job_spec::{JobKind, JobSpec, Notify, Param, Schedule, TaskSpec, UpstreamResult};
+use berth_types::job_spec::{JobSpec, Notify, Param, Schedule, TaskSpec, UpstreamResult};
 use berth_types::time::Millis;
 use serde_json::{Value, json};
 use unicode_segmentation::UnicodeSegmentation;
 
 use crate::width::{cluster_columns, truncate};
-use crate::write::{data_fields, metadata_fields, schedule_fields, task_fields};
+use crate::write::{data_fields, kind, list_of, metadata_fields, schedule_fields, service, task_fields};
 
 /// Maximum displayed width of a value, in terminal columns.
 const VALUE_COLUMNS_MAX: usize = 60;
@@ -104,7 +104,7 @@ fn excerpt(value: &str, same: usize) -> String {
 /// Returns all differences, job-level fields first. Task order is ignored.
 pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
     let mut changes: Vec<Change> = [
-        Change::between("kind", kind(before.kind), kind(after.kind)),
+        Change::between("kind", kind(before).to_owned(), kind(after).to_owned()),
         Change::between("priority", before.priority.to_string(), after.priority.to_string()),
         Change::between("schedule", schedule(before.schedule.as_ref()), schedule(after.schedule.as_ref())),
         Change::between(
@@ -141,19 +141,31 @@ pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
             [&old, &new].map(|fields| fields.get(field).map_or("none", String::as_str).to_owned());
         changes.extend(Change::between(field, old, new));
     }
+    if let (Some(old), Some(new)) = (before.instance_task(), after.instance_task()) {
+        compare(
+            "",
+            &service::document_fields(before, old),
+            &service::document_fields(after, new),
+            &mut changes,
+        );
+        return changes;
+    }
+    let path = |task: &TaskSpec| {
+        format!("{}.{}", if task.service.is_some() { "services" } else { "tasks" }, task.name)
+    };
     for task in &after.tasks {
-        let name = format!("tasks.{}", task.name);
+        let name = path(task);
         match before.task(&task.name) {
             None => changes.push(Change::new(ChangeKind::Added, name)),
             Some((_, old)) => {
-                let (from, to) = (old.role.as_str(), task.role.as_str());
+                let (from, to) = (list_of(old), list_of(task));
                 changes.extend(Change::between(&name, format!("in {from}"), format!("in {to}")));
                 compare(&name, &fields(before, old), &fields(after, task), &mut changes);
             }
         }
     }
     let removed = before.tasks.iter().filter(|task| after.task(&task.name).is_none());
-    changes.extend(removed.map(|task| Change::new(ChangeKind::Removed, format!("tasks.{}", task.name))));
+    changes.extend(removed.map(|task| Change::new(ChangeKind::Removed, path(task))));
     changes
 }
 
@@ -167,8 +179,9 @@ fn fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, String)> {
 
 /// Compares two maps recursively, reporting each change at the most deeply nested field that differs.
 fn compare<T: AsRef<str>>(parent: &str, old: &[(&str, T)], new: &[(&str, T)], changes: &mut Vec<Change>) {
+    let path = |name: &str| if parent.is_empty() { name.to_owned() } else { format!("{parent}.{name}") };
     for (name, value) in new {
-        let (field, value) = (format!("{parent}.{name}"), value.as_ref());
+        let (field, value) = (path(name), value.as_ref());
         let Some((_, before)) = old.iter().find(|(other, _)| other == name) else {
             changes.push(Change { after: Some(value.to_owned()), ..Change::new(ChangeKind::Added, field) });
             continue;
@@ -180,7 +193,7 @@ fn compare<T: AsRef<str>>(parent: &str, old: &[(&str, T)], new: &[(&str, T)], ch
     }
     for (name, value) in old.iter().filter(|(name, _)| new.iter().all(|(other, _)| other != name)) {
         let before = Some(value.as_ref().to_owned());
-        changes.push(Change { before, ..Change::new(ChangeKind::Removed, format!("{parent}.{name}")) });
+        changes.push(Change { before, ..Change::new(ChangeKind::Removed, path(name)) });
     }
 }
 
@@ -236,13 +249,6 @@ fn params(job: &JobSpec) -> String {
         "none".to_owned()
     } else {
         job.params.iter().map(param).collect::<Vec<_>>().join(", ")
-    }
-}
-
-fn kind(kind: JobKind) -> String {
-    match kind {
-        JobKind::Job => "Job".to_owned(),
-        JobKind::Service => "Service".to_owned(),
     }
 }
 

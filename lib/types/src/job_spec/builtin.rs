@@ -382,6 +382,7 @@ impl TaskSpec {
             container: Container::default(),
             files: Vec::new(),
             one_per_node: false,
+            service: None,
             placement: PlacementOptions::default(),
             cpu_max: None,
             disk_max: None,

@@ -359,15 +359,16 @@ impl JobSpec {
     pub fn poller(&self) -> Option<JobSpec> {
         let events = self.events.as_ref()?;
         let (suffix, condition) = events.polled()?;
+        let first = self.tasks.iter().find(|task| task.service.is_none())?;
         let wait = Wait { every: events.every, ..Wait::until(vec![condition]) };
         Some(JobSpec {
-            kind: self.kind,
+            service: None,
             metadata: Metadata::default(),
             tenant: self.tenant.clone(),
             name: format!("{}{suffix}", self.name),
             priority: self.priority,
             schedule: Some(Schedule::new(Recurrence::new(Pattern::Every(events.every)), Overlap::Skip)),
-            tasks: vec![TaskSpec::waiting_for(self.tasks.first()?, "list".to_owned(), wait)],
+            tasks: vec![TaskSpec::waiting_for(first, "list".to_owned(), wait)],
             params: Vec::new(),
             after: None,
             tenancy: Tenancy::Own,

@@ -3,7 +3,7 @@
 //! [`super::rules`] checks specs against these ranges. The parser's field types take theirs from here too, so a
 //! range cannot differ between the parser, the JSON Schema and the server.
 
-use super::{BACK_MAX, CATCH_UP_LIMIT, COUNT_MAX, STOP_AFTER_MIN};
+use super::{BACK_MAX, CATCH_UP_LIMIT, COUNT_MAX, REPLICAS_MAX, STOP_AFTER_MIN};
 use crate::time::{Millis, Timestamp};
 
 const SECOND: u64 = 1000;
@@ -92,6 +92,18 @@ pub const RETRY_DELAY: Bounds = Bounds::duration(1, 7 * DAY);
 /// The backoff multiplier, in thousandths.
 pub const RETRY_FACTOR_MILLI: Bounds = Bounds::number(1_000, 100_000);
 pub const RETRY_EXIT_CODE: Bounds = Bounds::number(1, 255);
+
+// Services.
+pub const REPLICAS: Bounds = Bounds::number(0, REPLICAS_MAX as u64);
+/// A number of instances that cannot be zero.
+pub const INSTANCES: Bounds = Bounds::number(1, REPLICAS_MAX as u64);
+/// The interval and the timeout of a health check, and the period of a watchdog.
+pub const CHECK_PERIOD: Bounds = Bounds::duration(100, HOUR);
+pub const CHECK_FAILURES: Bounds = Bounds::number(1, 1_000);
+pub const MIN_HEALTHY: Bounds = Bounds::duration(0, DAY);
+/// A percentage of the CPU request. A task without `cpu_max` can use more than it requests.
+pub const TARGET_CPU: Bounds = Bounds::number(1, 10_000);
+pub const TARGET_CONNECTIONS: Bounds = Bounds::number(1, 1_000_000);
 
 // Simulated work.
 pub const FAKE_DURATION: Bounds = Bounds::duration(0, YEAR);

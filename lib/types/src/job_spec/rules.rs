@@ -8,6 +8,7 @@ mod control;
 mod flow;
 mod graph;
 mod program;
+mod service;
 mod task;
 
 use std::collections::BTreeSet;
@@ -19,10 +20,9 @@ use super::params::values_error;
 use super::template::{Template, Variable};
 use super::upload::parse_name;
 use super::{
-    AFTER_MAX, CHANNELS_MAX, Data, Events, ForEachTenant, JobKind, JobSpec, JoinPolicy, Metadata,
-    NotificationTrigger, Notify, PARAM_BYTES_MAX, PARAMS_MAX, PATTERN_BYTES_MAX, PATTERNS_MAX, Param,
-    ParamKind, Pattern, Permits, SEMAPHORES_MAX, Schedule, TASKS_MAX, TaskSpec, Tenancy, UpstreamJobs,
-    UpstreamResult,
+    AFTER_MAX, CHANNELS_MAX, Data, Events, ForEachTenant, JobSpec, JoinPolicy, Metadata, NotificationTrigger,
+    Notify, PARAM_BYTES_MAX, PARAMS_MAX, PATTERN_BYTES_MAX, PATTERNS_MAX, Param, ParamKind, Pattern, Permits,
+    SEMAPHORES_MAX, Schedule, TASKS_MAX, TaskSpec, Tenancy, UpstreamJobs, UpstreamResult,
 };
 use crate::name::{NAME_MAX, NameKind};
 use crate::time::Millis;
@@ -78,7 +78,8 @@ impl JobSpec {
     pub fn validate(&self) -> Result<(), Violation> {
         // Has no `..`, so that a new field does not compile until someone has decided on its rules.
         let JobSpec {
-            kind,
+            // See `service`.
+            service: _,
             tenant,
             tenancy,
             name,
@@ -100,7 +101,6 @@ impl JobSpec {
             upload,
             max_active_runs,
         } = self;
-        ensure("kind", *kind == JobKind::Job, "only `Job` is supported")?;
         valid_name("tenant", tenant, NameKind::Object)?;
         valid_name("name", name, NameKind::Object)?;
         check_metadata(metadata)?;
@@ -135,6 +135,7 @@ impl JobSpec {
                 .map_err(|violation| Violation { task: Some(position), ..violation })?;
         }
         graph::check(tasks)?;
+        service::check(self)?;
         check_tenancy(self, tenancy)?;
 
         data.iter().try_for_each(check_data)?;

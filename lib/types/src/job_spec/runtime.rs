@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::ExecutorKind;
+use super::{ExecutorKind, REPLICAS_MAX};
 use crate::encoding::canonical::canonical;
 use crate::job_spec::template::Template;
+use crate::name::NameKind;
 use crate::time::Millis;
 
 /// Options that a node applies while running an attempt. They are passed unchanged to the agent and its
@@ -324,6 +325,11 @@ canonical!(VolumeMount { 1: name, 2: path, 3: read_only });
 impl VolumeMount {
     /// The only variable that a volume's name can contain.
     pub const INDEX: &'static str = "${instance.index}";
+
+    /// Returns true if `name` is a valid name for every instance.
+    pub fn is_valid_name(name: &str) -> bool {
+        NameKind::Object.is_valid(&name.replace(Self::INDEX, &(REPLICAS_MAX - 1).to_string()))
+    }
 
     /// Returns true if each instance of the service has its own volume.
     pub fn is_indexed(&self) -> bool {

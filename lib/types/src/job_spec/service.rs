@@ -357,10 +357,11 @@ impl TaskSpec {
         if replicas > REPLICAS_MAX {
             return Some(format!("a service can have at most {REPLICAS_MAX} instances"));
         }
-        let shared = self.volumes.iter().find(|volume| !volume.read_only && !volume.is_indexed());
-        shared.filter(|_| replicas > 1).map(|volume| {
-            let name = &volume.name;
-            format!("several instances would write to volume `{name}`; name it `{name}-${{instance.index}}`")
-        })
+        let mut shared = self.volumes.iter().filter(|volume| replicas > 1 && !volume.is_indexed());
+        let volume = shared.find(|volume| !volume.read_only || self.one_per_node)?;
+        let conflict =
+            if volume.read_only { "on distinct nodes cannot share" } else { "cannot all write to" };
+        let name = &volume.name;
+        Some(format!("instances {conflict} volume `{name}`; name it `{name}-${{instance.index}}`"))
     }
 }

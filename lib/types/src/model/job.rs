@@ -10,7 +10,7 @@ use crate::encoding::stored::{self, Error, Reader, Stored, Writer};
 use crate::id::{ClassHandle, JobHandle, RunHandle, RunId, SpecHandle, TenantHandle};
 use crate::job_spec::rules::TaskSet;
 use crate::job_spec::template::{Template, Variable};
-use crate::job_spec::{Count, JobSpec, Predicate, Recurrence, TaskSpec, Values};
+use crate::job_spec::{Count, JobSpec, Predicate, Recurrence, RunServices, TaskSpec, Values};
 use crate::model::{Author, FailureStreak, JobSource};
 use crate::reason::SkipReason;
 use crate::time::Timestamp;
@@ -224,6 +224,8 @@ pub struct SpecRecord {
     pub users: u64,
     /// For each task, the positions in the spec of the tasks that directly depend on it. Derived from `spec`.
     pub dependents: Arc<Vec<Vec<u16>>>,
+    /// The run-scoped services, if there are any. Derived from `spec`.
+    pub services: Option<Arc<RunServices>>,
     /// The `(source, reader)` positions of every pair of tasks in which one reads the other's outputs, in
     /// ascending order. Derived from `spec`.
     output_edges: Arc<[(u16, u16)]>,
@@ -246,7 +248,7 @@ pub struct SpecRecord {
 
 // The spec and the classes are immutable, so they are hashed only once. `key` stands in for the spec.
 digest!(SpecRecord { 1: users, 2: key, 3: classes } without {
-    spec, dependents, output_edges, input_edges, item_edges, each_edges, by_name, memory
+    spec, dependents, services, output_edges, input_edges, item_edges, each_edges, by_name, memory
 });
 
 impl SpecRecord {
@@ -267,6 +269,7 @@ impl SpecRecord {
         let mut by_name: Vec<u16> = (0..=u16::MAX).take(spec.tasks.len()).collect();
         by_name.sort_by_key(|position| &spec.tasks[usize::from(*position)].name);
         SpecRecord {
+            services: RunServices::of(&spec).map(Arc::new),
             spec,
             by_name: by_name.into(),
             users,

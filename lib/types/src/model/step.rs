@@ -49,6 +49,10 @@ pub struct Step {
     pub awaits_condition: bool,
     /// Set if the step failed within its `allow_failure`, so that it does not fail the run.
     pub tolerated: bool,
+    /// Set once all tasks of a run-scoped service have been ready at the same time.
+    pub was_ready: bool,
+    /// Set once no unfinished step uses a run-scoped service. Its tasks then stop, and count as succeeded.
+    pub released: bool,
     /// Why the step, or the first of its skipped tasks, was skipped.
     pub skip_reason: Option<SkipReason>,
     /// The end reason of the first failed task.
@@ -95,6 +99,8 @@ canonical!(Step {
     33: tolerated,
     34: skip_reason,
     35: cleanup_until,
+    36: was_ready,
+    37: released,
     56: times,
 });
 
@@ -186,6 +192,8 @@ impl Step {
             blocked: 0,
             awaits_condition: false,
             tolerated: false,
+            was_ready: false,
+            released: false,
             skip_reason: None,
             first_failure: None,
             missing_on: None,

@@ -62,6 +62,9 @@ pub enum Timer {
     Postponed(PostponedWork),
     /// Tries again to create, update or delete a tenant's blocked instances of job templates.
     RetryInstances(TenantHandle),
+    /// Checks whether a run's services keep its tasks from being placed. The last `checks` checks found the run
+    /// stalled, with the same `progress`.
+    ServiceStall { run: RunHandle, progress: u32, checks: u32 },
     /// Reconciles a service.
     Service(JobHandle),
     /// Reconciles the `per_node` services after nodes have changed, beginning with this job.
@@ -96,6 +99,7 @@ canonical!(enum Timer {
     51: CompactArray { 1: step, 2: from },
     140: ControlTimeout(task),
     210: RetryInstances(tenant),
+    230: ServiceStall { 1: run, 2: progress, 3: checks },
     240: Service(job),
     241: PerNodeServices(from),
     242: Health(attempt),

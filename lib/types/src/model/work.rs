@@ -49,6 +49,8 @@ pub enum WorkItem {
     WakeRuns { job: JobHandle, date: Timestamp, from: RunHandle, until: Timestamp },
     /// Resumes the runs and repairs that are waiting to materialize the window.
     Check(Window),
+    /// Acts on those of a run's services that have become ready, have failed or are no longer used.
+    SyncServices(RunHandle),
     /// Starts and stops the instances of a service.
     Reconcile(JobHandle),
     /// Decides again whether a waiting run may start.
@@ -91,6 +93,7 @@ canonical!(enum WorkItem {
     150: Reschedule { 1: tenant, 2: calendar, 3: from },
     210: SyncTemplate { 1: tenant, 2: name, 3: from },
     211: SyncTenant { 1: tenant, 2: after },
+    230: SyncServices(run),
     240: Reconcile(job),
 });
 
@@ -112,13 +115,16 @@ pub enum PostponedWork {
     Batch(u64),
     /// See [`WorkItem::StartQueued`].
     StartQueued(DatasetHandle),
+    /// See [`WorkItem::Dispatch`].
+    Dispatch(JobHandle),
 }
 
-canonical!(enum PostponedWork { 1: Batch(id), 2: StartQueued(dataset) });
+canonical!(enum PostponedWork { 1: Batch(id), 2: StartQueued(dataset), 230: Dispatch(job) });
 
 impl From<PostponedWork> for WorkItem {
     fn from(work: PostponedWork) -> WorkItem {
         match work {
+            PostponedWork::Dispatch(job) => WorkItem::Dispatch(job),
             PostponedWork::Batch(id) => WorkItem::Batch(id),
             PostponedWork::StartQueued(dataset) => WorkItem::StartQueued(dataset),
         }

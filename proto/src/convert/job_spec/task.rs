@@ -8,7 +8,7 @@ use berth_types::job_spec::{
 };
 use berth_types::time::Millis;
 
-use super::{file, program};
+use super::{file, program, service};
 use crate::convert::field::{convert_each, narrow, parse_keyword, required};
 use crate::convert::{Error, ErrorKind};
 use crate::v1;
@@ -42,7 +42,15 @@ pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
         resources: task.resources,
         memory_max: task.memory_max_bytes,
         env: program::settings_from_proto(task.env, "env")?,
-        retry: retry_from_proto(required(task.retry, "retry")?).map_err(|error| error.in_field("retry"))?,
+        retry: match task.retry {
+            None if task.service.is_some() => Retry::default(),
+            retry => retry_from_proto(required(retry, "retry")?).map_err(|error| error.in_field("retry"))?,
+        },
+        service: task
+            .service
+            .map(service::task_from_proto)
+            .transpose()
+            .map_err(|error| error.in_field("service"))?,
         runtime: RuntimeOptions {
             timeout: task.timeout_ms.map(Millis),
             stop_grace: Millis(task.stop_grace_ms),
@@ -138,7 +146,8 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
         resources: task.resources.clone(),
         memory_max_bytes: task.memory_max,
         env: program::settings_to_proto(&task.env),
-        retry: Some(v1::Retry {
+        service: task.service.as_deref().map(service::task_to_proto),
+        retry: (task.service.is_none() || task.retry != Retry::default()).then(|| v1::Retry {
             max_attempts: task.retry.max_attempts,
             initial_ms: task.retry.initial.0,
             factor_milli: task.retry.factor_milli,

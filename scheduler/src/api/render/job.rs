@@ -33,7 +33,7 @@ pub(in crate::api) fn job(state: &State, handle: JobHandle, runs: usize, with_sp
             .unwrap_or_default(),
         version: job.version,
         enabled: job.enabled,
-        kind: spec.kind.to_proto(),
+        kind: spec.kind().to_proto(),
         priority: u32::from(spec.priority),
         schedule: spec.schedule.as_ref().map(job_spec::schedule_to_proto),
         max_active_runs: spec.max_active_runs,

@@ -13,11 +13,17 @@ use super::violation;
 
 const BUSINESS_DAYS: &str = "schedule.business_days";
 
-/// Returns the errors that make the schedule invalid.
+/// Returns the errors that make the schedule, or a cron expression of a service, invalid.
 pub(super) fn errors(spec: &JobSpec) -> Vec<FieldViolation> {
     // Whether a schedule is valid does not depend on its business calendar.
     let owner = ScheduleOwner { tenant: &spec.tenant, job: &spec.name, calendar: None };
-    spec.schedule.as_ref().and_then(|schedule| plan(owner, &schedule.when).err()).unwrap_or_default()
+    let mut errors =
+        spec.schedule.as_ref().and_then(|schedule| plan(owner, &schedule.when).err()).unwrap_or_default();
+    for (field, cron) in spec.service.iter().flat_map(|service| service.crons()) {
+        let invalid = plan(owner, &cron.recurrence()).err().into_iter().flatten();
+        errors.extend(invalid.map(|error| FieldViolation { path: field.to_owned(), ..error }));
+    }
+    errors
 }
 
 /// Returns the errors of an invalid schedule, or warnings about a valid one that is probably unintended.
@@ -27,7 +33,7 @@ pub(super) fn lint(
     spec: &JobSpec,
     now: Timestamp,
 ) -> Vec<FieldViolation> {
-    let Some(schedule) = &spec.schedule else { return Vec::new() };
+    let Some(schedule) = &spec.schedule else { return errors(spec) };
     if let Err(error) = state.check_calendar(tenant, spec) {
         let help = "create it with `berth calendar set`";
         return vec![violation(

@@ -354,6 +354,8 @@ fn a_summary() -> RunSummary {
 
 fn a_step() -> Step {
     Step {
+        was_ready: false,
+        released: false,
         run: RunHandle(1),
         position: 2,
         state: StepState::Open,

@@ -78,7 +78,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
 
 pub(crate) fn a_job() -> JobSpec {
     JobSpec {
-        kind: JobKind::Service,
+        service: Some(Default::default()),
         metadata: Metadata::default(),
         tenant: "acme".into(),
         name: "orders-nightly".into(),
@@ -182,6 +182,7 @@ fn a_task(name: &str) -> TaskSpec {
         files: Vec::new(),
         flow: Default::default(),
         one_per_node: false,
+        service: None,
         placement: Default::default(),
         cpu_max: None,
         disk_max: None,

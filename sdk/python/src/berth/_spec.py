@@ -48,6 +48,7 @@ class JobFields(TypedDict, total=False):
     on_stale: str
     params: Table
     defaults: Table
+    services: Sequence[Table]
 
 
 class GroupFields(TypedDict, total=False):

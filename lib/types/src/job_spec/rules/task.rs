@@ -47,6 +47,8 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         one_per_node: _,
         security,
         placement,
+        // See `service`.
+        service: _,
     } = task;
     let RuntimeOptions { timeout, stop_grace, stop, .. } = runtime;
     valid_name("name", name, NameKind::Object)?;
@@ -57,7 +59,7 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     flow::check(task, params)?;
     program::check(program, container)?;
     match task.control() {
-        Some(workload) => control::check(task, workload, fixed_size(count))?,
+        Some(workload) => control::check(task, workload, count.fixed_size())?,
         None => check_resources(task)?,
     }
     in_range("resources.cpu_max", *cpu_max, limits::CPU_MILLI)?;
@@ -113,6 +115,7 @@ fn check_templates(task: &TaskSpec, params: &[Param]) -> Checked {
                 Variable::Param(name) => params.iter().any(|param| param.name == *name),
                 Variable::ParamItems(name) => is_list(name, params),
                 Variable::TaskValue | Variable::TaskField(_) => has_values,
+                Variable::InstanceIndex => task.service.is_some(),
                 _ => true,
             };
             ensure("", is_defined, format_args!("uses the undefined variable `{variable}`"))?;
@@ -167,7 +170,7 @@ fn check_item_fields(task: &TaskSpec) -> Checked {
 }
 
 fn check_count(count: &Count, params: &[Param]) -> Checked {
-    in_range("count", fixed_size(count), limits::ARRAY_SIZE)?;
+    in_range("count", count.fixed_size(), limits::ARRAY_SIZE)?;
     match count {
         Count::Single | Count::Fixed(_) => Ok(()),
         Count::Each(values) => {
@@ -192,15 +195,6 @@ fn check_count(count: &Count, params: &[Param]) -> Checked {
                 format_args!("the default of `{name}` must be a number from 0 to {COUNT_MAX}"),
             )
         }
-    }
-}
-
-/// Returns the size of an array, if the spec determines it.
-fn fixed_size(count: &Count) -> Option<u64> {
-    match count {
-        Count::Fixed(size) => Some(u64::from(*size)),
-        Count::Each(values) => Some(values.len() as u64),
-        Count::Single | Count::LengthOf { .. } | Count::Param(_) => None,
     }
 }
 
@@ -254,7 +248,8 @@ fn check_retry(Retry { max_attempts, initial, factor_milli, max, jitter, on, not
 
 fn check_volumes(volumes: &[VolumeMount]) -> Checked {
     for VolumeMount { name, path, read_only: _ } in volumes {
-        valid_name("volumes", name, NameKind::Object)?;
+        let invalid = format!("invalid name `{name:.64}`: expected {}", NameKind::Object.rule());
+        ensure("volumes", VolumeMount::is_valid_name(name), invalid)?;
         no_error("volumes", VolumeMount::path_error(path).map(|error| format!("a mount path {error}")))?;
     }
     no_error("volumes", VolumeMount::list_error(volumes))
@@ -283,7 +278,7 @@ fn check_placement(
 ) -> Checked {
     check_permits(semaphores)?;
     duration("gang_timeout", *gang, limits::TIMEOUT)?;
-    let fits_gang = gang.is_none() || fixed_size(count).is_none_or(|size| size <= u64::from(GANG_MAX));
+    let fits_gang = gang.is_none() || count.fixed_size().is_none_or(|size| size <= u64::from(GANG_MAX));
     ensure("gang", fits_gang, format_args!("a gang can have at most {GANG_MAX} tasks"))?;
     in_range("max_parallel", *max_parallel, limits::ARRAY_SIZE)?;
     let misuse = || PlacementOptions::max_parallel_error(*count != Count::Single, gang.is_some());
