@@ -31,7 +31,7 @@ usage: cargo xtask COMMAND
                              run the cgroup v2 tests, another test target or PROGRAM in a QEMU guest
   sim --seeds N [--seed S] [--seconds T] [--scenario NAME] [--verbose 1]
                              run the simulator; NAME is any, agent-churn, schedule-churn, wrong-clocks,
-                             slow-disks or lying-disks; --verbose prints every event
+                             slow-disks, services or lying-disks; --verbose prints every event
   bench NAME [--short]       run a benchmark in a release build; without a name, list them
   bench all [--build] [--keep]
                              run all benchmarks in short form and compare with docs/reference/benchmarks.md;

@@ -16,3 +16,5 @@ pub mod explain;
 pub mod placement;
 pub mod replicas;
 pub mod scaling;
+#[cfg(test)]
+mod test_services;

@@ -9,6 +9,7 @@ mod preemption;
 mod quota;
 mod random;
 mod semaphores;
+mod services;
 mod week;
 
 use berth_state::State;

@@ -10,6 +10,8 @@ use berth_types::time::Millis;
 
 use super::*;
 use crate::explain;
+use crate::placement::Planner;
+use crate::test_services::web;
 use InstanceState::{Off, Requested, Starting, Terminating, Up};
 use ProviderCall::{Add, Remove, Status};
 
@@ -305,4 +307,43 @@ fn full_pool_suggests_higher_max() {
     let run = pool.submit(1, 4);
     let why = explain::explain_step(&pool.cluster.state, pool.cluster.step(run, 0)).unwrap();
     assert_eq!(why.advice[0], "run `berth pool apply p --max 2`");
+}
+
+#[test]
+fn grows_for_waiting_replicas_as_if_they_were_packed() {
+    for (fields, instances) in
+        [("replicas: 5", 2), ("replicas: 5\ndistinct: node", 5), ("replicas: per_node", 0)]
+    {
+        let mut pool = TestPool::new(0, 9);
+        pool.cluster.execute(web("default", fields));
+        assert_eq!(pool.after(Millis(0)).len(), instances, "{fields}");
+    }
+}
+
+#[test]
+fn per_node_instances_take_up_room_on_new_nodes() {
+    let mut pool = TestPool::new(0, 9);
+    pool.cluster.execute(web("default", "replicas: per_node"));
+    pool.submit(1, 4);
+    assert_eq!(pool.after(Millis(0)), []);
+    pool.submit(4, 1);
+    assert_eq!(pool.after(Millis(0)), [Requested; 2]);
+}
+
+#[test]
+fn crashing_instance_holds_its_node_unless_it_is_per_node() {
+    for (replicas, expected) in [("1", Up), ("per_node", Terminating)] {
+        let mut pool = TestPool::new(1, 1);
+        pool.after(Millis(0));
+        let node = pool.register(4);
+        pool.cluster.execute(apply_pool("p", 0, 1));
+        pool.cluster
+            .execute(web("default", &format!("replicas: {replicas}\nrestart: {{ initial: 1h, max: 1h }}")));
+        let state = &pool.cluster.state;
+        pool.cluster.execute(Command::Place(Planner::new(state).pass(state, 1)));
+        pool.after(Millis(0));
+        let attempt = pool.cluster.state.index().attempts_on(node).next().unwrap();
+        pool.cluster.end(attempt, EndReason::FailedExit(1));
+        assert_eq!((pool.after(COOL_DOWN), pool.after(COOL_DOWN)), (vec![expected], vec![expected]));
+    }
 }

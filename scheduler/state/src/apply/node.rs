@@ -10,7 +10,7 @@ use std::sync::Arc;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{DrainRequest, Registration};
-use berth_types::id::{AttemptHandle, JournalId, NodeEpoch, NodeHandle};
+use berth_types::id::{AttemptHandle, JobHandle, JournalId, NodeEpoch, NodeHandle};
 use berth_types::model::{Drain, Node, NodeState, RecoveryState, RemovedNode, Timer, Unhealthy};
 use berth_types::reason::EndReason;
 use berth_types::resources::Resources;
@@ -62,6 +62,10 @@ impl Change<'_> {
         };
         self.emit(StateEvent::NodeRegistered { node, epoch });
         self.on_instance_registered(node);
+        if reused.is_none() {
+            // Do not wait for the timer, or the queue would fill the node before its `per_node` instances exist.
+            self.wake_per_node_services(JobHandle(0));
+        }
         Ok(Reply::Registered { node, epoch })
     }
 

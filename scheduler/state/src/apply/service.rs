@@ -19,6 +19,7 @@ use berth_types::time::{Millis, Timestamp};
 
 use super::Change;
 use super::run::{RunRequest, run_id};
+use crate::injected_bugs::{Bug, is_injected};
 use crate::services::replacement::{self, Action};
 use crate::services::{CRASH_LOOP, Slot, Survey, is_per_node, slot_of};
 use crate::shares::INSTANCE_BYTES;
@@ -154,9 +155,9 @@ impl Change<'_> {
     fn replace_instances(&mut self, job: JobHandle, survey: &Survey) -> Result<(), Rejection> {
         let wanted: Vec<u32> = survey.slots.keys().copied().collect();
         let mut result = Ok(());
-        for action in
-            replacement::plan(&wanted, &survey.instances, self.update_policy(job).max_parallel as usize)
-        {
+        let max_parallel =
+            self.update_policy(job).max_parallel as usize + usize::from(is_injected(Bug::BudgetOffByOne));
+        for action in replacement::plan(&wanted, &survey.instances, max_parallel) {
             if !self.has_budget() {
                 self.reconcile_later(job);
                 break;

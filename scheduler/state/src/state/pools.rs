@@ -44,10 +44,9 @@ impl State {
             .find_map(|(_, instance)| instance.error.as_deref().filter(|_| instance.state.is_pending()))
     }
 
-    /// Returns true if the node has the only copy of a volume or of an active run's files. The files of a
-    /// `per_node` instance are of no use without their node.
+    /// Returns true if the node has the only copy of a volume or of an active run's files.
     pub fn has_files(&self, node: NodeHandle) -> bool {
-        self.index.runs_on(node).any(|run| self.pinned_node(run).is_none())
+        self.index.runs_on(node).next().is_some()
             || self.tables.unknown_volumes.get(&node).is_some_and(|dirs| !dirs.is_empty())
             || self.tables.volumes.iter().any(|(_, volume)| volume.files == FileLocation::Node(node))
     }

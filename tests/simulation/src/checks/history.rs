@@ -129,7 +129,7 @@ impl History {
         let fires = time.and_then(|()| self.fires.check(before, after, &applied.events));
         let services = self.services.check(after, &mut self.counts);
         if let Some(message) =
-            result.err().map(|result| result.to_string()).or(fires.err()).or(services.err())
+            services.err().or(result.err().map(|result| result.to_string())).or(fires.err())
         {
             self.record_violation(format!("at log index {}: {message}", entry.index));
         }
