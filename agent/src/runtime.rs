@@ -50,6 +50,7 @@ use contact::ContactFile;
 use disk_quota::DiskQuotas;
 use driver::Driver;
 use effect_thread::EffectThread;
+use network::ServiceNetwork;
 
 mod connection;
 mod contact;
@@ -57,6 +58,7 @@ mod disk_quota;
 mod driver;
 mod effect_thread;
 mod metrics;
+pub mod network;
 mod run_dirs;
 mod services;
 mod staging;
@@ -82,6 +84,8 @@ pub struct Config {
     pub keys: Option<Arc<Credentials>>,
     /// The client that executors use to fetch an attempt's secrets.
     pub secrets: Option<SecretClient>,
+    /// Connects tasks to services. The executors must use it as their registry.
+    pub network: Option<Arc<ServiceNetwork>>,
     /// The data directory. It must exist, and no other process may use it.
     pub data_dir: PathBuf,
     /// Operator overrides for the allocatable resources.
@@ -110,6 +114,7 @@ impl Config {
             dialer: Dialer::Plain,
             keys: None,
             secrets: None,
+            network: None,
             data_dir: data_dir.into(),
             capacity: Capacity::default(),
             attributes: BTreeMap::new(),
@@ -244,7 +249,11 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         return Err(Error::NoServers);
     }
     config.bearer.epoch = restore::load_signed_epoch(&config.data_dir);
-    let inventory = inventory(&config)?;
+    let mut inventory = inventory(&config)?;
+    if let Some(network) = &config.network {
+        network.adopt_proxy();
+        network.advertise(&mut inventory.attributes);
+    }
     let offered: BTreeSet<ExecutorKind> = deps.executors.iter().map(|executor| executor.kind()).collect();
     let health = deps.executors.iter().flat_map(|executor| executor.offered_kinds());
     let (data_dir, boot_id) = (ensure_dir(config.data_dir.clone())?, boot_id()?);
@@ -288,7 +297,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
     let handle = AgentHandle { requests };
     let upload_channel = log_upload::start(config.node.clone(), handle.clone(), tasks);
     let blobs = connection::blobs::BlobClient::new(upload_channel.subscribe());
-    let stager = staging::Stager::new(blobs, &config.data_dir, handle.clone(), tasks.clone(), boot_id);
+    let stager = staging::Stager::new(blobs, &config, handle.clone(), tasks.clone(), boot_id);
     deps.executors = deps.executors.into_iter().map(|executor| stager.wrap(executor)).collect();
     let inspectors =
         deps.executors.iter().filter_map(|executor| Some((executor.kind(), executor.inspector()?)));
@@ -300,6 +309,9 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         executor.recover(known)
     });
     let found = found.collect();
+    if let Some(network) = &config.network {
+        network.start(tasks);
+    }
     let (supervisor, journal) = opened.resume(found, contact.read(), Now::read());
     let stats = supervisor.stats();
     tracing::info!(node = config.node, attempts = stats.live, "agent started");
@@ -312,6 +324,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         handle: handle.clone(),
         enabled: offered,
         inventory: inventory.clone(),
+        network: config.network.clone(),
     };
     tasks.spawn_thread("agent.effects", move || effect_thread.run()).map_err(Error::Thread)?;
     watch_disk(data_dir, handle.clone(), tasks);

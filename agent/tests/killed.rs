@@ -291,6 +291,7 @@ impl Agent {
             volumes: data_dir.join("volumes"),
             unpacked: "/nowhere".into(),
             python: Default::default(),
+            registry: None,
             blocked_addresses: Vec::new(),
             uploads: "/nowhere".into(),
             policy: Policy { writable_paths: vec![marker_dir(data_dir).into()], ..Policy::default() },

@@ -42,7 +42,11 @@ impl Settings {
     pub(crate) fn node_policy(&self) -> Policy {
         let Settings { server, agent, .. } = self;
         let listeners = [server.listen, server.peer_listen, server.metrics_listen, agent.metrics_listen];
-        let listeners = listeners.into_iter().chain(server.ui_listen).map(|address| address.port());
+        let listeners = listeners
+            .into_iter()
+            .chain(server.ui_listen)
+            .chain(agent.proxy_listen)
+            .map(|address| address.port());
         let servers =
             agent.servers.iter().filter_map(|address| address.rsplit_once(':')?.1.parse::<u16>().ok());
         Policy { berth_ports: listeners.chain(servers).collect(), ..self.policy.clone() }
@@ -66,6 +70,8 @@ impl Sections for Settings {
         ("agent.name", Kind::String),
         ("agent.pool", Kind::String),
         ("agent.join", Kind::String),
+        ("agent.proxy_listen", Kind::String),
+        ("agent.proxy_advertise", Kind::String),
         ("agent.shared_dir", Kind::String),
         ("agent.cpu", Kind::String),
         ("agent.memory", Kind::String),
@@ -137,6 +143,10 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
     if let Some((key, message)) = agent.python.problem() {
         report(key, Some(message.to_owned()));
     }
+    report(
+        "agent.proxy_connections",
+        (agent.proxy_connections == 0).then(|| "must be at least 1".to_owned()),
+    );
     report("agent.cpu", agent.cpu_milli().err());
     report("agent.memory", agent.memory_bytes().err());
     report("agent.reserved_cpu", agent.reserved_cpu_milli().err());

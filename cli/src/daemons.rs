@@ -8,13 +8,14 @@ pub(crate) mod join;
 pub(crate) mod web_ui;
 
 use std::fs;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
 
 use berth_agent::disk::quota;
 use berth_agent::disk::retention::Retention;
 use berth_agent::inventory::{Capacity, SharedDir};
+use berth_agent::runtime::network::{self, ServiceNetwork};
 use berth_agent::runtime::{self, Deps, SecretClient, executor_events};
 use berth_client::{Credentials, IdempotencyKey, JoinedServer};
 use berth_daemon::datadir::{self, DataDir};
@@ -196,7 +197,9 @@ pub(crate) async fn start_agent(
         venv_retention: Some(config.python.retention.get()),
     };
     let secret_client = SecretClient::new(tokio::runtime::Handle::current());
+    let network = ServiceNetwork::new(network_config(config, policy, &name, keys.as_deref(), lifetime)?);
     let settings = runtime::Config {
+        network: Some(Arc::clone(&network)),
         capacity,
         attributes: config.all_attributes().into_iter().chain(policy.attributes()).collect(),
         shared_dir: config
@@ -224,7 +227,8 @@ pub(crate) async fn start_agent(
         TaskLifetime::StopWithAgent => Some(Process::current()?),
         TaskLifetime::OutliveAgent => None,
     };
-    let factory = ExecutorFactory::new(config, policy, &name, journal, secrets, end_with, sink)?;
+    let factory =
+        ExecutorFactory::new(config, policy, &name, journal, secrets, end_with, sink)?.with_registry(network);
     let executors = factory.create_all(config);
     let missing = executors::isolation_warnings(&executors);
     let rootless_summary = executors::rootless_summary(&executors);
@@ -235,6 +239,39 @@ pub(crate) async fn start_agent(
         .map_err(|error| startup_error(AGENT, &error))?;
     health.report(AGENT, Status::Ready);
     Ok(StartedAgent { name, metrics, missing, rootless_summary, _data_dir: data_dir })
+}
+
+fn network_config(
+    config: &config::Agent,
+    policy: &config::Policy,
+    node: &str,
+    keys: Option<&Credentials>,
+    lifetime: TaskLifetime,
+) -> Result<network::Config, Failure> {
+    let interface = |is_public| if is_public { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
+    let (may_be_public, is_dev) =
+        (keys.is_some() || config.insecure, lifetime == TaskLifetime::StopWithAgent);
+    let peer_listen = config.proxy_listen.unwrap_or_else(|| (interface(may_be_public), 0).into());
+    if !may_be_public && !peer_listen.ip().is_loopback() {
+        return Err(Failure::usage(format!(
+            "cannot accept other nodes on {peer_listen}: this agent has no certificate; start it with a token from \
+             `berth operator join-token agent`, or set `agent.insecure = true`"
+        )));
+    }
+    Ok(network::Config {
+        node: node.to_owned(),
+        data_dir: config.data_dir.canonicalize()?,
+        program: std::env::current_exe()?,
+        cgroup_root: config.cgroup_root(node),
+        keys: keys.map(|keys| std::path::absolute(keys.dir())).transpose()?,
+        peer_listen: (!is_dev).then_some(peer_listen),
+        advertise: config.proxy_advertise,
+        servers: config.servers.clone(),
+        publish_address: interface(!is_dev).into(),
+        publish_ports: policy.publishable_ports(),
+        connections_per_tenant: config.proxy_connections,
+        ends_with_agent: is_dev,
+    })
 }
 
 /// Returns the server addresses for an agent, including those that it saved if it has joined a cluster.

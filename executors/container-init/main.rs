@@ -12,6 +12,9 @@
 //! The engine stores a container's environment on disk, so variables with secrets are empty there. If
 //! `BERTH_SECRET_ENV` names a file, both forms replace them with its NUL-terminated `NAME=VALUE` entries.
 //!
+//! If `BERTH_START_GATE` names a file, `supervise` starts the command once that file exists. Meanwhile, the agent
+//! connects the container to its tenant's services.
+//!
 //! `supervise` exits with the task's exit code, or 128 plus the number of the signal that killed it. SIGTERM is
 //! the request to stop: the init sends the signal numbered `SIGNAL` to all processes or to the main one, and
 //! from then on exits only after the last process has. The markers record what an exit code cannot.
@@ -36,6 +39,7 @@ mod number {
     pub const GETPID: usize = 39;
     pub const KILL: usize = 62;
     pub const MKDIRAT: usize = 258;
+    pub const NANOSLEEP: usize = 35;
     pub const OPENAT: usize = 257;
     pub const READ: usize = 0;
     pub const RT_SIGPROCMASK: usize = 14;
@@ -56,6 +60,7 @@ mod number {
     pub const GETPID: usize = 172;
     pub const KILL: usize = 129;
     pub const MKDIRAT: usize = 34;
+    pub const NANOSLEEP: usize = 101;
     pub const OPENAT: usize = 56;
     pub const READ: usize = 63;
     pub const RT_SIGPROCMASK: usize = 135;
@@ -82,6 +87,9 @@ const O_CLOEXEC: usize = 0o2_000_000;
 const PATH_MAX: usize = 4096;
 /// More than execve(2) accepts with the usual stack size.
 const SECRET_ENV_MAX: usize = 2 << 20;
+/// How often the start gate is checked, as a `timespec`, and how many times.
+const GATE_INTERVAL: [i64; 2] = [0, 10_000_000];
+const GATE_CHECKS: usize = 12_000;
 /// The `si_code` of a signal that was sent with kill(2).
 const SI_USER: i32 = 0;
 /// As the PID argument of kill(2) and wait4(2), selects every process.
@@ -147,6 +155,7 @@ unsafe extern "C" fn start(stack: *mut usize) -> ! {
                 set_blocked_signals(0);
                 // Give the task its own process group, so that signaling that group does not signal the init.
                 syscall(number::SETPGID, 0, 0, 0, 0);
+                wait_for_gate(variable(environment, "BERTH_START_GATE="));
                 run(arguments.add(6), environment)
             }
             task @ 1.. => supervise(&Supervision {
@@ -190,6 +199,24 @@ fn supervise(&Supervision { task, stop_signal, stop_target, stopped_marker, exit
             }
             number @ 1.. if exit_code.is_none() => kill(task, number),
             _ => {}
+        }
+    }
+}
+
+/// Waits until `path` exists, unless it is empty. Exits if that takes too long, as after a crash of the agent.
+///
+/// # Safety
+/// `path` must be a NUL-terminated string.
+unsafe fn wait_for_gate(path: Text) {
+    let (interval, mut checks) = (GATE_INTERVAL, 0);
+    // SAFETY: guaranteed by the caller. The interval outlives the calls.
+    unsafe {
+        while *path != 0 && syscall(number::OPENAT, AT_FDCWD as usize, path as usize, O_CLOEXEC, 0) == ENOENT {
+            checks += 1;
+            if checks == GATE_CHECKS {
+                fail("berth: the agent did not connect the container to its network\n", EXIT_NOT_EXECUTABLE);
+            }
+            syscall(number::NANOSLEEP, &raw const interval as usize, 0, 0, 0);
         }
     }
 }

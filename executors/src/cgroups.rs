@@ -107,6 +107,17 @@ pub fn detect(root: &str) -> Result<Cgroups, Error> {
     Cgroups::new(mounts.mode().map_err(Error::Unavailable)?, &mounts, root)
 }
 
+/// Moves a process that outlives the agent to the shims' cgroup under `root`, wherever that cgroup exists.
+pub fn move_to_shims(root: &str, pid: u32) {
+    let Ok(mounts) = Mounts::read() else { return };
+    for mount in mounts.unified.iter().chain(mounts.v1.values()) {
+        let _ = fs::write(
+            mount.join(root.trim_start_matches('/')).join(SHIMS).join("cgroup.procs"),
+            pid.to_string(),
+        );
+    }
+}
+
 impl Cgroups {
     pub(crate) fn new(mode: Mode, mounts: &Mounts, root: &str) -> Result<Cgroups, Error> {
         let mut all = CgroupSet { unified: mounts.unified.clone(), v1: mounts.v1.clone() };

@@ -41,6 +41,7 @@ use berth_types::time::Millis;
 use tokio::sync::{Notify, watch};
 
 use crate::devices::Devices;
+use crate::discovery;
 use crate::executor::{EventSink, Executor, Health, Kind, Launch, Recovered, Registration};
 use crate::inspect::Inspector;
 use crate::policy::Policy;
@@ -87,6 +88,8 @@ pub const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 #[derive(Debug, Clone)]
 pub struct Config {
     pub secrets: Secrets,
+    /// Connects tasks to services. `None` leaves them without names.
+    pub registry: Option<Arc<dyn discovery::Registry>>,
     /// The engine's socket, as `unix:///path` or a plain path. Defaults to `DOCKER_HOST`, then
     /// `/var/run/docker.sock`.
     pub host: Option<String>,
@@ -131,6 +134,7 @@ pub struct DockerExecutor {
     engine: Engine,
     devices: Devices,
     secrets: Secrets,
+    registry: Option<Arc<dyn discovery::Registry>>,
     health: watch::Receiver<Health>,
     /// Set to `None` on drop, which shuts down the monitor.
     requests: Option<SyncSender<Request>>,
@@ -155,6 +159,7 @@ impl DockerExecutor {
         let (health_tx, health) = watch::channel(not_yet);
         let (engine, connection) = Engine::new(&host, config.policy.host_network);
         let (own_engine, devices, secrets) = (engine.clone(), config.devices.clone(), config.secrets.clone());
+        let registry = config.registry.clone();
         let shared = Arc::new(Shared {
             config,
             engine,
@@ -175,6 +180,7 @@ impl DockerExecutor {
             engine: own_engine,
             devices,
             secrets,
+            registry,
             health,
             requests: Some(requests),
             wake,
@@ -206,6 +212,10 @@ impl Executor for DockerExecutor {
     }
 
     fn recover(&mut self, known: Vec<Launch>) -> Vec<Recovered> {
+        // This comes first, because the monitor may report the end of a container at any time from here on.
+        if let Some(registry) = &self.registry {
+            known.iter().for_each(|launch| container::endpoint::recover(&**registry, launch));
+        }
         let (reply, response) = sync_channel(1);
         self.send(Request::Recover { known: known.clone(), reply });
         let found = response.recv_timeout(RECOVERY_TIMEOUT).unwrap_or_else(|_| {
@@ -249,6 +259,9 @@ impl Executor for DockerExecutor {
 
     fn remove(&mut self, attempt: AttemptHandle) {
         if let Some(name) = self.known.remove(&attempt) {
+            if let Some(registry) = &self.registry {
+                registry.detach(&name);
+            }
             self.send(Request::Remove { name });
         }
     }

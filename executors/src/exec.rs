@@ -26,6 +26,7 @@ use berth_types::time::Millis;
 
 use crate::cgroups::{self, Cgroups};
 use crate::devices::Devices;
+use crate::discovery::Registry;
 use crate::executor::{EventSink, Executor, Health, Kind, Launch, Program, Recovered};
 use crate::inspect::Inspector;
 use crate::networks;
@@ -43,6 +44,7 @@ use request::{LaunchQueue, Request, WatcherHandle};
 use straggler::StuckCount;
 use watcher::Watcher;
 
+mod endpoint;
 mod identities;
 mod idle_shims;
 mod images;
@@ -97,6 +99,8 @@ pub struct Config {
     pub unpacked: PathBuf,
     pub python: PythonConfig,
     pub secrets: Secrets,
+    /// Connects tasks to services. `None` leaves them without names.
+    pub registry: Option<Arc<dyn Registry>>,
     /// Addresses of Berth's servers and agents, which tasks are blocked from reaching.
     pub blocked_addresses: Vec<String>,
     /// If set, all tasks are stopped when the given process exits. Used by `berth dev`.
@@ -125,6 +129,9 @@ struct Host {
 impl Host {
     /// Releases the network of an attempt that has no processes left.
     fn release_network(&self, name: &str) {
+        if let Some(registry) = &self.config.registry {
+            registry.detach(name);
+        }
         if let Some(networks) = &self.isolation.networks {
             networks.release(name);
         }
@@ -285,7 +292,7 @@ impl Executor for ExecExecutor {
         }
         if let Some(networks) = &self.host.isolation.networks {
             networks
-                .acquire(SELF_TEST, 0)
+                .acquire(SELF_TEST, 0, None)
                 .map_err(|cause| format!("cannot create a task network: {cause}"))?;
             networks.release(SELF_TEST);
         }
@@ -371,7 +378,7 @@ impl Drop for ExecExecutor {
             && let Some(cgroups) = self.host.cgroups()
         {
             cgroups.remove_root();
-            networks::remove(&self.host.config.cgroup_root);
+            networks::remove_pool(&self.host.config.cgroup_root);
         }
     }
 }

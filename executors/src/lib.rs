@@ -16,6 +16,7 @@ pub mod cgroups;
 #[cfg(any(test, feature = "contract"))]
 pub mod contract;
 pub mod devices;
+pub mod discovery;
 pub mod docker;
 pub mod exec;
 pub mod executor;

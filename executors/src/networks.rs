@@ -1,7 +1,7 @@
 //! Per-task network namespaces, each connected to the host by a veth pair, with outbound access through NAT.
 //!
 //! ```text
-//!   task: lo, eth0 198.18.0.7 ── berth-t7: 169.254.1.1, the host ── NAT ──> other hosts
+//!   task: lo, eth0 198.18.0.7 ── berth-t…0007: 169.254.1.1, the host ── NAT ──> other hosts
 //! ```
 //! Namespaces are pooled and reused, because creating one takes longer than starting a task. They outlive the
 //! agent. Setup uses `ip` and `iptables`, so the rules are where administrators expect them.
@@ -22,6 +22,8 @@ use std::time::{Duration, Instant};
 
 use berth_shim::DEFAULT_PATH;
 use berth_shim::process::Pidfd;
+use berth_types::assignment::VirtualIp;
+use berth_types::encoding::hash;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 
@@ -30,20 +32,21 @@ pub use firewall::{allow_cloud_endpoints, cloud_endpoint_error};
 use firewall::{block_all, install_rules};
 
 mod firewall;
+pub mod services;
 
 /// Directory of named network namespaces.
 const NETNS_DIR: &str = "/run/netns";
 /// Path of the lock file that serializes network setup among the agents on a host.
 const LOCK: &str = "/run/berth-networks.lock";
-/// Name prefix of the host-side veth interfaces of `exec` tasks.
+/// Name prefix of the host-side veth interfaces. The agent's tag and the namespace's number follow.
 const VETH_PREFIX: &str = "berth-t";
 /// The bridge interface of the container network.
 pub(crate) const CONTAINER_BRIDGE: &str = "berth-docker";
 /// The host's address as seen by tasks.
 const GATEWAY: &str = "169.254.1.1";
-/// The address range for tasks: 198.18.0.0/15. It is reserved for benchmarking network devices, so no real
+/// The address range for tasks: 198.18.0.0/16. It is reserved for benchmarking network devices, so no real
 /// host uses it.
-const RANGE: (Ipv4Addr, u32) = (Ipv4Addr::new(198, 18, 0, 0), 1 << 17);
+const RANGE: (Ipv4Addr, u32) = (Ipv4Addr::new(198, 18, 0, 0), 1 << 16);
 /// Minimum and maximum number of namespaces created per batch.
 const BATCH_SIZE: (usize, usize) = (4, 32);
 
@@ -75,6 +78,8 @@ struct Network {
     name: String,
     /// UID of the last task that used this namespace, or `None` if it has never been used.
     user: Option<u32>,
+    /// False if the namespace may have a virtual IP address, which the next task must not inherit.
+    is_reusable: bool,
 }
 
 impl Network {
@@ -87,7 +92,7 @@ impl Network {
     /// the same tenant, which could use it to reach the new task's loopback interface.
     fn is_usable_by(&self, user: u32) -> bool {
         match self.user {
-            Some(last) if last != user => has_no_sockets(self.path()),
+            Some(last) if last != user => has_no_sockets(&self.path()),
             _ => self.path().exists(),
         }
     }
@@ -111,7 +116,7 @@ impl Networks {
         let prefix = prefix(owner);
         let comment = prefix.clone();
         thread::spawn(move || block_all(blocked_addresses, &comment));
-        let inherited = names().filter(|name| name.starts_with(&prefix)).collect();
+        let inherited = pooled_names(&prefix);
         let state = State { inherited, ..State::default() };
         let name_servers = Mutex::new((Instant::now(), name_servers()));
         Ok(Networks { prefix, creation_lock: Mutex::default(), state: Mutex::new(state), name_servers })
@@ -130,14 +135,23 @@ impl Networks {
     ///
     /// # Errors
     /// Returns an error if no namespace is free and creating one failed.
-    pub(crate) fn acquire(&self, attempt: &str, user: u32) -> Result<PathBuf, String> {
+    pub(crate) fn acquire(
+        &self,
+        attempt: &str,
+        user: u32,
+        virtual_ip: Option<VirtualIp>,
+    ) -> Result<PathBuf, String> {
         let mut network = match self.take_free(user) {
             Some(network) => network,
             None => self.create_batch(user)?,
         };
         let path = network.path();
         network.user = Some(user);
+        network.is_reusable = virtual_ip.is_none();
         self.state().used.insert(attempt.to_owned(), network);
+        if let Some(virtual_ip) = virtual_ip {
+            services::assign_virtual_ip(&path, "eth0", virtual_ip).inspect_err(|_| self.release(attempt))?;
+        }
         Ok(path)
     }
 
@@ -159,7 +173,7 @@ impl Networks {
         }
         let count = self.state().used.len().clamp(BATCH_SIZE.0, BATCH_SIZE.1);
         let names = create_batch(&self.prefix, count)?;
-        let mut created = names.into_iter().map(|name| Network { name, user: None });
+        let mut created = names.into_iter().map(|name| Network { name, user: None, is_reusable: true });
         let first = created.next().ok_or("no free IP addresses for task networks")?;
         self.state().free.extend(created);
         Ok(first)
@@ -168,19 +182,22 @@ impl Networks {
     /// Returns an attempt's namespace to the pool. The attempt must have no processes left.
     pub(crate) fn release(&self, attempt: &str) {
         let mut state = self.state();
-        let network = state.used.remove(attempt);
-        state.free.extend(network);
+        match state.used.remove(attempt) {
+            Some(network) if network.is_reusable => state.free.push_back(network),
+            Some(network) => delete_later(vec![network.name]),
+            None => {}
+        }
     }
 
     /// Restores the namespace allocations of the attempts that a previous agent process started. All other
     /// namespaces are deleted, because that process may have been interrupted while creating them.
-    pub(crate) fn recover(&self, used: HashMap<String, (PathBuf, u32)>) {
+    pub(crate) fn recover(&self, used: HashMap<String, PathBuf>) {
         let mut state = self.state();
-        for (attempt, (path, user)) in used {
+        for (attempt, path) in used {
             // Namespaces do not survive a reboot, although attempt records do.
             let name = path.file_name().and_then(|name| name.to_str()).filter(|_| path.exists());
             if let Some(name) = name {
-                state.used.insert(attempt, Network { name: name.to_owned(), user: Some(user) });
+                state.used.insert(attempt, Network { name: name.to_owned(), user: None, is_reusable: false });
             }
         }
         let taken: BTreeSet<&String> = state.used.values().map(|network| &network.name).collect();
@@ -188,7 +205,7 @@ impl Networks {
             state.inherited.iter().filter(|name| !taken.contains(name)).cloned().collect();
         state.inherited.clear();
         drop(state);
-        thread::spawn(move || delete(&unused));
+        delete_later(unused);
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -198,8 +215,15 @@ impl Networks {
 
 /// Removes all namespaces and firewall rules of a stopped agent.
 pub fn remove(owner: &str) {
+    remove_pool(owner);
+    services::unlink_containers(owner, |_| true);
+    services::remove_redirect(owner);
+}
+
+/// Like [`remove`], but keeps what the agent's containers need to reach services.
+pub(crate) fn remove_pool(owner: &str) {
     let prefix = prefix(owner);
-    delete(&names().filter(|name| name.starts_with(&prefix)).collect::<Vec<String>>());
+    delete(&pooled_names(&prefix));
     firewall::remove(&prefix);
 }
 
@@ -225,6 +249,31 @@ fn names() -> impl Iterator<Item = String> {
     entries.filter_map(|entry| entry.file_name().into_string().ok())
 }
 
+/// Returns the namespaces of an agent's pool, whose names consist of the prefix and a number.
+fn pooled_names(prefix: &str) -> Vec<String> {
+    names().filter(|name| name.strip_prefix(prefix).is_some_and(|rest| rest.parse::<u32>().is_ok())).collect()
+}
+
+fn number_of(name: &str) -> Option<u32> {
+    name.rsplit(['.', '-']).next()?.parse().ok()
+}
+
+/// Returns the address of the namespace with this path.
+pub(crate) fn address_of(namespace: &Path) -> Option<Ipv4Addr> {
+    number_of(namespace.to_str()?).map(address)
+}
+
+/// Returns the start of the names of an agent's interfaces, which lets one firewall rule match them all.
+fn interface_prefix(prefix: &str) -> String {
+    format!("{VETH_PREFIX}{:04x}", hash::of(prefix) & 0xffff)
+}
+
+fn delete_later(names: Vec<String>) {
+    if let Err(error) = thread::Builder::new().spawn(move || delete(&names)) {
+        tracing::warn!(%error, "cannot delete task networks");
+    }
+}
+
 fn delete(names: &[String]) {
     let lines: String = names.iter().map(|name| format!("netns del {name}\n")).collect();
     if !lines.is_empty()
@@ -235,60 +284,81 @@ fn delete(names: &[String]) {
 }
 
 /// Returns `true` if no process holds a socket in this namespace.
-fn has_no_sockets(network: PathBuf) -> bool {
-    let count = move || {
+fn has_no_sockets(network: &Path) -> bool {
+    let counted = inside(network, || fs::read_to_string("/proc/thread-self/net/sockstat"));
+    counted.is_ok_and(|text| text.lines().next() == Some("sockets: used 0"))
+}
+
+/// Runs `work` in a network namespace. It gets a temporary thread, which stays there until it exits.
+fn inside<T: Send>(network: &Path, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    let enter = || {
         setns(File::open(network)?, CloneFlags::CLONE_NEWNET)?;
-        fs::read_to_string("/proc/thread-self/net/sockstat")
+        work()
     };
-    // Use a temporary thread, because a thread that enters the namespace stays in it until it exits.
-    let counted = thread::Builder::new().spawn(count).map(thread::JoinHandle::join);
-    matches!(counted, Ok(Ok(Ok(text))) if text.lines().next() == Some("sockets: used 0"))
+    thread::scope(|scope| {
+        thread::Builder::new().spawn_scoped(scope, enter)?.join().expect("the work does not panic")
+    })
+}
+
+/// Returns the numbers that no namespace or interface on the host has. The caller must hold the [`lock`].
+fn free_numbers() -> impl Iterator<Item = u32> {
+    // An interface outlives the name of its namespace. Unlike /sys, this directory follows the caller's namespace.
+    let interfaces = fs::read_dir("/proc/sys/net/ipv4/conf").into_iter().flatten().flatten();
+    let interfaces = interfaces.filter_map(|entry| {
+        u32::from_str_radix(entry.file_name().to_str()?.strip_prefix(VETH_PREFIX)?.get(4..)?, 16).ok()
+    });
+    let taken: BTreeSet<u32> = names().filter_map(|name| number_of(&name)).chain(interfaces).collect();
+    (1..RANGE.1 - 1).filter(move |number| !taken.contains(number))
 }
 
 /// Creates `count` namespaces, each with a number that is unique on the host.
 fn create_batch(prefix: &str, count: usize) -> Result<Vec<String>, String> {
     let _guard = lock()?;
-    let taken: BTreeSet<u32> = names().filter_map(|name| name.rsplit('.').next()?.parse().ok()).collect();
-    let free = |number: &u32| {
-        !taken.contains(number) && !Path::new(&format!("/sys/class/net/{VETH_PREFIX}{number}")).exists()
-    };
-    let numbers: Vec<u32> = (1..RANGE.1 - 1).filter(free).take(count).collect();
+    let numbers: Vec<u32> = free_numbers().take(count).collect();
     let names: Vec<String> = numbers.iter().map(|number| format!("{prefix}{number}")).collect();
-    let created = set_up(&numbers, &names);
+    let created = set_up(prefix, &numbers, &names);
     if created.is_err() {
         delete(&names);
     }
     created.map(|()| names)
 }
 
-fn set_up(numbers: &[u32], names: &[String]) -> Result<(), String> {
+fn set_up(prefix: &str, numbers: &[u32], names: &[String]) -> Result<(), String> {
     let mut host_script = String::new();
     for (number, name) in numbers.iter().zip(names) {
-        let interface = format!("{VETH_PREFIX}{number}");
-        host_script.push_str(&format!(
-            "netns add {name}\n\
-             link add {interface} type veth peer name eth0 netns {name}\n\
-             link set {interface} addrgenmode none\n\
-             addr add {GATEWAY}/32 dev {interface}\n\
-             link set {interface} up\n\
-             route add {}/32 dev {interface}\n",
-            address(*number)
-        ));
+        host_script.push_str(&format!("netns add {name}\n{}", host_side(prefix, *number, name, "eth0")));
     }
     ip(&[], &host_script)?;
-    for (number, name) in numbers.iter().zip(names) {
-        let netns_script = format!(
-            "link set lo up\n\
-             link set eth0 addrgenmode none\n\
-             addr add {}/32 dev eth0\n\
-             link set eth0 up\n\
-             route add {GATEWAY} dev eth0 scope link\n\
-             route add default via {GATEWAY} dev eth0\n",
-            address(*number)
-        );
-        ip(&["-n", name], &netns_script)?;
-    }
-    Ok(())
+    numbers
+        .iter()
+        .zip(names)
+        .try_for_each(|(number, name)| ip(&["-n", name], &task_side(*number, "eth0", "default")))
+}
+
+/// Returns the commands that connect the host to a new `device` in a namespace.
+fn host_side(prefix: &str, number: u32, namespace: &str, device: &str) -> String {
+    let interface = format!("{}{number:04x}", interface_prefix(prefix));
+    format!(
+        "link add {interface} type veth peer name {device} netns {namespace}\n\
+         link set {interface} addrgenmode none\n\
+         addr add {GATEWAY}/32 dev {interface}\n\
+         link set {interface} up\n\
+         route add {}/32 dev {interface}\n",
+        address(number)
+    )
+}
+
+/// Returns the commands that bring up `device` in its namespace, and route `destination` through it.
+fn task_side(number: u32, device: &str, destination: &str) -> String {
+    format!(
+        "link set lo up\n\
+         link set {device} addrgenmode none\n\
+         addr add {}/32 dev {device}\n\
+         link set {device} up\n\
+         route add {GATEWAY} dev {device} scope link\n\
+         route add {destination} via {GATEWAY} dev {device}\n",
+        address(number)
+    )
 }
 
 /// Takes the host-wide network lock, held until the file is dropped.
@@ -345,6 +415,7 @@ pub(crate) fn is_task_address(address: Ipv4Addr) -> bool {
         masked.is_ok() && masked == u32::from_str_radix(subnet, 16)
     };
     address.to_bits().wrapping_sub(RANGE.0.to_bits()) < RANGE.1
+        || VirtualIp::from_address(address).is_some()
         || fs::read_to_string("/proc/net/route").unwrap_or_default().lines().any(is_route_to_bridge)
 }
 
@@ -372,9 +443,9 @@ mod tests {
         }
         let owner = format!("test-networks-{}", std::process::id());
         let networks = Networks::new(&owner, Vec::new()).unwrap();
-        let path = networks.acquire("a.1", 70_001).unwrap();
+        let path = networks.acquire("a.1", 70_001, None).unwrap();
         let name = path.file_name().unwrap().to_str().unwrap().to_owned();
-        let used = Network { name, user: Some(70_001) };
+        let used = Network { name, user: Some(70_001), is_reusable: true };
         let socket = listen_in(path);
         assert!(used.is_usable_by(70_001), "the same run can reuse it");
         assert!(!used.is_usable_by(70_002));
@@ -387,10 +458,10 @@ mod tests {
 
         let restarted = Networks::new(&owner, Vec::new()).unwrap();
         let gone = Path::new(NETNS_DIR).join(format!("{}999999", prefix(&owner)));
-        restarted.recover([("old.1".to_owned(), (gone, 70_001))].into());
+        restarted.recover([("old.1".to_owned(), gone)].into());
         restarted.release("old.1");
         assert!(
-            restarted.acquire("d.1", 70_001).unwrap().exists(),
+            restarted.acquire("d.1", 70_001, None).unwrap().exists(),
             "a namespace lost in a reboot is not reused"
         );
         remove(&owner);

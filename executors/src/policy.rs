@@ -60,6 +60,9 @@ pub struct Policy {
     /// Host ports that containers may request, such as `[80, "8000-8999"]`. Berth's own ports are always
     /// excluded.
     pub static_ports: Vec<PortRange>,
+    /// Published ports of services that this node listens on, such as `[443, "8000-8999"]`. Berth's own ports
+    /// are always excluded.
+    pub publish_ports: Vec<PortRange>,
     /// The ports that the other sections of the configuration assign to Berth.
     #[serde(skip)]
     pub berth_ports: Vec<u16>,

@@ -3,6 +3,7 @@
 
 use std::error::Error as _;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_daemon::tasks::{OnFailure, Tasks};
@@ -25,6 +26,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 use tracing::Instrument as _;
 
+use super::network::ServiceNetwork;
 use super::run_dirs::RunDirs;
 use super::{AgentHandle, SecretClient};
 use crate::protocol::{
@@ -39,6 +41,7 @@ pub(super) mod log_stream;
 pub(super) mod log_upload;
 pub(super) mod renewal;
 pub(super) mod restore;
+mod routes;
 pub(super) mod secrets;
 
 /// Capacity of the send queue. If it fills because the leader is not reading, the agent opens a new session.
@@ -148,6 +151,7 @@ async fn run_session(
             };
             tokio::join!(
                 renewal,
+                routes::follow(server.clone(), &context),
                 log_stream::serve(server.clone(), fence, &context),
                 context.run_dirs.sweep_periodically(server.clone(), closed)
             );
@@ -251,6 +255,7 @@ pub(super) struct ConnectionContext {
     pub(super) dialer: Dialer,
     pub(super) renewer: Renewer,
     pub(super) secrets: Option<SecretClient>,
+    pub(super) network: Option<Arc<ServiceNetwork>>,
     pub(super) upload_channel: UploadChannel,
     pub(super) handle: AgentHandle,
     pub(super) run_dirs: RunDirs,

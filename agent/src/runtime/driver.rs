@@ -205,6 +205,7 @@ impl Driver {
                     dialer: self.deps.config.dialer.clone(),
                     renewer: self.deps.renewer.clone(),
                     secrets: self.deps.config.secrets.clone(),
+                    network: self.deps.config.network.clone(),
                     upload_channel: self.deps.upload_channel.clone(),
                     handle: self.deps.handle.clone(),
                     inspect_handler: self.deps.inspect_handler.clone(),

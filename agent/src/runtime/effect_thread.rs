@@ -2,12 +2,14 @@
 //! other thread waits for it.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use berth_executors::executor::{Executor, Health};
 use berth_types::job_spec::ExecutorKind;
 
+use super::network::ServiceNetwork;
 use super::{AgentHandle, Request};
 use crate::disk::FsDisk;
 use crate::effect::Effect;
@@ -33,6 +35,7 @@ pub(super) struct EffectThread {
     /// The executors that accept new work. The others only finish their existing attempts.
     pub(super) enabled: BTreeSet<ExecutorKind>,
     pub(super) inventory: Inventory,
+    pub(super) network: Option<Arc<ServiceNetwork>>,
 }
 
 impl EffectThread {
@@ -61,6 +64,10 @@ impl EffectThread {
                 if std::mem::replace(&mut offers, self.offers()) != offers {
                     probe_at = Instant::now();
                 }
+            }
+            if self.network.as_ref().is_some_and(|network| network.advertise(&mut self.inventory.attributes))
+            {
+                probe_at = Instant::now();
             }
             if Instant::now() >= probe_at {
                 let healthy = self.probe();

@@ -1,5 +1,6 @@
 //! Fetches an attempt's upload and inputs before its executor starts it, and stores its outputs before the supervisor learns its
-//! result (`docs/adr/0111`). Attempts with neither pass straight through.
+//! result (`docs/adr/0111`). It also holds a start back until the names of services have arrived, and a stop until
+//! traffic has drained (`docs/adr/0121`). Other attempts pass straight through.
 //!
 //! Nothing here is journaled. To the supervisor the attempt is live throughout, so timeouts, disk quotas and stop
 //! requests apply. After a crash, the executor reports its result again and the outputs are stored again.
@@ -10,7 +11,7 @@ pub(super) mod uploads;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
 use super::connection::blobs::{BlobClient, Error};
-use super::{AgentHandle, Cancel};
+use super::network::ServiceNetwork;
+use super::{AgentHandle, Cancel, Config};
 use crate::clock::Now;
 use crate::supervisor::Input;
 
@@ -42,6 +44,8 @@ type SharedExecutor = Arc<Mutex<Box<dyn Executor>>>;
 pub(super) struct Stager {
     blobs: BlobClient,
     uploads: uploads::Cache,
+    network: Option<Arc<ServiceNetwork>>,
+    stop_tasks_on_exit: bool,
     agent: AgentHandle,
     tasks: Tasks,
     runtime: Handle,
@@ -62,16 +66,18 @@ struct Attempt {
 impl Stager {
     pub(super) fn new(
         blobs: BlobClient,
-        data_dir: &Path,
+        config: &Config,
         agent: AgentHandle,
         tasks: Tasks,
         boot_id: String,
     ) -> Arc<Stager> {
         let (attempts, slots) = (Mutex::default(), Mutex::default());
-        let uploads = uploads::Cache::new(data_dir, &boot_id);
+        let uploads = uploads::Cache::new(&config.data_dir, &boot_id);
         Arc::new(Stager {
             blobs,
             uploads,
+            network: config.network.clone(),
+            stop_tasks_on_exit: config.stop_tasks_on_exit,
             agent,
             tasks,
             runtime: Handle::current(),
@@ -135,6 +141,9 @@ impl Stager {
     }
 
     async fn prepare(&self, launch: &mut Launch) -> Result<(), Error> {
+        if let Some(network) = &self.network {
+            network.wait_for_names(launch).await;
+        }
         let slots = self.slots_of(&launch.params.labels.tenant);
         if let Some(name) = &launch.params.upload {
             self.uploads.fetch(&self.blobs, launch.attempt, name, &slots).await?;
@@ -190,6 +199,21 @@ impl Stager {
         }
     }
 
+    fn drain_and_stop(&self, executor: &SharedExecutor, attempt: AttemptHandle, grace: Millis) {
+        let network =
+            self.network.clone().filter(|network| grace > Millis(0) && network.needs_drain(attempt));
+        let Some(network) = network else { return lock(executor).stop(attempt, grace) };
+        let (executor, exit, stop_on_exit) =
+            (Arc::clone(executor), self.tasks.token(), self.stop_tasks_on_exit);
+        let _entered = self.runtime.enter();
+        self.tasks.spawn("agent.drain", OnFailure::Log, async move {
+            // Otherwise, the next agent process resumes the drain.
+            if exit.run_until_cancelled(network.drain(attempt)).await.is_some() || stop_on_exit {
+                let _ = tokio::task::spawn_blocking(move || lock(&executor).stop(attempt, grace)).await;
+            }
+        });
+    }
+
     fn slots_of(&self, tenant: &str) -> Arc<Semaphore> {
         let mut all = lock(&self.slots);
         all.retain(|_, slots| slots.strong_count() > 0);
@@ -230,7 +254,8 @@ impl Executor for StagedExecutor {
     fn start(&mut self, launch: Launch) {
         let stop = self.stager.track(&launch);
         let needs_upload = launch.params.upload.as_ref().is_some_and(|name| !self.stager.uploads.touch(name));
-        if needs_upload || launch.params.needs_inputs {
+        let needs_names = self.stager.network.as_ref().is_some_and(|network| !network.has_names_for(&launch));
+        if needs_names || needs_upload || launch.params.needs_inputs {
             self.stager.spawn(Arc::clone(&self.stager).prepare_and_start(
                 launch,
                 Arc::clone(&self.inner),
@@ -245,7 +270,7 @@ impl Executor for StagedExecutor {
         if let Some(attempt) = lock(&self.stager.attempts).get(&attempt) {
             attempt.stop.cancel();
         }
-        lock(&self.inner).stop(attempt, grace);
+        self.stager.drain_and_stop(&self.inner, attempt, grace);
     }
 
     fn remove(&mut self, attempt: AttemptHandle) {

@@ -73,7 +73,7 @@ impl Agents for Leader {
         unimplemented!("the fake leader does not support inspection")
     }
 
-    async fn routes(&self, _: Request<proto::RoutesRequest>) -> Result<Response<Self::RoutesStream>, Status> {
+    async fn routes(&self, _: Call<proto::RoutesRequest>) -> Result<Response<Self::RoutesStream>, Status> {
         Err(Status::unimplemented("no services"))
     }
 

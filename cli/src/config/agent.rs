@@ -1,7 +1,7 @@
 //! The `[agent]` section.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use berth_types::model::{DEFAULT_POOL, POOL_ATTRIBUTE};
@@ -26,6 +26,14 @@ pub(crate) struct Agent {
     pub(crate) metrics_listen: SocketAddr,
     /// Allows `metrics_listen` to be a non-loopback address.
     pub(crate) metrics_public: bool,
+    /// Address on which the service proxy accepts other nodes. If `None`, uses port 7074, or any port if that is
+    /// taken: on all interfaces if the node has a certificate or is `insecure`, and otherwise on loopback.
+    pub(crate) proxy_listen: Option<SocketAddr>,
+    /// IP address at which other nodes reach the service proxy. If `None`, uses the address in `proxy_listen`,
+    /// or the one from which this host reaches the servers.
+    pub(crate) proxy_advertise: Option<IpAddr>,
+    /// Maximum number of connections through the service proxy for each tenant.
+    pub(crate) proxy_connections: usize,
     /// Directory for the journal, attempts and their logs.
     pub(crate) data_dir: PathBuf,
     /// Join token from `berth operator join-token`, used when the agent first joins a cluster, or when its
@@ -70,7 +78,8 @@ pub(crate) struct Agent {
     pub(crate) log_retention: DurationArg,
     /// Retention period for the logs of failed attempts.
     pub(crate) failed_log_retention: DurationArg,
-    /// Allows `metrics_listen` to be a non-loopback address. Same as `metrics_public`.
+    /// Allows `metrics_listen` to be a non-loopback address, and lets a service proxy without a certificate
+    /// accept unauthenticated connections from other hosts.
     pub(crate) insecure: bool,
     pub(crate) python: Python,
 }
@@ -84,6 +93,9 @@ impl Default for Agent {
             join: None,
             metrics_listen: (Ipv4Addr::LOCALHOST, 7073).into(),
             metrics_public: false,
+            proxy_listen: None,
+            proxy_advertise: None,
+            proxy_connections: berth_proxy::CONNECTIONS_PER_TENANT,
             data_dir: "/var/lib/berth/agent".into(),
             shared_dir: None,
             shared_name: "shared".to_owned(),
@@ -114,6 +126,11 @@ impl Agent {
         let pool =
             self.pool.as_ref().or(self.attributes.get(POOL_ATTRIBUTE)).map_or(DEFAULT_POOL, String::as_str);
         self.attributes.clone().into_iter().chain([(POOL_ATTRIBUTE.to_owned(), pool.to_owned())]).collect()
+    }
+
+    /// The root cgroup of the agent for this node.
+    pub(crate) fn cgroup_root(&self, node: &str) -> String {
+        self.cgroup.clone().unwrap_or_else(|| format!("berth-{node}"))
     }
 
     /// Allocatable CPU in millicores, if set.

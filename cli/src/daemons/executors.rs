@@ -1,11 +1,13 @@
 //! Builds an agent's executors from its configuration.
 
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::thread;
 
 use berth_agent::journal;
 use berth_daemon::open_files;
 use berth_executors::devices::Devices;
+use berth_executors::discovery::Registry;
 use berth_executors::docker::{self, DisconnectConfig, DockerExecutor, ImageConfig, VolumeConfig};
 use berth_executors::exec::{self, ExecExecutor, IsolationChoice};
 use berth_executors::executor::{self, EventSink, Executor, Isolation};
@@ -63,6 +65,13 @@ impl ExecutorFactory {
         Ok(ExecutorFactory { exec, docker: docker_config(config, policy, secrets, name, journal)?, sink })
     }
 
+    /// Makes the executors connect their tasks to services.
+    pub(super) fn with_registry(mut self, registry: Arc<dyn Registry>) -> ExecutorFactory {
+        self.exec.registry = Some(Arc::clone(&registry));
+        self.docker.registry = Some(registry);
+        self
+    }
+
     /// Creates the configured executors.
     pub(super) fn create_all(&self, config: &config::Agent) -> Vec<Box<dyn Executor>> {
         let kind = |name: &String| match name.as_str() {
@@ -105,6 +114,7 @@ fn docker_config(
     };
     Ok(docker::Config {
         secrets,
+        registry: None,
         disconnect_timeouts: Some(disconnect_timeouts),
         host: config.docker_socket.clone(),
         images: ImageConfig {
@@ -139,9 +149,10 @@ fn exec_config(
     let cores = thread::available_parallelism().map_or(1, usize::from);
     Ok(exec::Config {
         secrets,
+        registry: None,
         transfer_program: transfer_program::locate(),
         shim_program: std::env::current_exe()?,
-        cgroup_root: config.cgroup.clone().unwrap_or_else(|| format!("berth-{name}")),
+        cgroup_root: config.cgroup_root(name),
         isolation: IsolationChoice::Best,
         root_dir,
         policy: policy.clone(),
@@ -178,7 +189,8 @@ fn python_config(config: &config::Agent) -> Result<exec::PythonConfig, Failure> 
 /// Addresses that tasks must not reach. Unix sockets are omitted, because tasks cannot see them anyway.
 fn blocked_addresses(config: &config::Agent) -> Vec<String> {
     let servers = config.servers.iter().filter(|server| !server.starts_with(local_socket::SCHEME)).cloned();
-    servers.chain([config.metrics_listen.to_string()]).collect()
+    let listeners = [config.metrics_listen].into_iter().chain(config.proxy_listen);
+    servers.chain(listeners.map(|address| address.to_string())).collect()
 }
 
 /// Warnings about reduced isolation of `exec` tasks; empty if there are none.

@@ -75,6 +75,7 @@ pub(crate) struct Sandbox<'a> {
     root: RootDir<'a>,
     no_network: bool,
     network: Option<File>,
+    hostname: Option<String>,
     security: SecurityContext,
 }
 
@@ -118,6 +119,7 @@ impl<'a> Sandbox<'a> {
             root,
             no_network: sandbox_spec.no_network,
             network: sandbox_spec.network.as_ref().map(File::open).transpose()?,
+            hostname: sandbox_spec.hostname.clone(),
             security: SecurityContext {
                 bounding_set_dropped: warm.is_some(),
                 ..SecurityContext::new(sandbox_spec)
@@ -152,6 +154,9 @@ impl<'a> Sandbox<'a> {
         let _ = unshare(CloneFlags::CLONE_NEWCGROUP);
         if let Some(network) = &self.network {
             setns(network, CloneFlags::CLONE_NEWNET)?;
+        }
+        if let Some(hostname) = &self.hostname {
+            sys::set_hostname(hostname)?;
         }
         if self.no_network {
             unshare(CloneFlags::CLONE_NEWNET)?;

@@ -322,6 +322,12 @@ pub(crate) fn set_capabilities(numbers: &[u8]) -> Result<(), Errno> {
     Ok(())
 }
 
+/// Sets the hostname of this UTS namespace.
+pub(crate) fn set_hostname(name: &str) -> Result<(), Errno> {
+    // SAFETY: the name outlives the call, and its length is passed.
+    Errno::result(unsafe { libc::sethostname(name.as_ptr().cast(), name.len()) }).map(drop)
+}
+
 /// Brings up the loopback interface in a new network namespace.
 pub(crate) fn bring_up_loopback() -> Result<(), Errno> {
     // SAFETY: all zeros is a valid value for this C struct.

@@ -192,6 +192,10 @@ impl Attempt {
     }
 
     async fn report_end(&self, end: AttemptResult) -> Result<(), SinkClosed> {
+        if let Some(registry) = self.shared.config.registry.clone() {
+            let name = self.launch.name.clone();
+            let _ = tokio::task::spawn_blocking(move || registry.detach(&name)).await;
+        }
         self.shared.config.devices.release(self.launch.attempt);
         self.shared.config.secrets.remove(Kind::Docker, &self.launch.name);
         if let Some(disconnect_timeouts) = &self.shared.config.disconnect_timeouts {

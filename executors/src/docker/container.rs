@@ -22,6 +22,7 @@ use crate::executor::{Launch, Program};
 use permissions::{User, Writable};
 use program::Command;
 
+pub(super) mod endpoint;
 pub(super) mod host_paths;
 pub(super) mod image_files;
 pub(super) mod init;

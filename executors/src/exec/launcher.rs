@@ -18,7 +18,7 @@ use nix::poll::{PollFd, PollFlags, poll};
 
 use super::idle_shims::ReusableShim;
 use super::request::{LaunchQueue, QueuedLaunch, Request, Spawned, WatcherHandle};
-use super::{Host, images, python};
+use super::{Host, endpoint, images, python};
 use crate::cgroups::{self, CgroupLimits};
 use crate::devices;
 use crate::executor::{self, Array, Kind, Launch, exit};
@@ -154,6 +154,7 @@ impl Launcher {
         // description, which the shim inherits, so it is held until the shim exits.
         let mut file = create_spec_file(launch)?;
         file.lock().map_err(Error::LaunchSpec)?;
+        endpoint::attach(&self.host, launch, &mut spec).map_err(Error::Network)?;
         let devices =
             self.host.config.devices.allocate(Kind::Exec, launch.attempt, &launch.params.resources)?;
         spec.environment.extend(devices.variables);

@@ -21,13 +21,13 @@ use std::time::{Duration, Instant};
 
 use berth_shim::clock;
 use berth_shim::process::Pidfd;
-use berth_shim::record::{ExitRecord, FailureSource, LAUNCH_SPEC_FILE, LaunchSpec, RUN_FILE, RunRecord};
+use berth_shim::record::{ExitRecord, FailureSource, LAUNCH_SPEC_FILE, RUN_FILE, RunRecord};
 use berth_shim::supervisor::control::Client;
 use berth_types::time::Timestamp;
 
 use super::request::{Request, WatcherHandle};
 use super::straggler::Straggler;
-use super::{Host, lost};
+use super::{Host, endpoint, lost};
 use crate::executor::{AttemptResult, Launch, Recovered, exit};
 
 /// Total time that recovery waits for shims that are still starting.
@@ -87,14 +87,7 @@ fn is_shim_alive(dir: &Path) -> io::Result<bool> {
 
 /// Recovers all attempts in the agent's journal and hands the running ones to the watcher.
 pub(super) fn recover(host: &Host, watcher: &WatcherHandle, known: Vec<Launch>) -> Vec<Recovered> {
-    if let Some(networks) = &host.isolation.networks {
-        let network = |launch: &Launch| {
-            let spec = lost::read::<LaunchSpec>(&launch.dir, LAUNCH_SPEC_FILE)?;
-            let sandbox = spec.sandbox?;
-            Some((launch.name.clone(), (sandbox.network?, sandbox.user?)))
-        };
-        networks.recover(known.iter().filter_map(network).collect());
-    }
+    endpoint::recover(host, &known);
     let deadline = Instant::now() + STARTUP_TIMEOUT;
     let mut found = Vec::with_capacity(known.len());
     let mut waiting = known;

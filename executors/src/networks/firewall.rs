@@ -6,11 +6,13 @@ use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
+use berth_types::assignment::VirtualIp;
+
 use super::{CONTAINER_BRIDGE, VETH_PREFIX, lock, prefix, run_tool};
 
 /// Name prefix of all host interfaces that lead to tasks.
 const INTERFACE_PREFIX: &str = "berth";
-const RANGE_TEXT: &str = "198.18.0.0/15";
+const RANGE_TEXT: &str = "198.18.0.0/16";
 /// The chain that filters traffic from tasks.
 const CHAIN: &str = "BERTH-TASKS";
 /// The networks in which clouds offer services to a host, such as its credentials, with their prefix lengths.
@@ -28,7 +30,7 @@ const CLOUD_ENDPOINTS: [(Ipv4Addr, u32); 4] = [
 const CLOUD_ENDPOINTS_V6: [Ipv6Addr; 2] =
     [Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254), Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)];
 /// Default ports of Berth's servers and agents. Tasks cannot connect to these ports on any host.
-pub(crate) const DEFAULT_PORTS: RangeInclusive<u16> = 7070..=7073;
+pub(crate) const DEFAULT_PORTS: RangeInclusive<u16> = 7070..=7074;
 /// Maximum number of attempts to resolve a server's host name.
 const RESOLVE_ATTEMPTS: u32 = 1_000;
 const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -49,6 +51,7 @@ pub(super) fn install_rules() -> Result<(), String> {
         append(&["-d", &network, "-j", "REJECT"])?;
     }
     append(&["-o", &from_tasks, "-j", "REJECT"])?;
+    append(&["-d", VirtualIp::RANGE, "-j", "REJECT"])?;
     let ports = format!("{}:{}", DEFAULT_PORTS.start(), DEFAULT_PORTS.end());
     append(&["-p", "tcp", "--dport", &ports, "-j", "REJECT"])?;
     block_ipv6(&from_tasks);
@@ -167,10 +170,33 @@ fn block(address: &str, comment: &str) -> bool {
 
 /// Removes an agent's firewall rules, which are identified by having `prefix` as their iptables comment.
 pub(super) fn remove(prefix: &str) {
-    let rules = run_tool("iptables", &["-w", "-S", CHAIN], "").unwrap_or_default();
-    for rule in rules.lines().filter(|rule| rule.contains(prefix)) {
+    remove_matching("filter", CHAIN, prefix);
+}
+
+/// Sends the TCP connections from `interfaces` to virtual IP addresses to the proxy that listens on `port`.
+pub(super) fn redirect(interfaces: &str, port: u16) -> Result<(), String> {
+    let proxy = VirtualIp::PROXY.address();
+    let matching = format!("-i {interfaces} -p tcp -d {}", VirtualIp::RANGE);
+    let translate = format!("PREROUTING -t nat {matching} -j DNAT --to-destination {proxy}:{port}");
+    let accept = format!("{CHAIN} {matching} -m conntrack --ctstate DNAT -j ACCEPT");
+    let [translate, accept] = [&translate, &accept].map(|rule| Vec::from_iter(rule.split(' ')));
+    if iptables(&[&["-C"], &translate[..]].concat()).is_err() {
+        remove_redirect(interfaces);
+    }
+    ensure(&translate)?;
+    ensure(&accept)
+}
+
+pub(super) fn remove_redirect(interfaces: &str) {
+    remove_matching("filter", CHAIN, interfaces);
+    remove_matching("nat", "PREROUTING", interfaces);
+}
+
+fn remove_matching(table: &str, chain: &str, text: &str) {
+    let rules = run_tool("iptables", &["-w", "-t", table, "-S", chain], "").unwrap_or_default();
+    for rule in rules.lines().filter(|rule| rule.contains(text)) {
         let words: Vec<&str> = rule.split_whitespace().skip(1).map(|word| word.trim_matches('"')).collect();
-        let _ = iptables(&[&["-D"], &words[..]].concat());
+        let _ = iptables(&[&["-t", table, "-D"], &words[..]].concat());
     }
 }
 

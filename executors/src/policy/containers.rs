@@ -108,6 +108,14 @@ impl Policy {
         DEFAULT_PORTS.contains(&port) || port == WEB_UI_PORT || self.berth_ports.contains(&port)
     }
 
+    /// Returns `publish_ports` without Berth's own ports.
+    pub fn publishable_ports(&self) -> Vec<RangeInclusive<u16>> {
+        let listed = self.publish_ports.iter().flat_map(|range| range.0.clone());
+        let ports: Vec<u16> = listed.filter(|port| !self.is_berth_port(*port)).collect();
+        let runs = ports.chunk_by(|port, next| port.checked_add(1) == Some(*next));
+        runs.map(|run| run[0]..=run[run.len() - 1]).collect()
+    }
+
     pub(crate) fn is_static_port(&self, port: u16) -> bool {
         self.static_ports.iter().any(|range| range.0.contains(&port))
     }

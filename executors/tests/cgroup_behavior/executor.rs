@@ -45,6 +45,7 @@ impl Fixture {
             volumes: dir.path().join("volumes"),
             unpacked: "/nowhere".into(),
             python: Default::default(),
+            registry: None,
             blocked_addresses: Vec::new(),
             uploads: "/nowhere".into(),
             devices: Devices::default(),

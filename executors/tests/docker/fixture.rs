@@ -71,6 +71,7 @@ impl DockerFixture {
 
     pub(crate) fn config(&self) -> Config {
         Config {
+            registry: None,
             secrets: berth_executors::secrets::Secrets::new("/nowhere".into(), None),
             host: Some(self.host.clone()),
             agent: self.agent.clone(),

@@ -24,6 +24,7 @@ const ATTEMPTS: usize = 8;
 
 fn executor(engine: &HungEngine) -> (DockerExecutor, Receiver<Event>) {
     let config = Config {
+        registry: None,
         secrets: berth_executors::secrets::Secrets::new("/nowhere".into(), None),
         host: Some(engine.socket.display().to_string()),
         agent: "test".to_owned(),

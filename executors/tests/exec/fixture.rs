@@ -90,6 +90,7 @@ impl ExecFixture {
             volumes: self.dir.path().join("volumes"),
             unpacked: self.dir.path().join("unpacked"),
             python: PythonConfig { cache: self.dir.path().join("venvs"), ..self.python.clone() },
+            registry: None,
             blocked_addresses: Vec::new(),
             uploads: self.dir.path().join("uploads"),
             policy: self.policy.clone(),

@@ -131,6 +131,7 @@ impl Dev {
             // The only user is the host's own, who builds images locally.
             images: vec![ImageGrant { name: "*".to_owned(), tenants: None }],
             static_ports: vec![PortRange(1..=u16::MAX)],
+            publish_ports: vec![PortRange(1..=u16::MAX)],
             ..config::Policy::default()
         };
         let agent = agent(dir, cgroup, socket.clone());

@@ -30,6 +30,10 @@ pub struct SandboxSpec {
     pub network: Option<PathBuf>,
     /// A file to mount over `/etc/resolv.conf`.
     pub resolv_conf: Option<PathBuf>,
+    /// A file to mount over `/etc/hosts`.
+    pub hosts: Option<PathBuf>,
+    /// The task's hostname; `None` for the host's.
+    pub hostname: Option<String>,
     pub volumes: Vec<VolumeSpec>,
     /// The directory of the files that were uploaded with the job spec.
     pub upload: Option<PathBuf>,
@@ -74,6 +78,8 @@ impl SandboxSpec {
         fields.put("no_network", self.no_network);
         fields.put_optional("network", self.network.as_ref().map(|path| path.display()));
         fields.put_optional("name_servers", self.resolv_conf.as_ref().map(|path| path.display()));
+        fields.put_optional("hosts", self.hosts.as_ref().map(|path| path.display()));
+        fields.put_optional("hostname", self.hostname.as_ref());
         fields.put_optional("upload", self.upload.as_ref().map(|path| path.display()));
         fields.put_optional("venv", self.venv.as_ref().map(|path| path.display()));
         fields.put_optional("owner", self.owner);
@@ -115,6 +121,8 @@ impl SandboxSpec {
             no_network: fields.require("no_network")?,
             network: fields.get("network")?,
             resolv_conf: fields.get("name_servers")?,
+            hosts: fields.get("hosts")?,
+            hostname: fields.get("hostname")?,
             volumes: volumes.collect(),
             upload: fields.get("upload")?,
             venv: fields.get("venv")?,

@@ -26,6 +26,8 @@ fn sample_spec() -> LaunchSpec {
             user: Some(70_000),
             no_network: true,
             network: Some("/run/netns/n1".into()),
+            hosts: Some("/data/hosts/acme".into()),
+            hostname: Some("web-0".to_owned()),
             resolv_conf: Some("/run/servers".into()),
             upload: Some("/uploads/a.1/files".into()),
             owner: Some(70_001),

@@ -149,7 +149,7 @@ impl Rootfs {
             None => HOST_SYSTEM_PATHS.iter().try_for_each(|path| plan.bind_read_only(Path::new(path)))?,
         }
         sandbox.read_only_paths.iter().try_for_each(|path| plan.bind_read_only(path))?;
-        plan.bind_resolv_conf(sandbox.resolv_conf.as_deref())?;
+        plan.bind_resolver_files(sandbox)?;
         if let Some(user) = sandbox.user {
             plan.add_passwd_entry(user, dir, sandbox.image.as_deref())?;
         }

@@ -74,8 +74,9 @@ impl LaunchSpec {
             && sandbox.capabilities.is_empty()
             && sandbox.devices.is_empty()
             && !sandbox.disable_seccomp;
-        // Secrets and volumes must not remain in the shim or the warm sandbox after the task exits.
-        let has_private_data = self.secrets.is_some() || !sandbox.volumes.is_empty();
+        // Secrets, volumes and a hostname must not remain in the shim or the warm sandbox after the task exits.
+        let has_private_data =
+            self.secrets.is_some() || !sandbox.volumes.is_empty() || sandbox.hostname.is_some();
         // In a warm sandbox, the shim is blocked until the task calls exec, so it could not serve requests
         // during a download.
         let has_downloads = self.files.iter().any(FileSpec::is_download);
@@ -93,6 +94,7 @@ impl SandboxKey {
             .chain(&sandbox.writable_paths)
             .chain(&sandbox.upload)
             .chain(&sandbox.venv)
+            .chain(&sandbox.hosts)
             .chain(&sandbox.image);
         Some(SandboxKey {
             sandbox: SandboxSpec { network: None, ..sandbox.clone() },

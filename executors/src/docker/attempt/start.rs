@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::record::ContainerRecord;
 use super::start_error::Error;
 use super::{Attempt, RETRY_DELAY, SinkClosed};
+use crate::docker::container::endpoint::{EndpointPlan, RunningContainer};
 use crate::docker::container::image_files::Probe;
 use crate::docker::container::permissions::{self, PASSWD, User, Writable};
 use crate::docker::container::program::Command;
@@ -205,6 +206,7 @@ impl Attempt {
             mounts.push(volumes::bind(&secrets.files(), &secrets.files(), true));
         }
         ports::publish(&self.launch, &self.ports, &mut body);
+        let endpoint = EndpointPlan::new(&self.launch, network, &mut body).map_err(Error::Unfit)?;
         if let Some(home) = self.home {
             body.labels.get_or_insert_default().extend(orphans::labels(home));
         }
@@ -224,10 +226,20 @@ impl Attempt {
         if let Ok(socket) = berth_shim::hear_at(&permissions::progress_dir(&self.launch.dir)) {
             let _ = self.socket.set(socket);
         }
-        select! {
-            started = self.start_container() => started,
-            () = self.abandon_start() => Err(Error::Stopped),
-        }
+        let (started, running) = select! {
+            started = self.start_container() => started?,
+            () = self.abandon_start() => return Err(Error::Stopped),
+        };
+        self.attach(endpoint, running).await.map(|()| started)
+    }
+
+    /// Connects the started container to services, or else removes it.
+    async fn attach(&self, plan: EndpointPlan, running: Option<RunningContainer>) -> Result<(), Error> {
+        let (registry, launch) = (self.shared.config.registry.clone(), self.launch.clone());
+        let attaching = spawn_blocking(move || plan.attach(registry.as_deref(), &launch, running));
+        let Err(cause) = attaching.await.expect("the blocking task does not panic") else { return Ok(()) };
+        self.force_remove().await;
+        Err(Error::NotStarted { cause, failure_source: FailureSource::Node })
     }
 
     /// Checks the container against the files of its image. If the image lacks the working directory, mounts
@@ -290,7 +302,7 @@ impl Attempt {
 
     /// Starts the created container. The engine may start it even if the request fails, so this either
     /// confirms the start or removes the container.
-    async fn start_container(&self) -> Result<Timestamp, Error> {
+    async fn start_container(&self) -> Result<(Timestamp, Option<RunningContainer>), Error> {
         let engine = &self.shared.engine;
         let rejection = match engine.start(&self.container).await {
             Ok(()) => None,
@@ -310,7 +322,10 @@ impl Attempt {
             Error::NotStarted { cause, failure_source: fault }
         };
         loop {
-            match engine.inspect(&self.container).await {
+            let inspected = engine.inspect(&self.container).await;
+            let hosts =
+                inspected.as_ref().ok().and_then(|response| response.hosts_path.as_ref()).map(PathBuf::from);
+            match inspected {
                 Ok(response) => match parse_phase(response) {
                     Phase::Running { started, init } => {
                         if let (Some(disconnect_timeouts), Some(init)) =
@@ -320,9 +335,10 @@ impl Attempt {
                             // stopped through the engine.
                             let _ = disconnect_timeouts.register(&self.launch, &self.container, Some(init));
                         }
-                        return Ok(started);
+                        let running = init.zip(hosts).map(|(init, hosts)| RunningContainer { init, hosts });
+                        return Ok((started, running));
                     }
-                    Phase::Exited(Exit { started, .. }) => return Ok(started),
+                    Phase::Exited(Exit { started, .. }) => return Ok((started, None)),
                     Phase::NotStarted(message) => {
                         if engine.remove(&self.container).await.is_ok() {
                             return Err(not_started(message));

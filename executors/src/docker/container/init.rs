@@ -17,6 +17,7 @@ const PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/container-init"
 const FILE_NAME: &str = "init";
 /// The signal that asks the init to stop the task. The init then sends the task's own stop signal.
 pub(crate) const STOP_REQUEST: &str = "SIGTERM";
+const GATE: &str = "start";
 const STOPPED_MARKER: &str = ".stopped";
 const EXITED_MARKER: &str = ".exited";
 
@@ -74,6 +75,16 @@ pub(crate) fn in_work_dir(entrypoint: &[String], command: Vec<String>) -> Vec<St
     let Some(work_dir) = entrypoint.last().filter(|_| !command.is_empty()) else { return command };
     let prefix = [path_in_container().display().to_string(), "enter".to_owned(), work_dir.clone()];
     prefix.into_iter().chain(command).collect()
+}
+
+/// Returns the environment variable that makes the init wait for [`open_gate`].
+pub(super) fn gate_variable() -> String {
+    format!("BERTH_START_GATE={}", path_in_container().with_file_name(GATE).display())
+}
+
+/// Lets the init of the attempt in `dir` start its task.
+pub(super) fn open_gate(dir: &Path) -> io::Result<()> {
+    File::create(progress_dir(dir).join(GATE)).map(drop)
 }
 
 fn path_in_container() -> PathBuf {

@@ -85,6 +85,8 @@ impl Launcher {
                 .as_ref()
                 .and(self.host.isolation.networks.as_ref())
                 .and_then(Networks::name_servers),
+            hosts: None,
+            hostname: network.as_ref().and(launch.instance_name()).map(|name| name.hostname.clone()),
             network,
             volumes: volumes.collect(),
             root: config.root_dir.clone(),
@@ -162,7 +164,8 @@ impl Launcher {
         let private = || match &isolation.networks {
             Some(networks) => {
                 let user = launch.user().unwrap_or_default();
-                networks.acquire(&launch.name, user).map(Some).map_err(Error::Network)
+                let virtual_ip = launch.instance_name().map(|name| name.virtual_ip);
+                networks.acquire(&launch.name, user, virtual_ip).map(Some).map_err(Error::Network)
             }
             None => Ok(None),
         };

@@ -24,6 +24,7 @@ fn test_host() -> Host {
         volumes: "/nowhere/volumes".into(),
         unpacked: "/nowhere".into(),
         python: Default::default(),
+        registry: None,
         blocked_addresses: Vec::new(),
         uploads: "/nowhere".into(),
         policy: Policy::default(),

@@ -207,9 +207,7 @@ fn render_peer(state: &State, node: &Node, tenants: &BTreeSet<TenantHandle>) -> 
     let serial = identity.and_then(|identity| identity.certificate).map(|certificate| certificate.serial);
     Some(ProxyPeer {
         address: node.facts.attributes.get(Discovery::PROXY_ATTRIBUTE).cloned().unwrap_or_default(),
-        // A node that has never joined has no valid certificate.
-        certificate_join: serial.map_or(u64::MAX, |serial| serial.join),
-        certificate_renewals: serial.map_or(0, |serial| serial.renewals),
+        certificate_join: serial.map_or(0, |serial| serial.join),
         tenants,
     })
 }

@@ -127,13 +127,18 @@ impl Plan {
     pub(super) fn overlay_image(&mut self, image: &Path) -> io::Result<()> {
         let escaped = |path: &Path| path.to_string_lossy().replace(':', "\\:").replace(',', "\\,");
         self.root.image = Some(CString::new(format!("lowerdir={}:{}", escaped(&self.at), escaped(image)))?);
-        self.bind_read_only(Path::new(HOSTS))
+        Ok(())
     }
 
-    /// Mounts the host's `resolv.conf`, or `replacement` in its place.
-    pub(super) fn bind_resolv_conf(&mut self, replacement: Option<&Path>) -> io::Result<()> {
-        // The host's `resolv.conf` is often a symlink to a file that is not visible in the sandbox.
-        let default_path = Path::new(RESOLV_CONF);
+    /// Mounts the files that configure name resolution.
+    pub(super) fn bind_resolver_files(&mut self, sandbox: &SandboxSpec) -> io::Result<()> {
+        self.bind_host_file(Path::new(RESOLV_CONF), sandbox.resolv_conf.as_deref())?;
+        self.bind_host_file(Path::new(HOSTS), sandbox.hosts.as_deref())
+    }
+
+    /// Mounts a file of the host, or `replacement` in its place.
+    fn bind_host_file(&mut self, default_path: &Path, replacement: Option<&Path>) -> io::Result<()> {
+        // The host's file is often a symlink to a file that is not visible in the sandbox.
         let Ok(file) = fs::canonicalize(default_path) else { return Ok(()) };
         let at = if self.is_visible(default_path) { &file } else { default_path };
         if replacement.is_none() && self.is_visible(at) {

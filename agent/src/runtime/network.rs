@@ -1,0 +1,371 @@
+//! The node's part in service discovery (`docs/adr/0121`).
+//!
+//! ```text
+//!   servers ── routes ───┐                      ┌──> hosts files
+//!                        ├──> ServiceNetwork ───┼──> the proxy process
+//!   executors ── tasks ──┘                      └──> the firewall, and links to containers
+//! ```
+//! The proxy runs only while there are routes, and knows only the tasks of tenants that have some. Other tasks are
+//! merely recorded, in case their tenant creates a service while they run.
+
+mod hosts;
+mod process;
+mod routes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use berth_daemon::tasks::{OnFailure, Tasks};
+use berth_executors::discovery::{Endpoint, Registry, TaskNetwork};
+use berth_executors::executor::Launch;
+use berth_executors::networks::services::{link_container, unlink_containers};
+use berth_proxy::{AttemptId, Client, Counters};
+use berth_shim::process::Process;
+use berth_types::assignment::{Discovery, VirtualIp};
+use berth_types::id::AttemptHandle;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use hosts::{HostsFile, HostsFiles};
+pub use process::PEER_PORT;
+use process::ProxyProcess;
+pub(super) use routes::Routes;
+use routes::Scope;
+
+/// How often the proxy is checked, and restarted if necessary.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// How long the proxy keeps running without routes, because runs with services come and go.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a task waits for the names that it expects before it starts without them.
+const NAMES_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the connections to an instance may delay its stop signal, if another instance is ready.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Like [`DRAIN_TIMEOUT`] for the last instance, during whose drain the service is unavailable.
+const LAST_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The node's name.
+    pub node: String,
+    /// The absolute path of the agent's data directory.
+    pub data_dir: PathBuf,
+    /// The `berth` binary, which also runs the proxy.
+    pub program: PathBuf,
+    /// The agent's root cgroup, which distinguishes the agents on a host.
+    pub cgroup_root: String,
+    /// The directory of the node's credentials, if it has joined a cluster.
+    pub keys: Option<PathBuf>,
+    /// Where other nodes connect. Port 0 means [`PEER_PORT`] if it is free, and otherwise any port.
+    pub peer_listen: Option<SocketAddr>,
+    /// The host's address as other nodes see it. By default, it is the one from which the host reaches `servers`.
+    pub advertise: Option<IpAddr>,
+    pub servers: Vec<String>,
+    pub publish_address: IpAddr,
+    pub publish_ports: Vec<RangeInclusive<u16>>,
+    pub connections_per_tenant: usize,
+    /// If true, the proxy exits with the agent, as `berth dev` requires.
+    pub ends_with_agent: bool,
+}
+
+/// Connects the tasks on this node to services. Executors call it from their own threads, because a task must be
+/// known to the proxy before it starts.
+#[derive(Debug)]
+pub struct ServiceNetwork {
+    config: Config,
+    client: Client,
+    /// The servers' latest routes, or `None` until they have sent any.
+    received: watch::Sender<Option<Arc<Routes>>>,
+    /// Held during slow changes, which it puts in order. Locked before `state`.
+    proxy: Mutex<ProxyProcess>,
+    /// Never locked together with `state`.
+    hosts: Mutex<HostsFiles>,
+    /// Never held during I/O.
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// The tasks, by attempt name.
+    tasks: BTreeMap<String, Task>,
+    /// The tenants whose tasks the proxy must know.
+    tenants: BTreeSet<String>,
+    /// The routes that the hosts files reflect.
+    routes: Option<Arc<Routes>>,
+    /// When the proxy was last needed, or `None` if it should not run.
+    needed_at: Option<Instant>,
+    peer_address: Option<SocketAddr>,
+}
+
+#[derive(Debug, Clone)]
+struct Task {
+    attempt: AttemptHandle,
+    scope: Scope,
+    virtual_ip: Option<VirtualIp>,
+    endpoint: Endpoint,
+    /// `None` in the host's network, and for a container that has not been linked.
+    address: Option<Ipv4Addr>,
+    /// Whether the proxy may know the task.
+    is_announced: bool,
+}
+
+impl ServiceNetwork {
+    pub fn new(config: Config) -> Arc<ServiceNetwork> {
+        let proxy = ProxyProcess::new(config.clone());
+        Arc::new(ServiceNetwork {
+            client: proxy.client(),
+            received: watch::Sender::new(None),
+            proxy: Mutex::new(proxy),
+            hosts: Mutex::new(HostsFiles::new(&config.data_dir)),
+            state: Mutex::default(),
+            config,
+        })
+    }
+
+    /// Adopts or restarts the proxy of a previous agent process, so that the node registers with its address.
+    pub(super) fn adopt_proxy(&self) {
+        let mut proxy = lock(&self.proxy);
+        if proxy.has_saved_state() {
+            // The first sync tries again, and logs the error.
+            let _ = proxy.ensure_running();
+            let mut state = lock(&self.state);
+            (state.needed_at, state.peer_address) = (Some(Instant::now()), proxy.peer_address());
+        }
+    }
+
+    /// Starts following the routes. Call this after the executors have recovered their tasks, and before they
+    /// start new ones. The proxy's saved routes apply until the servers send theirs.
+    pub(super) fn start(self: &Arc<Self>, tasks: &Tasks) {
+        let saved = self.client.table().unwrap_or_default();
+        let services = saved.services.into_iter().map(|service| service.tenant);
+        let tenants = services.chain(saved.instances.into_iter().map(|instance| instance.tenant)).collect();
+        let recovered: BTreeSet<AttemptHandle> =
+            lock(&self.state).tasks.values().map(|task| task.attempt).collect();
+        lock(&self.state).tenants = tenants;
+        let mut last_error = self.sync(None);
+        unlink_containers(&self.config.cgroup_root, |attempt| !recovered.contains(&attempt));
+        lock(&self.hosts).remove_leftovers();
+        let (network, mut received) = (Arc::clone(self), self.received.subscribe());
+        tasks.spawn_until_stop("agent.network", OnFailure::StopProcess, async move {
+            loop {
+                let _ = timeout(SYNC_INTERVAL, received.changed()).await;
+                let network = Arc::clone(&network);
+                let Ok(error) = spawn_blocking(move || network.sync(last_error)).await else { return };
+                last_error = error;
+            }
+        });
+    }
+
+    pub(super) fn set_routes(&self, routes: Routes) {
+        self.received.send_replace(Some(Arc::new(routes)));
+    }
+
+    /// Applies the latest routes. Returns the error, if any, and logs it unless it repeats the last one.
+    fn sync(&self, last_error: Option<String>) -> Option<String> {
+        let routes = self.received.borrow().clone();
+        let mut proxy = lock(&self.proxy);
+        let proxied = self.sync_proxy(&mut proxy, routes.as_ref());
+        let peer_address = proxy.peer_address();
+        drop(proxy);
+        // A name appears only once the proxy can route it.
+        let written = lock(&self.hosts).update(routes.clone());
+        let error = proxied.and(written).err();
+        if error.is_some() && error != last_error {
+            tracing::warn!(error, "cannot connect tasks to services; will retry");
+        }
+        let mut state = lock(&self.state);
+        (state.routes, state.peer_address) = (routes, peer_address);
+        error
+    }
+
+    fn sync_proxy(&self, proxy: &mut ProxyProcess, routes: Option<&Arc<Routes>>) -> Result<(), String> {
+        let mut state = lock(&self.state);
+        if let Some(routes) = routes {
+            state.tenants = routes.tenants();
+        }
+        if !state.tenants.is_empty() {
+            state.needed_at = Some(Instant::now());
+        }
+        let Some(needed_at) = state.needed_at else { return Ok(()) };
+        if needed_at.elapsed() > IDLE_TIMEOUT {
+            state.needed_at = None;
+            drop(state);
+            proxy.stop();
+            return Ok(());
+        }
+        let new = state
+            .tasks
+            .iter()
+            .filter(|(_, task)| !task.is_announced && state.tenants.contains(&task.scope.tenant));
+        let new: Vec<String> = new.map(|(name, _)| name.clone()).collect();
+        drop(state);
+        proxy.ensure_running()?;
+        for attempt in new {
+            if let Err(error) = self.announce(&attempt) {
+                tracing::warn!(attempt, error, "cannot connect a running task to services");
+            }
+        }
+        let tasks = lock(&self.state).tasks.values().filter_map(Task::for_proxy).collect();
+        let tasks_set = proxy.set_tasks(tasks);
+        routes.map_or(Ok(()), |routes| proxy.set_routes(routes)).and(tasks_set)
+    }
+
+    /// Marks a task as known to the proxy, and links it if it is a container. The caller holds the proxy's lock.
+    fn announce(&self, name: &str) -> Result<Option<berth_proxy::Task>, String> {
+        let marked = lock(&self.state).tasks.get_mut(name).map(|task| {
+            task.is_announced = true;
+            task.clone()
+        });
+        let Some(mut task) = marked else { return Ok(None) };
+        if let TaskNetwork::Container { pid, start_ticks, ref hosts } = task.endpoint.network {
+            let init = Process { pid, start_ticks };
+            task.address =
+                Some(link_container(&self.config.cgroup_root, task.attempt, init, task.virtual_ip)?);
+            if let Some(recorded) = lock(&self.state).tasks.get_mut(name) {
+                recorded.address = task.address;
+            }
+            lock(&self.hosts).acquire(name, &task.scope, HostsFile::Container(hosts))?;
+        }
+        Ok(task.for_proxy())
+    }
+
+    fn connect(&self, name: &str) -> Result<(), String> {
+        let mut proxy = lock(&self.proxy);
+        self.announce(name)?.map_or(Ok(()), |task| proxy.add_task(task))
+    }
+
+    /// Returns true if the routes are recent enough to contain the names that an attempt expects.
+    pub(super) fn has_names_for(&self, launch: &Launch) -> bool {
+        let Some(discovery) = &launch.params.discovery else { return true };
+        let (scope, own) = (Scope::of(launch), discovery.name.as_ref().map(|_| launch.attempt));
+        lock(&self.state).routes.as_ref().is_some_and(|routes| routes.covers(&scope, own))
+    }
+
+    /// Waits for [`ServiceNetwork::has_names_for`], because routes and assignments arrive independently.
+    pub(super) async fn wait_for_names(&self, launch: &Launch) {
+        let started = Instant::now();
+        while !self.has_names_for(launch) {
+            if started.elapsed() > NAMES_TIMEOUT {
+                return tracing::warn!(
+                    attempt = launch.name,
+                    "starting a task before its routes have arrived"
+                );
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns true if the proxy may be sending load-balanced traffic to an attempt.
+    pub(super) fn needs_drain(&self, attempt: AttemptHandle) -> bool {
+        lock(&self.state)
+            .task(attempt)
+            .is_some_and(|task| task.is_announced && !task.endpoint.ports.is_empty())
+    }
+
+    /// Stops new traffic to an attempt, and waits until the traffic in progress has ended or has taken too long.
+    pub(super) async fn drain(&self, attempt: AttemptHandle) {
+        let started = Instant::now();
+        loop {
+            let client = self.client.clone();
+            let Ok(Ok(1..)) = spawn_blocking(move || client.drain(AttemptId(attempt.0))).await else {
+                return;
+            };
+            let is_last =
+                lock(&self.state).routes.as_ref().is_some_and(|routes| !routes.has_alternative(attempt));
+            let limit = if is_last { LAST_DRAIN_TIMEOUT } else { DRAIN_TIMEOUT };
+            if started.elapsed() >= limit {
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Returns the address at which the agent reaches a port of a running attempt. Addresses are reused, so ask
+    /// again for each connection.
+    pub(super) fn port_address(&self, attempt: AttemptHandle, port: &str) -> Option<SocketAddr> {
+        let state = lock(&self.state);
+        let task = state.task(attempt)?;
+        let address =
+            if task.endpoint.network == TaskNetwork::Host { Ipv4Addr::LOCALHOST } else { task.address? };
+        Some((address, *task.endpoint.ports.get(port)?).into())
+    }
+
+    /// Returns the proxy's counters, or `None` if it is not running. Blocks.
+    pub(super) fn counters(&self) -> Option<Counters> {
+        lock(&self.state).needed_at?;
+        self.client.counters().ok()
+    }
+
+    /// Updates the node attribute that tells other nodes where the proxy is. Returns true if it has changed.
+    pub(super) fn advertise(&self, attributes: &mut BTreeMap<String, String>) -> bool {
+        let before = attributes.remove(Discovery::PROXY_ATTRIBUTE);
+        let address = lock(&self.state).peer_address.map(|address| address.to_string());
+        attributes.extend(address.clone().map(|address| (Discovery::PROXY_ATTRIBUTE.to_owned(), address)));
+        address != before
+    }
+}
+
+impl Registry for ServiceNetwork {
+    fn attach(&self, launch: &Launch, endpoint: Endpoint) -> Result<Option<PathBuf>, String> {
+        let (name, scope) = (&launch.name, Scope::of(launch));
+        let address = if let TaskNetwork::Private(address) = endpoint.network { Some(address) } else { None };
+        let hosts = address.map(|_| lock(&self.hosts).acquire(name, &scope, HostsFile::Shared)).transpose();
+        let virtual_ip = launch.instance_name().map(|name| name.virtual_ip);
+        let task =
+            Task { attempt: launch.attempt, scope, virtual_ip, endpoint, address, is_announced: false };
+        let mut state = lock(&self.state);
+        let has_routes = state.tenants.contains(&task.scope.tenant);
+        state.tasks.insert(name.clone(), task);
+        drop(state);
+        let connected = if has_routes { self.connect(name) } else { Ok(()) };
+        match connected.and(hosts.clone()) {
+            // Most tasks of a tenant do not depend on its services.
+            Err(error) if virtual_ip.is_none() => {
+                tracing::warn!(attempt = name, error, "cannot connect a task to services");
+                Ok(hosts.unwrap_or_default())
+            }
+            result => result,
+        }
+    }
+
+    fn detach(&self, name: &str) {
+        let Some(task) = lock(&self.state).tasks.remove(name) else { return };
+        if task.is_announced {
+            lock(&self.proxy).remove_task(AttemptId(task.attempt.0));
+        }
+        if let TaskNetwork::Container { .. } = task.endpoint.network {
+            unlink_containers(&self.config.cgroup_root, |attempt| attempt == task.attempt);
+        }
+        lock(&self.hosts).release(name);
+    }
+}
+
+impl State {
+    fn task(&self, attempt: AttemptHandle) -> Option<&Task> {
+        self.tasks.values().find(|task| task.attempt == attempt)
+    }
+}
+
+impl Task {
+    fn for_proxy(&self) -> Option<berth_proxy::Task> {
+        // The proxy looks for a task without an address on the host's loopback interface.
+        let is_reachable = self.address.is_some() || self.endpoint.network == TaskNetwork::Host;
+        (self.is_announced && is_reachable).then(|| berth_proxy::Task {
+            attempt: AttemptId(self.attempt.0),
+            tenant: self.scope.tenant.clone(),
+            run: self.scope.run.unwrap_or_default(),
+            address: self.address,
+            virtual_ip: self.virtual_ip.map(VirtualIp::address),
+            ports: self.endpoint.ports.clone(),
+        })
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

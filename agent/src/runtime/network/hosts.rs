@@ -1,0 +1,215 @@
+//! The files that tasks see as `/etc/hosts`; see hosts(5).
+//!
+//! They are bind mounts, so they must be changed in place. A resolver may be reading one at any time, so a line
+//! never moves: it is overwritten with empty lines when it is removed, and a new one goes into the first gap.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File, Permissions};
+use std::io::{self, Read as _};
+use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use berth_types::assignment::VirtualIp;
+
+use super::routes::{Names, Routes, Scope};
+
+/// The subdirectory of the data directory.
+const DIR: &str = "hosts";
+const HOST_FILE: &str = "/etc/hosts";
+/// How much of a file is read. A container that runs as root may have written to its own.
+const BYTES_MAX: u64 = 16 << 20;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum HostsFile<'a> {
+    /// The agent's file for all `exec` tasks in a scope, which also has the host's entries.
+    Shared,
+    /// The engine's file for one container, which keeps the engine's entries.
+    Container(&'a Path),
+}
+
+#[derive(Debug)]
+pub(super) struct HostsFiles {
+    dir: PathBuf,
+    /// The content of [`HOST_FILE`].
+    host_entries: String,
+    routes: Option<Arc<Routes>>,
+    files: BTreeMap<PathBuf, Scope>,
+    /// The file of each attempt, by attempt name.
+    users: BTreeMap<String, PathBuf>,
+    /// The files that must be written again.
+    outdated: BTreeSet<PathBuf>,
+}
+
+impl HostsFiles {
+    pub(super) fn new(data_dir: &Path) -> HostsFiles {
+        HostsFiles {
+            dir: data_dir.join(DIR),
+            host_entries: host_entries().unwrap_or_default(),
+            routes: None,
+            files: BTreeMap::new(),
+            users: BTreeMap::new(),
+            outdated: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the path of an attempt's file, and keeps it up to date until [`HostsFiles::release`].
+    pub(super) fn acquire(
+        &mut self,
+        attempt: &str,
+        scope: &Scope,
+        file: HostsFile<'_>,
+    ) -> Result<PathBuf, String> {
+        let path = match (file, scope.run) {
+            (HostsFile::Container(path), _) => path.to_owned(),
+            (HostsFile::Shared, None) => self.dir.join(&scope.tenant),
+            (HostsFile::Shared, Some(run)) => self.dir.join(format!("{}.{run:x}", scope.tenant)),
+        };
+        if !self.files.contains_key(&path) {
+            self.write(&path, scope)?;
+            self.files.insert(path.clone(), scope.clone());
+        }
+        self.users.insert(attempt.to_owned(), path.clone());
+        Ok(path)
+    }
+
+    pub(super) fn release(&mut self, attempt: &str) {
+        self.users.remove(attempt);
+    }
+
+    /// Deletes the files of a previous agent process that no recovered task uses.
+    pub(super) fn remove_leftovers(&self) {
+        let paths = fs::read_dir(&self.dir).into_iter().flatten().flatten().map(|entry| entry.path());
+        for path in paths.filter(|path| !self.files.contains_key(path)) {
+            let _ = fs::remove_file(path);
+        }
+    }
+
+    /// Forgets the unused files, and rewrites those whose entries have changed.
+    pub(super) fn update(&mut self, routes: Option<Arc<Routes>>) -> Result<(), String> {
+        let used: BTreeSet<&PathBuf> = self.users.values().collect();
+        for (path, scope) in self.files.iter().filter(|(path, _)| !used.contains(path)) {
+            // A tenant's file stays, because replacing it would invalidate the tenant's warm sandboxes.
+            if scope.run.is_some() && path.starts_with(&self.dir) {
+                let _ = fs::remove_file(path);
+            }
+        }
+        self.files.retain(|path, _| used.contains(path));
+        if let Some(changed) = host_entries().filter(|entries| *entries != self.host_entries) {
+            self.host_entries = changed;
+            self.outdated.extend(self.files.keys().cloned());
+        }
+        if self.routes.as_ref().map(Arc::as_ptr) != routes.as_ref().map(Arc::as_ptr) {
+            let mut changed: BTreeSet<&Scope> = self.files.values().collect();
+            changed.retain(|scope| {
+                self.routes.as_ref().map(|old| old.names(scope))
+                    != routes.as_ref().map(|new| new.names(scope))
+            });
+            let files = self.files.iter().filter(|(_, scope)| changed.contains(scope));
+            self.outdated.extend(files.map(|(path, _)| path.clone()));
+            self.routes = routes;
+        }
+        let mut result = Ok(());
+        for path in std::mem::take(&mut self.outdated) {
+            if let Some(Err(error)) = self.files.get(&path).map(|scope| self.write(&path, scope)) {
+                self.outdated.insert(path);
+                result = Err(error);
+            }
+        }
+        result
+    }
+
+    fn write(&self, path: &Path, scope: &Scope) -> Result<(), String> {
+        let is_shared = path.starts_with(&self.dir);
+        let write = || -> io::Result<()> {
+            fs::create_dir_all(&self.dir)?;
+            let file = File::options().read(true).write(true).create(is_shared).truncate(false).open(path)?;
+            file.set_permissions(Permissions::from_mode(0o644))?;
+            let old = read(&file)?;
+            let names = match &self.routes {
+                Some(routes) => routes.names(scope),
+                // Keep the names from the previous agent process while the servers are unreachable.
+                None if old.contains('\n') => return Ok(()),
+                None => Names::new(),
+            };
+            let new = arrange(&old, &entries(if is_shared { &self.host_entries } else { &old }, &names));
+            file.write_all_at(new.as_bytes(), 0)?;
+            file.set_len(new.len() as u64)
+        };
+        write().map_err(|error| format!("cannot write {}: {error}", path.display()))
+    }
+}
+
+fn host_entries() -> Option<String> {
+    read(&File::open(HOST_FILE).ok()?).ok()
+}
+
+fn read(file: &File) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    file.take(BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Returns the lines of a file with the entries of `base` and with `names`, which take precedence.
+fn entries(base: &str, names: &Names) -> Vec<String> {
+    let inherited = base.lines().filter_map(|line| {
+        let mut words = line.split('#').next()?.split_whitespace();
+        let address =
+            words.next().filter(|word| word.parse().ok().and_then(VirtualIp::from_address).is_none())?;
+        let kept: Vec<&str> = words.filter(|name| !names.contains_key(&name.to_ascii_lowercase())).collect();
+        (!kept.is_empty()).then(|| format!("{address}\t{}\n", kept.join(" ")))
+    });
+    inherited.chain(names.iter().map(|(name, address)| format!("{address}\t{name}\n"))).collect()
+}
+
+/// Returns a text with `lines`, in which those that are in `old` keep their offsets.
+fn arrange(old: &str, lines: &[String]) -> String {
+    let (wanted, present) = (
+        BTreeSet::from_iter(lines.iter().map(String::as_str)),
+        BTreeSet::from_iter(old.split_inclusive('\n')),
+    );
+    let mut added = lines.iter().filter(|line| !present.contains(line.as_str())).peekable();
+    let (mut text, mut offset) = (String::new(), 0);
+    for line in old.split_inclusive('\n') {
+        if wanted.contains(line) {
+            while let Some(new) = added.next_if(|new| text.len() + new.len() <= offset) {
+                text.push_str(new);
+            }
+            text.push_str(&"\n".repeat(offset - text.len()));
+            text.push_str(line);
+        }
+        offset += line.len();
+    }
+    text.extend(added.map(String::as_str));
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(names: &[&str]) -> Names {
+        names.iter().map(|name| ((*name).to_owned(), VirtualIp { host: 16 }.address())).collect()
+    }
+
+    #[test]
+    fn services_replace_other_entries_for_their_names() {
+        let base = "127.0.0.1 localhost # db\n10.0.0.1 DB db.example\n10.0.0.2 db\n198.19.0.32\tdeleted\n";
+        let expected = ["127.0.0.1\tlocalhost\n", "10.0.0.1\tdb.example\n", "198.19.0.16\tdb\n"];
+        assert_eq!(entries(base, &names(&["db"])), expected);
+    }
+
+    #[test]
+    fn lines_keep_their_offsets_and_gaps_are_reused() {
+        let mut text = arrange("", &entries("", &names(&["api", "web"])));
+        let (offset, length) = (text.find("web"), text.len());
+        for next in [&["web"][..], &["a-longer-name", "web"], &["db", "web"]] {
+            let lines = entries("", &names(next));
+            text = arrange(&text, &lines);
+            assert_eq!(text.find("web"), offset);
+            let written = text.split_inclusive('\n').filter(|line| *line != "\n").map(str::to_owned);
+            assert_eq!(BTreeSet::from_iter(written), BTreeSet::from_iter(lines));
+        }
+        assert_eq!(text.len(), length);
+    }
+}

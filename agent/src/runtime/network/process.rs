@@ -1,0 +1,259 @@
+//! Starts, adopts and configures the proxy process. Every call blocks, and errors are human-readable.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket};
+use std::os::unix::fs::MetadataExt;
+use std::os::unix::process::CommandExt;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fs, io, thread};
+
+use berth_executors::cgroups;
+use berth_executors::networks::services::{redirect, remove_redirect, route_virtual_ips};
+use berth_proxy::{AttemptId, Client, Status, Task};
+use berth_shim::process::{Pidfd, Process};
+use berth_types::assignment::VirtualIp;
+use nix::sys::signal::Signal;
+use nix::unistd::geteuid;
+
+use super::{Config, POLL_INTERVAL, Routes};
+
+/// The default port for connections between proxies.
+pub const PEER_PORT: u16 = 7074;
+/// The subdirectory of the data directory.
+const DIR: &str = "proxy";
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// An address that only a default route matches (RFC 5737).
+const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), PEER_PORT);
+
+#[derive(Debug)]
+pub(super) struct ProxyProcess {
+    config: Config,
+    dir: PathBuf,
+    release: String,
+    /// The processes that this agent has started and not yet reaped.
+    children: Vec<Child>,
+    /// The running proxy, or the reason why there is none.
+    running: Result<Running, String>,
+}
+
+/// A proxy process, and what it has been told.
+#[derive(Debug)]
+struct Running {
+    process: Pidfd,
+    redirect_port: Option<u16>,
+    is_redirected: bool,
+    peer_address: Option<SocketAddr>,
+    routes: Option<Arc<Routes>>,
+    /// `None` if unknown.
+    tasks: Option<BTreeMap<AttemptId, Task>>,
+}
+
+impl ProxyProcess {
+    pub(super) fn new(config: Config) -> ProxyProcess {
+        // The file's time tells apart two builds of one version.
+        let modified = fs::metadata(&config.program).map_or(0, |file| file.mtime());
+        let release = format!("{}+{modified}", env!("CARGO_PKG_VERSION"));
+        let running = Err("the service proxy has not started".to_owned());
+        ProxyProcess { dir: config.data_dir.join(DIR), config, release, children: Vec::new(), running }
+    }
+
+    pub(super) fn client(&self) -> Client {
+        Client::new(&self.dir)
+    }
+
+    fn call<T>(&self, request: impl FnOnce(&Client) -> io::Result<T>) -> Result<T, String> {
+        request(&self.client()).map_err(|error| format!("cannot reach the service proxy: {error}"))
+    }
+
+    pub(super) fn has_saved_state(&self) -> bool {
+        self.dir.exists()
+    }
+
+    /// Returns the address at which other nodes reach the proxy.
+    pub(super) fn peer_address(&self) -> Option<SocketAddr> {
+        self.running.as_ref().ok()?.peer_address
+    }
+
+    fn running(&mut self) -> Result<&mut Running, String> {
+        self.running.as_mut().map_err(|reason| reason.clone())
+    }
+
+    pub(super) fn ensure_running(&mut self) -> Result<(), String> {
+        self.children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
+        match &self.running {
+            Ok(running) if !running.process.exits_within(Duration::ZERO) => return Ok(()),
+            Ok(_) => tracing::warn!("the service proxy has exited; restarting it"),
+            Err(_) => {}
+        }
+        // The agents on a host may compete for the default port, and the loser then picks another.
+        let started = self.adopt_or_start().or_else(|_| self.adopt_or_start());
+        self.running = started.map_err(|error| format!("cannot start the service proxy: {error}"));
+        self.running().map(drop)
+    }
+
+    fn adopt_or_start(&mut self) -> io::Result<Running> {
+        let found = self.client().status().ok();
+        let wanted = self.proxy_config(found.as_ref());
+        let status = match found {
+            Some(status) if status.config == wanted => status,
+            // The old proxy is still routing, so it must keep learning who owns which address.
+            Some(old) => self.spawn(&wanted).unwrap_or_else(|error| {
+                tracing::error!(%error, "cannot replace the service proxy; it keeps its old release and settings");
+                old
+            }),
+            None => self.spawn(&wanted)?,
+        };
+        Ok(Running {
+            process: Process::from_pid(status.pid.cast_signed())?.open()?,
+            redirect_port: status.redirect_address.map(|address| address.port()),
+            is_redirected: false,
+            peer_address: status.peer_address.map(|bound| self.advertised(bound)),
+            routes: None,
+            tasks: None,
+        })
+    }
+
+    fn proxy_config(&self, running: Option<&Status>) -> berth_proxy::Config {
+        let config = &self.config;
+        let has_names = geteuid().is_root()
+            && route_virtual_ips()
+                .inspect_err(|error| tracing::warn!(error, "tasks cannot reach services by name"))
+                .is_ok();
+        let current = running.and_then(|status| status.config.peer_listen);
+        let peer_listen = config.peer_listen.map(|listen| {
+            let default = SocketAddr::new(listen.ip(), PEER_PORT);
+            let is_settled = listen.port() != 0 || current == Some(listen);
+            if !is_settled && (current == Some(default) || TcpListener::bind(default).is_ok()) {
+                default
+            } else {
+                listen
+            }
+        });
+        berth_proxy::Config {
+            dir: self.dir.clone(),
+            node: config.node.clone(),
+            release: self.release.clone(),
+            keys: config.keys.clone(),
+            redirect_listen: has_names.then(|| (VirtualIp::PROXY.address(), 0).into()),
+            peer_listen,
+            publish_address: config.publish_address,
+            publish_ports: config.publish_ports.clone(),
+            connections_per_tenant: config.connections_per_tenant,
+            exit_with_stdin: config.ends_with_agent,
+        }
+    }
+
+    /// Starts a proxy, which takes over from a running one, and waits until it answers.
+    fn spawn(&mut self, wanted: &berth_proxy::Config) -> io::Result<Status> {
+        let mut command = Command::new(&self.config.program);
+        command.args(wanted.arguments()?).current_dir("/").process_group(0);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
+        if !self.config.ends_with_agent {
+            cgroups::move_to_shims(&self.config.cgroup_root, child.id());
+        }
+        let started = Instant::now();
+        while child.try_wait()?.is_none() && started.elapsed() < START_TIMEOUT {
+            if let Some(status) = self.client().status().ok().filter(|status| status.pid == child.id()) {
+                self.children.push(child);
+                return Ok(status);
+            }
+            thread::sleep(POLL_INTERVAL);
+        }
+        child.kill()?;
+        Err(io::Error::other(format!("it ended with {}; see the agent's log", child.wait()?)))
+    }
+
+    fn advertised(&self, bound: SocketAddr) -> SocketAddr {
+        let detect = || {
+            let servers =
+                self.config.servers.iter().filter_map(|server| server.to_socket_addrs().ok()).flatten();
+            let remote =
+                servers.filter(|server| !server.ip().is_loopback() && (server.is_ipv4() || bound.is_ipv6()));
+            remote.chain([ELSEWHERE]).find_map(source_toward)
+        };
+        let listening = Some(bound.ip()).filter(|ip| !ip.is_unspecified());
+        let ip = self.config.advertise.or(listening).or_else(detect);
+        SocketAddr::new(ip.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST)), bound.port())
+    }
+
+    pub(super) fn set_routes(&mut self, routes: &Arc<Routes>) -> Result<(), String> {
+        if self.running()?.routes.as_ref().is_none_or(|sent| !Arc::ptr_eq(sent, routes)) {
+            self.call(|client| client.set_table(routes.table()))?;
+            self.running()?.routes = Some(Arc::clone(routes));
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_tasks(&mut self, tasks: Vec<Task>) -> Result<(), String> {
+        let has_callers = tasks.iter().any(|task| task.address.is_some());
+        let wanted: BTreeMap<AttemptId, Task> =
+            tasks.iter().map(|task| (task.attempt, task.clone())).collect();
+        if self.running()?.tasks.take().is_none_or(|known| known != wanted) {
+            self.call(|client| client.set_tasks(tasks))?;
+        }
+        self.running()?.tasks = Some(wanted);
+        if has_callers { self.ensure_redirected() } else { Ok(()) }
+    }
+
+    pub(super) fn add_task(&mut self, task: Task) -> Result<(), String> {
+        if task.address.is_some() {
+            self.ensure_redirected()?;
+        }
+        let mut known = self.running()?.tasks.take();
+        self.call(|client| client.add_task(task.clone()))?;
+        if let Some(known) = &mut known {
+            known.insert(task.attempt, task);
+        }
+        self.running()?.tasks = known;
+        Ok(())
+    }
+
+    /// Ensures that the proxy no longer attributes an address to this attempt, if need be by killing the proxy.
+    pub(super) fn remove_task(&mut self, attempt: AttemptId) {
+        let removed = self.call(|client| client.remove_task(attempt));
+        let Ok(running) = &mut self.running else { return };
+        if let Some(known) = &mut running.tasks {
+            known.remove(&attempt);
+        }
+        if let Err(error) = removed {
+            tracing::error!(error, "cannot remove a task from the service proxy; restarting the proxy");
+            let _ = running.process.signal(Signal::SIGKILL as i32);
+        }
+    }
+
+    fn ensure_redirected(&mut self) -> Result<(), String> {
+        let running = self.running()?;
+        if let Some(port) = running.redirect_port.filter(|_| !running.is_redirected) {
+            redirect(&self.config.cgroup_root, port)?;
+            self.running()?.is_redirected = true;
+        }
+        Ok(())
+    }
+
+    /// Stops the proxy, and removes its saved routes and its firewall rules.
+    pub(super) fn stop(&mut self) {
+        remove_redirect(&self.config.cgroup_root);
+        if let Ok(running) =
+            std::mem::replace(&mut self.running, Err("the service proxy has stopped".to_owned()))
+        {
+            if self.client().stop().is_err() {
+                let _ = running.process.signal(Signal::SIGKILL as i32);
+            }
+            running.process.exits_within(START_TIMEOUT);
+        }
+        self.children.retain_mut(|child| matches!(child.try_wait(), Ok(None)));
+        let _ = fs::remove_dir_all(&self.dir);
+    }
+}
+
+/// Returns the address from which this host reaches `target`. Connecting a UDP socket sends nothing.
+fn source_toward(target: SocketAddr) -> Option<IpAddr> {
+    let any: IpAddr =
+        if target.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(target).ok()?;
+    Some(socket.local_addr().ok()?.ip())
+}

@@ -1,0 +1,74 @@
+//! How executors tell the agent where a task is on the network, so that it can reach services and be reached as
+//! one (`docs/adr/0121`).
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{Ipv4Addr, TcpListener};
+use std::path::PathBuf;
+
+use berth_types::assignment::InstanceName;
+use berth_types::job_spec::ServicePort;
+use serde::{Deserialize, Serialize};
+
+use crate::executor::Launch;
+
+/// The agent's record of the tasks on this node. Calls block only for tenants that have services.
+pub trait Registry: fmt::Debug + Send + Sync {
+    /// Adds a task before its command starts, and again after the agent has restarted. Returns the file that a
+    /// task in a [`TaskNetwork::Private`] should see as `/etc/hosts`.
+    ///
+    /// # Errors
+    /// Returns a human-readable message if the task has a name, but could not be reached under it.
+    fn attach(&self, launch: &Launch, endpoint: Endpoint) -> Result<Option<PathBuf>, String>;
+
+    /// Removes the attempt with this name. Its address must not go to another task until this call has returned.
+    fn detach(&self, name: &str);
+}
+
+/// Where a task is on the network.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Endpoint {
+    pub network: TaskNetwork,
+    /// The ports on which the host reaches the task, by name.
+    pub ports: BTreeMap<String, u16>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TaskNetwork {
+    /// The task is reached on the host's loopback interface, and cannot use the names of services.
+    Host,
+    /// A namespace from the agent's pool, with this address.
+    Private(Ipv4Addr),
+    /// The namespace of a container's init process. `hosts` is the engine's file behind its `/etc/hosts`.
+    Container { pid: i32, start_ticks: u64, hosts: PathBuf },
+}
+
+impl Launch {
+    /// Returns the name under which other tasks reach the attempt.
+    pub fn instance_name(&self) -> Option<&InstanceName> {
+        self.params.discovery.as_ref()?.name.as_ref()
+    }
+
+    pub(crate) fn service_ports(&self) -> impl Iterator<Item = &ServicePort> {
+        self.params.service.iter().flat_map(|service| &service.ports)
+    }
+
+    /// Returns the service's ports as its spec declares them.
+    pub(crate) fn declared_ports(&self) -> BTreeMap<String, u16> {
+        self.service_ports().map(|port| (port.name.clone(), port.port)).collect()
+    }
+
+    /// Chooses an unused host port for each of the service's ports. If another process binds one first, the
+    /// attempt fails and the next one gets other ports.
+    pub(crate) fn unused_ports(&self) -> Result<BTreeMap<String, u16>, String> {
+        // Keep the listeners open until the end, so that the ports differ.
+        let (mut ports, mut listeners) = (BTreeMap::new(), Vec::new());
+        let failed = |error| format!("cannot find a free port: {error}");
+        for port in self.service_ports() {
+            let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0)).map_err(failed)?;
+            ports.insert(port.name.clone(), listener.local_addr().map_err(failed)?.port());
+            listeners.push(listener);
+        }
+        Ok(ports)
+    }
+}

@@ -1,0 +1,66 @@
+//! Tells the agent's registry where tasks are on the network. The launch spec records all of that, so a restarted
+//! agent derives the same endpoints.
+
+use std::collections::HashMap;
+
+use berth_shim::record::{LAUNCH_SPEC_FILE, LaunchSpec};
+use berth_types::job_spec::Network;
+
+use super::{Host, lost};
+use crate::discovery::{Endpoint, TaskNetwork};
+use crate::executor::{Launch, exit};
+use crate::networks;
+
+/// Registers a task that is about to start, and adds its ports and its hosts file to `spec`.
+pub(super) fn attach(host: &Host, launch: &Launch, spec: &mut LaunchSpec) -> Result<(), String> {
+    let shares_ports =
+        host.isolation.networks.is_none() && launch.params.runtime.network != Some(Network::Host);
+    let ports = if shares_ports { launch.unused_ports()? } else { launch.declared_ports() };
+    for port in launch.service_ports() {
+        let variable = port.env_name();
+        spec.environment.retain(|(name, _)| *name != variable);
+        spec.environment.push((variable, ports[&port.name].to_string()));
+    }
+    if let Some((registry, endpoint)) = host.config.registry.as_ref().zip(endpoint(launch, spec)) {
+        let hosts = registry.attach(launch, endpoint)?;
+        if let Some(sandbox) = &mut spec.sandbox {
+            sandbox.hosts = hosts;
+        }
+    }
+    Ok(())
+}
+
+/// Restores the namespaces and registrations of the attempts that a previous agent process started.
+pub(super) fn recover(host: &Host, known: &[Launch]) {
+    let mut used = HashMap::new();
+    // The namespace of a finished attempt may belong to another one by now.
+    let may_be_running = |launch: &&Launch| {
+        launch.boot_id == host.boot_id && exit::record(&launch.dir).is_none_or(|record| record.has_survivors)
+    };
+    for launch in known.iter().filter(may_be_running) {
+        let Some(spec) = lost::read::<LaunchSpec>(&launch.dir, LAUNCH_SPEC_FILE) else { continue };
+        if let Some((registry, endpoint)) = host.config.registry.as_ref().zip(endpoint(launch, &spec))
+            && let Err(error) = registry.attach(launch, endpoint)
+        {
+            tracing::warn!(attempt = launch.name, error, "cannot reconnect a task to services");
+        }
+        used.extend(spec.sandbox.and_then(|sandbox| Some((launch.name.clone(), sandbox.network?))));
+    }
+    if let Some(networks) = &host.isolation.networks {
+        networks.recover(used);
+    }
+}
+
+fn endpoint(launch: &Launch, spec: &LaunchSpec) -> Option<Endpoint> {
+    let network = match spec.sandbox.as_ref().and_then(|sandbox| sandbox.network.as_deref()) {
+        Some(namespace) => TaskNetwork::Private(networks::address_of(namespace)?),
+        None if launch.service_ports().next().is_some() => TaskNetwork::Host,
+        None => return None,
+    };
+    let ports = launch.service_ports().filter_map(|port| {
+        let variable = port.env_name();
+        let (_, number) = spec.environment.iter().find(|(name, _)| *name == variable)?;
+        Some((port.name.clone(), number.parse().ok()?))
+    });
+    Some(Endpoint { network, ports: ports.collect() })
+}

@@ -1,0 +1,98 @@
+//! The routes, NAT rules and links that carry traffic between tasks and the service proxy (`docs/adr/0121`).
+//!
+//! ```text
+//!   task 198.18.0.7 ──> web-0 = 198.19.4.1 ── DNAT on the host ──> proxy
+//!   proxy ──> 198.18.0.9 ── DNAT in the instance's namespace ──> 198.19.4.1 on its own interface
+//! ```
+//! All functions require root, and their errors are human-readable. `owner` distinguishes the agents on a host.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::{fs, io};
+
+use berth_shim::process::Process;
+use berth_types::assignment::VirtualIp;
+use berth_types::id::AttemptHandle;
+
+use super::{
+    NETNS_DIR, address, address_of, delete, firewall, free_numbers, host_side, inside, interface_prefix, ip,
+    lock, names, number_of, prefix, run_tool, task_side,
+};
+
+/// A container's interface for traffic to and from services.
+const CONTAINER_DEVICE: &str = "berth0";
+
+/// Makes all virtual IP addresses local to the host, so that the proxy can listen on one and connect from any.
+pub fn route_virtual_ips() -> Result<(), String> {
+    ip(&[], &format!("route replace local {} dev lo\n", VirtualIp::RANGE))
+}
+
+/// Sends the connections from an agent's tasks to virtual IP addresses to `port` on [`VirtualIp::PROXY`].
+pub fn redirect(owner: &str, port: u16) -> Result<(), String> {
+    firewall::redirect(&interfaces(owner), port)
+}
+
+pub fn remove_redirect(owner: &str) {
+    firewall::remove_redirect(&interfaces(owner));
+}
+
+fn interfaces(owner: &str) -> String {
+    format!("{}+", interface_prefix(&prefix(owner)))
+}
+
+/// Lets the task in a namespace bind to its virtual IP address, on any port. The host still sees only the task's
+/// own address, because virtual ones repeat across tenants.
+pub(super) fn assign_virtual_ip(namespace: &Path, device: &str, virtual_ip: VirtualIp) -> Result<(), String> {
+    let (own, virtual_ip) = (address_of(namespace).ok_or("invalid namespace name")?, virtual_ip.address());
+    let rules = format!(
+        "*nat\n\
+         -A PREROUTING -d {own} -j DNAT --to-destination {virtual_ip}\n\
+         -A POSTROUTING -s {virtual_ip} ! -o lo -j MASQUERADE\n\
+         COMMIT\n"
+    );
+    let assign = || {
+        ip(&[], &format!("addr add {virtual_ip}/32 dev {device}\n")).map_err(io::Error::other)?;
+        run_tool("iptables-restore", &["--noflush", "-w"], &rules).map_err(io::Error::other)?;
+        fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")
+    };
+    inside(namespace, assign).map_err(|error| format!("cannot assign a virtual IP address: {error}"))
+}
+
+/// Gives a container a second interface, unless it has one, and returns its address. The engine reuses its own
+/// addresses without notice, whereas this one identifies the attempt until [`unlink_containers`] frees it.
+pub fn link_container(
+    owner: &str,
+    attempt: AttemptHandle,
+    init: Process,
+    virtual_ip: Option<VirtualIp>,
+) -> Result<Ipv4Addr, String> {
+    let prefix = prefix(owner);
+    let existing = names().find(|name| linked_attempt(&prefix, name) == Some(attempt));
+    if let Some(number) = existing.as_deref().and_then(number_of) {
+        return Ok(address(number));
+    }
+    let _guard = lock()?;
+    let number = free_numbers().next().ok_or("no free IP addresses for task networks")?;
+    let name = format!("{prefix}{}-{number}", attempt.0);
+    let link = || {
+        ip(&[], &format!("netns attach {name} {}\n", init.pid))?;
+        if Process::from_pid(init.pid).ok() != Some(init) {
+            return Err("the container has exited".to_owned());
+        }
+        ip(&[], &host_side(&prefix, number, &name, CONTAINER_DEVICE))?;
+        ip(&["-n", &name], &task_side(number, CONTAINER_DEVICE, VirtualIp::RANGE))?;
+        let namespace = Path::new(NETNS_DIR).join(&name);
+        virtual_ip.map_or(Ok(()), |virtual_ip| assign_virtual_ip(&namespace, CONTAINER_DEVICE, virtual_ip))
+    };
+    link().map(|()| address(number)).inspect_err(|_| unlink_containers(owner, |linked| linked == attempt))
+}
+
+/// Frees the addresses of the selected attempts' containers.
+pub fn unlink_containers(owner: &str, is_selected: impl Fn(AttemptHandle) -> bool) {
+    let prefix = prefix(owner);
+    delete(&Vec::from_iter(names().filter(|name| linked_attempt(&prefix, name).is_some_and(&is_selected))));
+}
+
+fn linked_attempt(prefix: &str, namespace: &str) -> Option<AttemptHandle> {
+    namespace.strip_prefix(prefix)?.split_once('-')?.0.parse().ok().map(AttemptHandle)
+}
