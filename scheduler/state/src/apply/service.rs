@@ -331,6 +331,7 @@ impl Change<'_> {
     /// Deletes the service record of a job, if it has one.
     pub(super) fn remove_service(&mut self, job: JobHandle) {
         self.set_service_timer(job, None);
+        self.state.release_addresses(job);
         self.state.index.refund_service(&self.state.tables, job);
         if let Some(stable) = self.state.tables.services.remove(&job).and_then(|service| service.stable) {
             self.state.release_spec(stable.spec);
@@ -376,6 +377,7 @@ impl Change<'_> {
         let spec = self.state.spec(self.state.job(job).spec);
         let node = is_per_node(spec).then_some(node);
         let may_grow = node.is_none() && spec.tasks[0].replicas_error(index + 1).is_none();
+        let may_grow = may_grow && self.state.reserve_addresses(job, index + 1).is_ok();
         let older: Vec<RunHandle> = self.state.runs_of_index(job, index).collect();
         older.into_iter().for_each(|run| self.cancel_run(run, ReplaceCause::Update.as_str()));
         self.insert_instance_record(

@@ -104,6 +104,7 @@ impl Change<'_> {
             Some(Replicas::Fixed(_) | Replicas::Auto(_)) | None => {}
         }
         spec.tasks[0].replicas_error(replicas).map_or(Ok(()), Err)?;
+        self.state.reserve_addresses(job, replicas).map_err(|rejection| rejection.to_string())?;
         let now = self.now;
         self.update_service(job, |service| (service.replicas, service.scaled) = (replicas, now));
         Ok(())

@@ -34,6 +34,8 @@ impl Change<'_> {
         let (current, now) = (self.state.current_release(job), self.now);
         let spec = Arc::clone(self.state.spec(current.spec));
         let Some(policy) = &spec.service else { return };
+        // This cannot fail: the spec has just passed `check_names`, or has had its addresses before.
+        let _ = self.state.reserve_addresses(job, policy.replicas.max());
         let rollout = Rollout {
             state: RolloutState::Rolling,
             version: current.version,

@@ -1,6 +1,7 @@
 //! Services, driven by a minimal planner and by agents whose processes behave as their version's label says.
 
 mod commands;
+mod discovery;
 mod failures;
 mod random;
 mod updates;

@@ -1,0 +1,96 @@
+//! Names, virtual IP addresses and routes.
+
+use std::collections::BTreeSet;
+
+use berth_types::assignment::VirtualIp;
+use berth_types::id::RequestId;
+use berth_types::job_spec::{Protocol, ServicePort};
+
+use super::*;
+use crate::testing::parse_job;
+
+fn named(name: &str, mut spec: JobSpec) -> JobSpec {
+    (spec.name, spec.tasks[0].name) = (name.to_owned(), name.to_owned());
+    spec
+}
+
+fn published(mut spec: JobSpec) -> JobSpec {
+    let port = ServicePort { name: "http".into(), port: 80, protocol: Protocol::Http, publish: Some(8443) };
+    Arc::make_mut(spec.tasks[0].service.as_mut().unwrap()).ports.push(port);
+    spec
+}
+
+fn assert_rejected(world: &mut World, spec: JobSpec, expected: &str) {
+    let reply = world.cluster.execute(submit(spec, None));
+    assert!(matches!(&reply, Reply::Rejected(error) if error.to_string().contains(expected)), "{reply:?}");
+}
+
+fn addresses(world: &World) -> Vec<VirtualIp> {
+    world
+        .cluster
+        .state
+        .routes()
+        .flat_map(|route| route.virtual_ip.into_iter().chain(route.instance_ips))
+        .collect()
+}
+
+#[test]
+fn addresses_are_unique_and_survive_updates_and_scaling() {
+    let mut world = World::new(1, web("v1", 2));
+    let before = addresses(&world);
+    world.deploy(web("v2", 2));
+    world.apply(named("worker", web("v1", 0)));
+    world.control(ServiceAction::Scale { replicas: 20 });
+    let after = addresses(&world);
+    assert_eq!(after[..3], before);
+    assert_eq!(BTreeSet::from_iter(after).len(), 22);
+}
+
+#[test]
+fn names_and_published_ports_must_not_collide() {
+    let mut world = World::new(1, published(web("v1", 1)));
+    assert_rejected(&mut world, named("web-7", web("v1", 0)), "`web-7` is also");
+    world.apply(named("db-0", web("v1", 0)));
+    assert_rejected(&mut world, named("db", web("v1", 0)), "`db-0` is also");
+    // The port stays reserved for as long as the update that drops it can be reverted.
+    world.apply(web("v2", 1));
+    let other = named("web-07", published(web("v1", 0)));
+    assert_rejected(&mut world, other.clone(), "service `web` already publishes");
+    world.run_for(600);
+    world.apply(other);
+}
+
+#[test]
+fn deleting_a_service_frees_its_addresses() {
+    let large =
+        |number| named(&format!("s{number}"), with(web("v1", 0), |spec| spec.replicas = Replicas::PerNode));
+    let mut world = World::new(0, web("v1", 0));
+    (0..32).for_each(|number| world.apply(large(number)));
+    assert_rejected(&mut world, large(32), "virtual IP addresses");
+    world.cluster.execute(Command::StopJob { tenant: "default".into(), job: "s0".into() });
+    world.cluster.execute(Command::DeleteJob { tenant: "default".into(), job: "s0".into() });
+    world.apply(large(32));
+}
+
+#[test]
+fn an_unready_instance_keeps_its_name_and_becomes_a_fallback() {
+    let mut world = World::new(1, web("v1", 2));
+    world.set_ready(world.attempts()[0], false);
+    let targets = world.cluster.state.routes().flat_map(|route| route.targets);
+    let seen: Vec<_> = targets.map(|target| (target.index, target.ready, target.fallback)).collect();
+    assert_eq!(seen, [(Some(0), false, true), (Some(1), true, false)]);
+}
+
+#[test]
+fn every_task_of_a_run_with_services_has_a_name() {
+    let mut cluster = Cluster::new();
+    let text = "services: [{ name: db, count: 2, fake: {} }]\ntasks: [{ name: load, after: [db], count: 2, fake: {} }]";
+    cluster.execute(submit(parse_job("etl", text), Some(RequestId(1))));
+    let state = &cluster.state;
+    let tasks = state.run(RunHandle(0)).step_handles().flat_map(|step| [(step, 0), (step, 1)]);
+    let names = tasks.map(|(step, index)| state.discovery(state.step(step), index).unwrap().name.unwrap());
+    let (hostnames, addresses): (BTreeSet<_>, BTreeSet<_>) =
+        names.map(|name| (name.hostname, name.virtual_ip)).unzip();
+    assert_eq!(Vec::from_iter(hostnames), ["db-0", "db-1", "load-0", "load-1"]);
+    assert_eq!(addresses.len(), 4);
+}
