@@ -116,7 +116,7 @@ fn dependency(state: &State, run: &Run, step: &Step) -> WaitReason {
     let steps = after
         .iter()
         .copied()
-        .filter(|&before| !state.step(run.step(before)).is_ended())
+        .filter(|&before| !state.step(run.step(before)).is_settled_for(state.task_spec(step)))
         .chain(state.unfinished_sources(step).filter(|source| !after.contains(source)))
         .map(|before| tasks[usize::from(before)].name.clone())
         .collect();
@@ -147,7 +147,20 @@ fn ready(state: &State, run: &Run, step: &Step) -> Option<WaitReason> {
     if state.task_spec(step).control().is_some() {
         return state.control_start_wait_reason(step);
     }
-    state.permit_wait_reason(step).or_else(|| Some(unplaced(state, run, step)))
+    state.permit_wait_reason(step).or_else(|| Some(blame_services(state, run, unplaced(state, run, step))))
+}
+
+/// Adds the run's own services to the reason why one of its tasks is not placed.
+fn blame_services(state: &State, run: &Run, mut reason: WaitReason) -> WaitReason {
+    let names: Vec<&str> = state.live_services(run).map(|step| state.task_spec(step).name.as_str()).collect();
+    if let WaitReason::Quota { what } | WaitReason::Placement { what } = &mut reason
+        && !names.is_empty()
+    {
+        let (names, timeout) = (names.join(", "), state.stall_timeout(run));
+        *what +=
+            &format!("; the run's services ({names}) hold resources, and fail if no task runs for {timeout}");
+    }
+    reason
 }
 
 fn unplaced(state: &State, run: &Run, step: &Step) -> WaitReason {

@@ -59,6 +59,8 @@ pub enum Hold {
     Overlap(Overlap),
     /// One of the run's semaphores has too few free permits.
     Semaphore,
+    /// The services of the tenant's other runs, such as this one, leave no room for the run's own.
+    Services(RunId),
 }
 
 impl Hold {
@@ -75,7 +77,9 @@ impl Hold {
             | Hold::BatchLimit(_) => RunWait::Runs,
             Hold::Inputs(_) => RunWait::Inputs,
             Hold::JobPaused | Hold::BatchPaused(_) => RunWait::Paused,
-            Hold::MaxActiveRuns(_) | Hold::Overlap(_) | Hold::Semaphore => RunWait::Queued,
+            Hold::MaxActiveRuns(_) | Hold::Overlap(_) | Hold::Semaphore | Hold::Services(_) => {
+                RunWait::Queued
+            }
         }
     }
 }
@@ -110,6 +114,7 @@ impl State {
             State::batch_hold,
             State::concurrency_hold,
             |state, run| state.run_shortage(run).map(|_| Hold::Semaphore),
+            |state, run| state.service_rival(run, &mut 0).map(Hold::Services),
         ];
         checks.into_iter().filter_map(move |check| check(self, run))
     }
@@ -348,10 +353,11 @@ impl State {
             run.target.as_ref().map_or(0, |target| self.inputs_of(target.window, target.revision).count());
         let is_limited = run.cause.batch().is_some() || self.limits_concurrency(run.job);
         let tasks = self.required_upstream(run).and_then(|after| after.tasks.values().map(Vec::len).max());
-        let mut past = 0;
-        self.unmet_past_date(run, &mut past);
+        let mut reads = 0;
+        self.unmet_past_date(run, &mut reads);
+        self.service_rival(run, &mut reads);
         (upstream + times) * tasks.unwrap_or(1)
-            + past
+            + reads
             + inputs
             + if is_limited { self.index.running_runs_of(run.job).count() } else { 0 }
     }

@@ -122,6 +122,7 @@ fn owner_of(state: &State, timer: Timer) -> Option<TenantHandle> {
         | Timer::StopJob(job)
         | Timer::Service(job)
         | Timer::Resume(job)
+        | Timer::Postponed(PostponedWork::Dispatch(job))
         | Timer::EventQueue(job)
         | Timer::Missing { job, .. } => state.owner_of_job(job),
         Timer::Cancel(run)
@@ -130,6 +131,7 @@ fn owner_of(state: &State, timer: Timer) -> Option<TenantHandle> {
         | Timer::Start(run)
         | Timer::Timeout(run)
         | Timer::QueueTimeout(run)
+        | Timer::ServiceStall { run, .. }
         | Timer::Deadline(run) => state.owner_of_run(run),
         Timer::RetryStep(step) | Timer::GangTimeout { step, .. } | Timer::CompactArray { step, .. } => {
             owner_of_step(step)

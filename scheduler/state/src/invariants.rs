@@ -14,7 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::id::{RunHandle, StepHandle};
 use berth_types::model::transition::Phased;
-use berth_types::model::{AttemptState, RunState, RunWait, Step, StepState, TaskState, Timer, WorkItem};
+use berth_types::model::{
+    AttemptState, PostponedWork, RunState, RunWait, Step, StepState, TaskState, Timer, WorkItem,
+};
 use berth_types::reason::EndReason;
 
 use crate::State;
@@ -234,8 +236,11 @@ fn open_step_counts_match(state: &State) -> Check {
 fn waiting_runs_are_held(state: &State) -> Check {
     for (handle, run) in state.tables.runs.iter().filter(|_| state.tables.work_items.is_empty()) {
         let RunState::Waiting(wait) = run.state else { continue };
+        let poll = Timer::Postponed(PostponedWork::Dispatch(run.job));
+        let is_polled = || state.tables.timers.iter().any(|((_, timer), ())| *timer == poll);
         let is_held = match wait {
             RunWait::Until(at) => state.tables.timers.get(&(at, Timer::Start(handle))).is_some(),
+            RunWait::Queued if is_polled() => true,
             // Runs with semaphores also wait for the runs ahead of them, which may be held for another reason.
             RunWait::Queued
                 if state.queue_head(run).is_some_and(|head| {

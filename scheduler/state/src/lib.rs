@@ -35,6 +35,7 @@ pub mod outcomes;
 pub mod outputs;
 pub mod quota;
 mod results;
+pub mod run_services;
 pub mod semaphores;
 pub mod services;
 pub mod shares;

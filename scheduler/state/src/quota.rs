@@ -4,9 +4,9 @@
 use std::fmt;
 
 use berth_types::id::{ResourceHandle, TenantHandle};
-use berth_types::job_spec::TaskSpec;
+use berth_types::job_spec::{Footprint, TaskSpec};
 use berth_types::model::Claim;
-use berth_types::resources::{self, MEMORY, Resources};
+use berth_types::resources::{self, MEMORY, NamedResources, Resources};
 
 use crate::{QuotaTree, State};
 
@@ -114,14 +114,32 @@ impl<'a> Quota<'a> {
 
     /// Returns the first resource of a task that would exceed a limit even if nothing else were running.
     pub fn never_fits(self, task: &'a TaskSpec) -> Option<Excess<'a>> {
+        self.over_limit(&task.resources, memory_max(task))
+    }
+
+    /// Returns a limit that several tasks would exceed together, even if nothing else were running.
+    pub(crate) fn cannot_hold(self, footprint: &'a Footprint) -> Option<Excess<'a>> {
+        let Footprint { resources, burst, tasks } = footprint;
+        let by_count = self.quotas.path(self.tenant).find_map(|(tenant, _)| {
+            let max = u64::from(self.state.tenant(tenant).policy.running_max?);
+            // A limit of zero only pauses the tenant.
+            (1..*tasks)
+                .contains(&max)
+                .then(|| self.new_excess(Some(tenant), max, Rule::Running, "running tasks", *tasks))
+        });
+        let memory = resources.get(MEMORY).copied().unwrap_or(0);
+        by_count.or_else(|| self.over_limit(resources, memory.saturating_add(*burst)))
+    }
+
+    fn over_limit(self, requests: &'a NamedResources, memory_max: u64) -> Option<Excess<'a>> {
         self.quotas.path(self.tenant).find_map(|(tenant, _)| {
-            let by_request = task.resources.iter().find_map(|(name, &requested)| {
+            let by_request = requests.iter().find_map(|(name, &requested)| {
                 let limit = Quota { tenant, ..self }.limit(name).filter(|(max, _)| requested > *max)?;
                 Some(self.new_excess(Some(tenant), limit.0, limit.1, name, requested))
             });
             by_request.or_else(|| {
-                let limit = self.memory_max_limit(tenant).filter(|limit| memory_max(task) > *limit)?;
-                Some(self.new_excess(Some(tenant), limit, Rule::Limit, MEMORY, memory_max(task)))
+                let limit = self.memory_max_limit(tenant).filter(|limit| memory_max > *limit)?;
+                Some(self.new_excess(Some(tenant), limit, Rule::Limit, MEMORY, memory_max))
             })
         })
     }
@@ -208,17 +226,22 @@ fn amount(all: &Resources, resource: Option<ResourceHandle>) -> u64 {
     resource.map_or(0, |resource| all.get(resource))
 }
 
+impl Excess<'_> {
+    /// Formats an amount in the unit of the limit.
+    pub(crate) fn display(&self, amount: u64) -> String {
+        if self.rule == Rule::Running {
+            amount.to_string()
+        } else {
+            resources::display(self.resource, amount)
+        }
+    }
+}
+
 impl fmt::Display for Excess<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Excess { tenant, resource, .. } = self;
         let [used, limit, requested, unlent] =
-            [self.used, self.limit, self.requested, self.unlent].map(|amount| {
-                if self.rule == Rule::Running {
-                    amount.to_string()
-                } else {
-                    resources::display(resource, amount)
-                }
-            });
+            [self.used, self.limit, self.requested, self.unlent].map(|amount| self.display(amount));
         match self.rule {
             Rule::Limit | Rule::Running => write!(f, "tenant {tenant} uses {used} of its {limit} {resource}"),
             Rule::Borrowing => write!(

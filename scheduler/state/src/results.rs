@@ -17,7 +17,7 @@ impl State {
         } else {
             // The trigger rule is applied to each item later.
             self.upstream_steps(step).all(|upstream| {
-                upstream.is_ended()
+                upstream.is_settled_for(spec)
                     || (upstream.state == StepState::Open && spec.flow.follows_items_of(upstream.position))
             })
         }
@@ -42,6 +42,10 @@ impl State {
 
     /// Tallies the results of a step's finished tasks as the trigger rule of `reader` counts them.
     pub(crate) fn results_for(&self, reader: &TaskSpec, step: &Step) -> ResultCounts {
+        if step.was_ready && reader.role == TaskRole::Main {
+            // A later failure of the service stops its users directly.
+            return ResultCounts::one(StepResult::Succeeded);
+        }
         if let Some(checked) = self.checked_step(step)
             && checked.tolerated
             && step.first_failure.is_none()
@@ -64,6 +68,9 @@ impl State {
         if may_be_tolerated && reader.role == TaskRole::OnFailure && spec.role == TaskRole::Main {
             // A failure handler responds only to what fails the run.
             ResultCounts { failed: 0, skipped: counts.skipped + counts.failed, ..counts }
+        } else if spec.service.is_some() && reader.role != TaskRole::Main {
+            // The release of a service says nothing about the run's work.
+            ResultCounts { succeeded: 0, ..counts }
         } else if step.tolerated {
             reader.trigger.tolerate(counts)
         } else {
@@ -131,7 +138,7 @@ impl State {
         }
         let results = self.upstream_steps(step).map(|upstream| {
             if !spec.flow.follows_items_of(upstream.position) {
-                return upstream.is_ended().then(|| self.results_for(spec, upstream));
+                return upstream.is_settled_for(spec).then(|| self.results_for(spec, upstream));
             }
             let counts = ResultCounts::one(self.item_result(upstream, index)?);
             Some(if self.item_continues(upstream, index) { spec.trigger.tolerate(counts) } else { counts })

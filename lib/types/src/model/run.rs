@@ -390,8 +390,10 @@ impl Run {
     }
 
     /// Returns whether the step at `position`, which has this role, may run now.
-    pub fn allows(&self, position: u16, role: TaskRole) -> bool {
-        self.state.allows(role) && self.current_setup().is_none_or(|setup| setup == position)
+    pub fn allows(&self, step: &super::Step, role: TaskRole) -> bool {
+        // A service that a retry has brought up must keep running during the rest of the setup.
+        self.state.allows(role)
+            && self.current_setup().is_none_or(|setup| setup == step.position || step.was_ready)
     }
 
     /// Returns the name of the run directory on the nodes.

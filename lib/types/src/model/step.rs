@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::encoding::canonical::canonical;
 use crate::id::{NodeHandle, RunHandle, TaskHandle};
-use crate::job_spec::{StepResult, TaskSpec};
+use crate::job_spec::{StepResult, TaskRole, TaskSpec};
 use crate::model::{Mark, PreviousTasks, StepRetries};
 use crate::reason::{EndReason, SkipReason};
 use crate::time::{Millis, Timestamp};
@@ -282,6 +282,12 @@ impl Step {
 
     pub fn is_ended(&self) -> bool {
         self.result().is_some()
+    }
+
+    /// Returns true if a downstream task no longer waits for this step: it has finished, or it is a service that has
+    /// become ready and the task is not in `on_failure` or `finally`.
+    pub fn is_settled_for(&self, downstream: &TaskSpec) -> bool {
+        self.is_ended() || (self.was_ready && downstream.role == TaskRole::Main)
     }
 
     /// Returns the step's result, or `None` if it has not finished.

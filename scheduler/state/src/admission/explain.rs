@@ -42,6 +42,11 @@ impl State {
                 what: format!("batch {id} has as many runs in progress as its `--max-parallel`"),
             },
             Hold::Semaphore => self.describe_shortage(self.job(run.job).tenant, self.run_shortage(run)?),
+            Hold::Services(other) => WaitReason::Quota {
+                what: format!(
+                    "its services would leave no room for tasks; run {other} or another must release its services first"
+                ),
+            },
             Hold::JobPaused => {
                 WaitReason::Paused { what: format!("the job is paused; run `berth job resume {job}`") }
             }

@@ -88,6 +88,7 @@ impl Change<'_> {
             Timer::QueueTimeout(run) => self.check_queue_timeout(run),
             Timer::ControlTimeout(task) => self.time_out_control_task(task),
             Timer::GangTimeout { step, .. } => self.check_gang_timeout(step, timer),
+            Timer::ServiceStall { run, progress, checks } => self.check_stall(run, progress, checks),
             Timer::Deadline(run) => self.on_deadline(run),
             Timer::Missing { job, logical_date } => self.on_missed_run(job, logical_date),
         }

@@ -316,6 +316,6 @@ impl Change<'_> {
                 });
             }
         }
-        Ok(())
+        self.state.check_services_fit(tenant, spec)
     }
 }

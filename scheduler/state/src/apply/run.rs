@@ -9,6 +9,7 @@ mod kill;
 mod outcome;
 mod params;
 mod retry;
+mod services;
 mod step;
 mod stop;
 mod timeout;

@@ -329,6 +329,12 @@ impl Change<'_> {
         source: FailureSource,
     ) -> TaskState {
         let step = self.state.step(self.state.task(handle).step);
+        // However its process exits, a run-scoped service succeeds by being released.
+        if (step.released || (reason.is_success() && step.was_ready))
+            && let Some(cause) = self.stop_reason(step)
+        {
+            return TaskState::Ended(cause);
+        }
         if (reason.result() != StepResult::Failed && self.state.task_spec(step).service.is_none())
             || self.stop_reason(step).is_some()
             || self.state.has_lost_run_dir(step)

@@ -38,10 +38,15 @@ impl Change<'_> {
     pub(super) fn postpone_if_full(&mut self, tenant: TenantHandle, work: PostponedWork) -> bool {
         let is_full = self.state.check_room_for_run(tenant).is_err();
         if is_full {
-            // Round up, so that postponing the same work repeatedly arms one timer.
-            self.arm(Timestamp((self.now.0 / POSTPONEMENT.0 + 1) * POSTPONEMENT.0), Timer::Postponed(work));
+            self.postpone(work);
         }
         is_full
+    }
+
+    /// Enqueues work again in a few seconds.
+    pub(super) fn postpone(&mut self, work: PostponedWork) {
+        // Round up, so that postponing the same work repeatedly arms one timer.
+        self.arm(Timestamp((self.now.0 / POSTPONEMENT.0 + 1) * POSTPONEMENT.0), Timer::Postponed(work));
     }
 
     /// Returns the tenant in whose queue an item belongs, or `None` if the item's subject no longer exists.
@@ -53,7 +58,9 @@ impl Change<'_> {
             }
             WorkItem::SyncChild(task) => Some(state.tenant_of_step(state.step(state.step_of(task)?))),
             WorkItem::OfferPermits { tenant, .. } => Some(tenant),
-            WorkItem::Retry(run) | WorkItem::Admit(run) => state.owner_of_run(run),
+            WorkItem::Retry(run) | WorkItem::Admit(run) | WorkItem::SyncServices(run) => {
+                state.owner_of_run(run)
+            }
             WorkItem::Request(ref request) => state.owner_of_job(request.job),
             WorkItem::CancelRuns { job, .. }
             | WorkItem::SkipDownstream { job, .. }
@@ -145,6 +152,7 @@ impl Change<'_> {
             | WorkItem::Recheck { .. }
             | WorkItem::WakeRuns { .. }
             | WorkItem::Check(_)
+            | WorkItem::SyncServices(_)
             | WorkItem::Reconcile(_)
             | WorkItem::Admit(_)
             | WorkItem::OfferPermits { .. }
@@ -179,6 +187,7 @@ impl Change<'_> {
                 self.wake_runs_from(job, date..=until, from, |_| true);
             }
             WorkItem::Check(window) => self.check_window(window),
+            WorkItem::SyncServices(run) => self.sync_services(run),
             WorkItem::Reconcile(job) => self.reconcile(job),
             WorkItem::Admit(run) => self.readmit(run),
             WorkItem::SyncChild(task) => self.sync_child(task),

@@ -578,7 +578,7 @@ impl Index {
         let task = || {
             &tables.specs.get(run.spec).expect("a run's spec exists").spec.tasks[usize::from(step.position)]
         };
-        step.state == StepState::Open && run.allows(step.position, task().role) && step.placeable(task()) > 0
+        step.state == StepState::Open && run.allows(step, task().role) && step.placeable(task()) > 0
     }
 }
 

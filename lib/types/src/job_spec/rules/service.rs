@@ -320,7 +320,11 @@ fn check_update(update: &UpdatePolicy, task: &TaskSpec, replicas: &Replicas) -> 
     )?;
     match task.on_disconnect {
         None => Ok(()),
-        Some(OnDisconnect::StopAfter(_)) if !overlap && task.volumes.is_empty() => Ok(()),
+        Some(OnDisconnect::StopAfter(_))
+            if !overlap && task.volumes.is_empty() && *replicas != Replicas::PerNode =>
+        {
+            Ok(())
+        }
         Some(_) => Err(Violation::new(
             "on_disconnect",
             "a service keeps running while disconnected; only one with `overlap: false` and no volume can set `stop_after`",

@@ -167,6 +167,7 @@ impl State {
             | Timer::Health(_)
             | Timer::EventQueue(_)
             | Timer::GangTimeout { .. }
+            | Timer::ServiceStall { .. }
             | Timer::CompactArray { .. } => shift.deadline(at),
         })
     }

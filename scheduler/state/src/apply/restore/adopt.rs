@@ -99,7 +99,11 @@ impl Change<'_> {
             }
         });
         self.state.tables.attempts.update(recovered.attempt, |attempt| attempt.number = number);
+        let run = self.state.step(handle).run;
         self.replay(node, &recovered);
+        // Work items wait until the cluster resumes, but later attempts may depend on the end of this run.
+        self.open_steps();
+        self.sync_services(run);
     }
 
     /// Marks the step's next array index as lost, so that it runs again. The task was placed before the
@@ -175,6 +179,9 @@ impl Change<'_> {
             self.start_run(run);
         }
         self.open_steps();
+        if restore.is_frozen() {
+            self.assume_services_ready(step, recovered);
+        }
         if !self.state.may_run(self.state.step(step)) {
             return None;
         }
@@ -244,7 +251,7 @@ impl Change<'_> {
             let is_plain = step.state == StepState::Failed;
             let names = steps
                 .filter(|step| !is_plain || self.state.task_spec(step).flow.after_each.is_empty())
-                .filter(|step| step.state == StepState::Succeeded)
+                .filter(|step| step.state == StepState::Succeeded && !step.released)
                 .map(|step| self.state.task_spec(step).name.clone());
             let is_recovered = |name: &String| {
                 *name == recovered.labels.task
@@ -258,6 +265,28 @@ impl Change<'_> {
                 retries.count = retries.count.max(recovered.retries());
             }
         });
+    }
+
+    /// Marks the run-scoped services as ready that must have been for this step to start. Nodes do not record that.
+    fn assume_services_ready(&mut self, handle: StepHandle, recovered: &RecoveredAttempt) {
+        let (run, position) = (self.state.step(handle).run, self.state.step(handle).position);
+        let Some(services) = self.state.spec_record(self.state.run(run).spec).services.clone() else {
+            return;
+        };
+        for &at in services.positions() {
+            let service = self.state.run(run).step(at);
+            let holds_step = self.state.run(run).current_setup() == Some(at)
+                && !self.state.may_run(self.state.step(handle));
+            if (holds_step || services.contains(services.required_by(position), at))
+                && self.state.may_run(self.state.step(service))
+            {
+                self.open_for(service, recovered);
+                let step = self.state.step(service);
+                if step.state == StepState::Open && !step.was_ready {
+                    self.mark_service_ready(service);
+                }
+            }
+        }
     }
 
     /// Opens a step that is still waiting because the attempts of its upstream steps were not recovered.
@@ -292,6 +321,7 @@ impl Change<'_> {
             spec.trigger == Trigger::AllSuccess
                 && !spec.flow.follows_items_of(upstream.position)
                 && !upstream.is_ended()
+                && self.state.task_spec(upstream).service.is_none()
                 && self.pending_recovered(key).is_none()
         };
         spec.after.iter().map(|position| run.step(*position)).filter(is_unknown).collect()

@@ -22,11 +22,13 @@ use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, RunHandle};
 use berth_types::job_spec::{self, BUFFERED_MAX, Overlap};
 use berth_types::model::transition::Phased;
-use berth_types::model::{CancelCause, Interval, Job, Run, RunState, RunWait, StepState, Timer, WorkItem};
+use berth_types::model::{
+    CancelCause, Interval, Job, PostponedWork, Run, RunState, RunWait, StepState, Timer, WorkItem,
+};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
-use crate::admission::{Admission, is_regular};
+use crate::admission::{Admission, Hold, is_regular};
 use crate::apply::Change;
 use crate::outcomes::Timezone;
 use crate::shares::Memory;
@@ -79,6 +81,10 @@ impl Change<'_> {
             Admission::Skip(reason) => self.skip_run(handle, reason),
             Admission::Wait(hold) => {
                 self.park(handle, hold.wait());
+                if let Hold::Services(_) = hold {
+                    // Too many changes can make room for each of them to wake the run.
+                    self.postpone(PostponedWork::Dispatch(job));
+                }
                 if was_queued && hold.wait() != RunWait::Queued {
                     self.fill_free_slots(job);
                 }
@@ -304,7 +310,7 @@ impl Change<'_> {
         for handle in self.state.run(handle).step_handles().rev() {
             let step = self.state.step(handle);
             match step.state {
-                _ if !self.state.may_run(step) => {}
+                _ if !self.state.may_run(step) || step.was_ready => {}
                 StepState::Waiting
                     if step.waits_for == 0 || !self.state.task_spec(step).flow.after_each.is_empty() =>
                 {

@@ -3,7 +3,7 @@
 
 use berth_types::command::event::StateEvent;
 use berth_types::id::{StepHandle, TaskHandle};
-use berth_types::job_spec::{Count, StepResult, TriggerDecision};
+use berth_types::job_spec::{Count, StepResult, TaskRole, TriggerDecision};
 use berth_types::model::{RunState, Step, StepState, StepTimes, WorkItem};
 use berth_types::reason::{EndReason, SkipReason};
 
@@ -119,6 +119,7 @@ impl Change<'_> {
         }
         self.state.index.requeue(&self.state.tables, handle);
         self.arm_gang_timeout(handle);
+        self.watch_service(handle);
         self.emit(StateEvent::StepOpened(handle));
         self.release_all_items(handle);
         let dependents = self.item_dependents_of(handle);
@@ -163,6 +164,7 @@ impl Change<'_> {
         // The first success or failure in an array can satisfy a rule such as `one_success`. Skipping or
         // failing a downstream step waits until the whole array has finished.
         if is_first {
+            self.sync_services_later(step.run);
             for dependent in self.dependents_of(handle) {
                 let record = self.state.step(dependent);
                 let spec = self.state.task_spec(record);
@@ -201,14 +203,29 @@ impl Change<'_> {
     pub(in crate::apply) fn close_step(&mut self, handle: StepHandle, state: StepState) {
         self.end_step(handle, state);
         self.trigger_task_dependents(handle);
+        self.sync_services_later(self.state.step(handle).run);
+        let step = self.state.step(handle);
+        let was_ready = step.was_ready;
+        if self.state.task_spec(step).service.is_some() {
+            // `on_failure` and `finally` wait until a service has stopped.
+            self.update_dependents(handle, |role| role != TaskRole::Main);
+        }
+        if !was_ready {
+            self.unblock_downstream(handle);
+        }
+        self.end_run_if_done(handle);
+    }
+
+    /// Continues the run after a step has finished, or after a service has become ready instead.
+    pub(super) fn unblock_downstream(&mut self, handle: StepHandle) {
         if self.is_repeated_setup(handle) {
             // Arrays that were stopped meanwhile can finish only now.
             self.item_dependents_of(handle).into_iter().for_each(|array| self.release_all_items(array));
             self.continue_setup(self.state.step(handle).run);
         } else {
-            self.update_dependents(handle);
+            let is_service = self.state.task_spec(self.state.step(handle)).service.is_some();
+            self.update_dependents(handle, |role| !is_service || role == TaskRole::Main);
         }
-        self.end_run_if_done(handle);
     }
 
     /// Fails a step that never opened, and updates its downstream steps.
@@ -282,8 +299,11 @@ impl Change<'_> {
 
     /// Evaluates the trigger rules of the steps directly downstream of a finished step. [`Change::open_steps`] acts on
     /// the decisions, so that a chain of skips or failures stays within the budget.
-    fn update_dependents(&mut self, handle: StepHandle) {
+    fn update_dependents(&mut self, handle: StepHandle, includes: impl Fn(TaskRole) -> bool) {
         for dependent in self.dependents_of(handle) {
+            if !includes(self.state.task_spec(self.state.step(dependent)).role) {
+                continue;
+            }
             self.release_all_items(dependent);
             let Some(decision) = self.evaluate_trigger(dependent, handle) else { continue };
             let steps = &mut self.state.tables.steps;

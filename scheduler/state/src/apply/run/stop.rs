@@ -87,6 +87,9 @@ impl Change<'_> {
 
     /// Returns the reason why an unfinished step must stop or must not open, or `None` if it may run.
     pub(in crate::apply) fn stop_reason(&self, step: &Step) -> Option<EndReason> {
+        if step.released {
+            return Some(EndReason::Succeeded);
+        }
         let (run, role) = (self.state.run(step.run), self.state.task_spec(step).role);
         if !run.state.allows(role) {
             return run.state.cancel_reason();
@@ -104,7 +107,7 @@ impl Change<'_> {
                     || self.state.upstream_results(step).failed == 0
             }
         };
-        is_overdue.then_some(EndReason::TimedOut)
+        if is_overdue { Some(EndReason::TimedOut) } else { self.state.service_failure(run, step) }
     }
 
     /// Starts the `cleanup_timeout` of a step that may run, if its run was cancelled or has timed out.
@@ -169,7 +172,7 @@ fn applies_to(cause: CancelCause, handle: RunHandle, run: &Run) -> bool {
 impl State {
     /// Returns whether the state of a step's run allows the step to run.
     pub fn may_run(&self, step: &Step) -> bool {
-        self.run(step.run).allows(step.position, self.task_spec(step).role)
+        self.run(step.run).allows(step, self.task_spec(step).role)
     }
 
     /// Returns the result that a run has at the time `now`, judging only by `steps`.

@@ -84,6 +84,7 @@ impl Change<'_> {
         self.end_health_period(attempt);
         self.state.tables.health.insert(attempt, health);
         self.arm_health_deadline(attempt);
+        self.sync_services_later(self.state.step_of_attempt(attempt).run);
         self.emit(StateEvent::HealthChanged { attempt, node: self.state.attempt(attempt).node });
     }
 

@@ -126,6 +126,11 @@ fn step_actions(
         return Err(Rejection::Invalid(format!("run {} has no task `{unknown}`", run.id)));
     }
     let failures = failures_to_retry(state, run);
+    let services = state.run_services(run);
+    let failed_tasks = failures.iter().copied().filter(|at| {
+        tasks[usize::from(*at)].service.is_none() && state.step(run.step(*at)).state == StepState::Failed
+    });
+    let used = services.map(|services| services.used_by(failed_tasks)).unwrap_or_default();
     let from: BTreeSet<&String> = from.iter().collect();
     let before = &state.spec(run.spec).tasks;
     let mut actions: Vec<StepAction> = Vec::with_capacity(tasks.len());
@@ -140,7 +145,12 @@ fn step_actions(
         let retried =
             task.after.iter().filter(|&&before| actions[usize::from(before)] != StepAction::Keep).count();
         let waits_for = u16::try_from(retried).expect("a spec has at most 5,000 tasks");
-        let resumes = has_failed_tasks(step) && task.count == before.count && !task.flow.setup;
+        let resumes = has_failed_tasks(step)
+            && task.count == before.count
+            && !task.flow.setup
+            && task.service.is_none();
+        let serves_retry =
+            step.was_ready && services.is_some_and(|services| services.contains(used, position));
         if retried > 0 && has_own_results(step) && !is_requested && follows_retried_items(task, &actions) {
             let repeats = !stops_retried_items(task, tasks, &actions)
                 || task.after.iter().any(|at| repeating.contains(at));
@@ -172,7 +182,7 @@ fn step_actions(
             StepState::Succeeded | StepState::Skipped => StepAction::Keep,
             StepState::Failed if !failures.contains(&position) => StepAction::Keep,
             // `setup::plan` repeats it without its downstream steps.
-            StepState::Failed if setup::is_pending(run, step) => StepAction::Keep,
+            StepState::Failed if setup::is_pending(run, step) || serves_retry => StepAction::Keep,
             StepState::Failed if resumes => StepAction::Reopen,
             // The step never opened, was manually marked as failed, or has a different array size in the
             // latest job version.
@@ -385,7 +395,9 @@ fn difference(old: &JobSpec, new: &JobSpec) -> Option<String> {
         if old.name != new.name {
             return Some(format!("it has task `{}` instead of `{}`", new.name, old.name));
         }
-        if old.control().map(Control::as_str) != new.control().map(Control::as_str) {
+        if old.control().map(Control::as_str) != new.control().map(Control::as_str)
+            || old.service.is_some() != new.service.is_some()
+        {
             return Some(format!("task `{}` is a different kind of task", new.name));
         }
         if !new.flow.after_each.is_empty() && old.count != new.count {

@@ -2,6 +2,8 @@
 //!
 //! The setup steps are repeated one at a time, while [`Run::allows`] holds all other steps. Their results do not
 //! propagate through the graph, so downstream steps that have succeeded are kept.
+//!
+//! Run-scoped services are setup steps too, which are complete as soon as they are ready.
 
 use std::sync::Arc;
 
@@ -29,15 +31,19 @@ pub(super) fn plan(
     actions: &mut [StepAction],
 ) -> Result<Vec<u16>, Rejection> {
     let mut is_needed = vec![false; tasks.len()];
-    for (at, task) in tasks.iter().enumerate().rev() {
-        if is_needed[at] || (task.role == TaskRole::Main && actions[at] != StepAction::Keep) {
+    for step in run.step_handles().rev().map(|step| state.step(step)) {
+        let at = usize::from(step.position);
+        let task = &tasks[at];
+        let runs_again = actions[at] != StepAction::Keep || is_pending(run, step);
+        if is_needed[at] || (task.role == TaskRole::Main && runs_again) {
             task.after.iter().for_each(|upstream| is_needed[usize::from(*upstream)] = true);
         }
     }
     let (mut setup, mut is_affected) = (Vec::new(), vec![false; tasks.len()]);
     for (position, task) in (0u16..).zip(tasks) {
         let (at, step) = (usize::from(position), state.step(run.step(position)));
-        let is_torn_down = task.flow.setup && step.succeeded > 0 && step.mark.is_none();
+        let is_torn_down = (task.flow.setup && step.succeeded > 0 && step.mark.is_none())
+            || (task.service.is_some() && step.state != StepState::Skipped);
         is_affected[at] = task.after.iter().any(|upstream| is_affected[usize::from(*upstream)]);
         let is_reset = |at: &u16| matches!(actions[usize::from(*at)], StepAction::Reset { .. });
         let kept = std::iter::once(&position).chain(&task.flow.after_each).find(|at| !is_reset(at));
@@ -61,6 +67,14 @@ pub(super) fn plan(
         }
     }
     setup.iter().for_each(|at| actions[usize::from(*at)] = StepAction::Reset { waits_for: 0 });
+    // Unlike other setup steps, a service outlasts the setup, so `on_failure` and `finally` have to wait for it.
+    let is_repeated_service =
+        |at: &u16| tasks[usize::from(*at)].service.is_some() && setup.binary_search(at).is_ok();
+    for (task, action) in tasks.iter().zip(actions).filter(|(task, _)| task.role != TaskRole::Main) {
+        if let StepAction::Reset { waits_for } = action {
+            *waits_for += task.after.iter().map(|at| u16::from(is_repeated_service(at))).sum::<u16>();
+        }
+    }
     Ok(setup)
 }
 
@@ -76,7 +90,7 @@ impl Change<'_> {
         let before = self.state.run(handle).current_setup();
         while let Some(position) = self.state.run(handle).current_setup()
             && let step = self.state.step(self.state.run(handle).step(position))
-            && step.is_ended()
+            && (step.is_ended() || step.was_ready)
         {
             let has_failed = step.state == StepState::Failed && !step.tolerated;
             self.state.tables.runs.update(handle, |run| {
