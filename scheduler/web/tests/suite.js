@@ -9,5 +9,6 @@ import "./templates.js";
 import "./sso.js";
 import "./lineage.js";
 import "./control.js";
+import "./services.js";
 import "./scale.js";
 import "./failover.js";

@@ -83,10 +83,16 @@ export function nodeState(node) {
 }
 
 const TONES = {
-  good: ["succeeded", "approved", "ready", "delivered", "reachable", "live"],
-  busy: ["running", "starting"],
-  wait: ["waiting", "cancelling", "stopping", "draining", "paused", "unhealthy", "reconnecting", "tolerated"],
-  idle: ["pending", "cancelled", "skipped", "stale", "stopped", "drained", "upstream_failed", "preempted", "unknown"],
+  good: ["succeeded", "approved", "ready", "delivered", "reachable", "live", "healthy"],
+  busy: ["running", "starting", "updating"],
+  wait: [
+    ...["waiting", "cancelling", "stopping", "draining", "paused", "unhealthy", "reconnecting", "tolerated"],
+    ...["canary", "degraded", "reverting"],
+  ],
+  idle: [
+    ...["pending", "cancelled", "skipped", "stale", "stopped", "drained", "upstream_failed", "preempted", "unknown"],
+    ...["idle", "ended"],
+  ],
 };
 
 /** Returns the CSS class that sets a state's color and symbol. */

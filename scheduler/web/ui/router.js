@@ -4,6 +4,7 @@ import { path } from "./api.js";
 import { useLayoutEffect, useState } from "./ui.js";
 
 export const jobLink = (tenant, job) => path(["jobs", tenant, job]);
+export const serviceLink = (tenant, name) => path(["services", tenant, name]);
 export const runLink = (id, query) => path(["runs", id], query);
 export const traceLink = (q) => path(["lineage"], { q });
 export const batchLink = (id) => path(["batches", id]);

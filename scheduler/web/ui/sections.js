@@ -17,6 +17,8 @@ import { Search } from "./pages/search.js";
 import { Secrets } from "./pages/secrets.js";
 import { Semaphores } from "./pages/semaphores.js";
 import { Servers } from "./pages/servers.js";
+import { Service } from "./pages/service.js";
+import { Services } from "./pages/services.js";
 import { Tenants } from "./pages/tenants.js";
 import { Tokens } from "./pages/tokens.js";
 
@@ -26,6 +28,7 @@ export const SECTIONS = [
   { name: "", title: "Overview", key: "o", page: Overview, icon: "M3 14V8M8 14V2M13 14V5" },
   { name: "jobs", title: "Jobs", key: "j", page: Jobs, icon: "M2 4h12v10H2zM2 7h12M5 2v2M11 2v2" },
   { name: "runs", title: "Runs", key: "r", page: Runs, icon: "M4 2l10 6-10 6z" },
+  { name: "services", title: "Services", key: "v", page: Services, icon: "M1 8h3l2-5 4 10 2-5h3" },
   { name: "batches", title: "Batches", key: "b", page: Batches, icon: "M2 6h9v8H2zM5 6V3h9v8h-3" },
   { name: "lineage", title: "Lineage", key: "l", page: Lineage, icon: "M2 2h6v4H2zM8 10h6v4H8zM5 6v6h3" },
   { name: "search", title: "Search", key: "f", page: Search, icon: "M7 2a5 5 0 1 0 .1 0M11 11l3 3" },
@@ -70,6 +73,7 @@ export const SECTIONS = [
 /** Returns the page component for a URL path, if any. */
 export function pageAt([name = "", ...rest]) {
   if (name === "jobs" && rest.length === 2) return Job;
+  if (name === "services" && rest.length === 2) return Service;
   if (name === "runs" && rest.length === 1) return Run;
   if (name === "batches" && rest.length === 1) return Batch;
   return rest.length ? null : SECTIONS.find((section) => section.name === name)?.page;

@@ -14,7 +14,7 @@ const axe = require("axe-core");
 
 export const COLOR_SCHEMES = ["dark", "light"];
 export const SECTIONS = [
-  ...["", "jobs", "runs", "batches", "lineage", "search", "semaphores"],
+  ...["", "jobs", "runs", "services", "batches", "lineage", "search", "semaphores"],
   ...["nodes", "tenants", "notifications", "connections", "secrets", "tokens", "audit", "servers"],
 ];
 

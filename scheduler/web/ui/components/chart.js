@@ -24,6 +24,7 @@ export const UNITS = {
       ...multiples(3_600_000, [1, 2, 6, 12, 24, 48, 168, 720, 8760]),
     ],
   },
+  count: { format: number, ticks: [1, 2, 5, 10, 20, 50, 100, 200, 500], fallback: 1 },
   percent: { format: (value) => `${Math.round(value)}%`, ticks: [25], max: 105 },
   cpu: { format: (milli) => (milli > 0 && milli < 10 ? String(milli / 1000) : number(milli / 1000)), fallback: 1000 },
   memory: { format: bytes, ticks: Array.from({ length: 64 }, (_, power) => 2 ** power), fallback: 2 ** 30 },

@@ -1,4 +1,4 @@
-// CPU and memory over time, for a task, a node or a tenant.
+// CPU and memory over time, for a task, a node, a tenant or a service. A service also has a chart of its instances.
 
 import { api } from "../api.js";
 import { duration } from "../format.js";
@@ -11,30 +11,36 @@ const PERIOD_MS = { day: 86_400_000, week: 7 * 86_400_000 };
 /** A line is interrupted where this many samples are missing. */
 const GAP_INTERVALS = 3;
 
-export function UsageCharts({ history: { samples, interval_ms }, limitLabel = "Limit" }) {
+export function UsageCharts({ history: { samples, interval_ms, current }, limitLabel = "Limit" }) {
   const points = samples.flatMap((sample, index) =>
     sample.time_ms - samples[index - 1]?.time_ms > GAP_INTERVALS * interval_ms
       ? [{ time_ms: sample.time_ms - interval_ms }, sample]
       : [sample],
   );
-  const chart = (resource, title, unit) => {
-    const values = (field) => points.map((point) => point[resource]?.[field] ?? null);
-    const series = [
-      { label: "Measured", color: COLORS.blue, style: "area", values: values("measured") },
-      { label: "Requested", color: COLORS.purple, style: "steps", values: values("requested") },
-      { label: "Guarantee", color: COLORS.green, style: "threshold", values: values("guarantee") },
-      { label: limitLabel, color: COLORS.red, style: "threshold", values: values("limit") },
-    ];
-    return html`<${Chart} title=${title} note="${unit}highest sample per ${duration(interval_ms)}" series=${series}
-      times=${points.map((point) => point.time_ms)} unit=${UNITS[resource]} empty="No samples." />`;
-  };
-  return html`<div class="columns charts">${chart("cpu", "CPU", "cores, ")}${chart("memory", "Memory", "")}</div>`;
+  const values = (group, field) => points.map((point) => point[group]?.[field] ?? null);
+  const chart = (title, note, unit, series) => html`<${Chart} title=${title} series=${series} unit=${unit}
+    note="${note}highest sample per ${duration(interval_ms)}" times=${points.map((point) => point.time_ms)}
+    empty="No samples." />`;
+  const usage = (resource) => [
+    { label: "Measured", color: COLORS.blue, style: "area", values: values(resource, "measured") },
+    { label: "Requested", color: COLORS.purple, style: "steps", values: values(resource, "requested") },
+    { label: "Guarantee", color: COLORS.green, style: "threshold", values: values(resource, "guarantee") },
+    { label: limitLabel, color: COLORS.red, style: "threshold", values: values(resource, "limit") },
+  ];
+  const instances = current?.instances && [
+    { label: "Desired", color: COLORS.green, style: "steps", values: values("instances", "desired") },
+    { label: "Not ready", color: COLORS.red, style: "steps", values: values("instances", "unavailable") },
+  ];
+  return html`<div class="columns charts ${instances ? "three" : ""}">
+    ${instances && chart("Instances", "", UNITS.count, instances)}
+    ${chart("CPU", "cores, ", UNITS.cpu, usage("cpu"))}${chart("Memory", "", UNITS.memory, usage("memory"))}
+  </div>`;
 }
 
 export const PeriodFilter = ({ value }) =>
   html`<${SegmentedControl} name="period" value=${value} choices=${{ "": "Hour", day: "Day", week: "Week" }} />`;
 
-/** The live charts of the node or tenant at the API path `parts`. */
+/** The live charts of the node, tenant or service at the API path `parts`. */
 export function UsageHistory({ parts, period, limitLabel }) {
   const live = useLive(api([...parts, "usage"], { period_ms: PERIOD_MS[period] }));
   return html`<${Loaded} from=${live}>

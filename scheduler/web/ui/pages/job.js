@@ -8,8 +8,8 @@ import { RUN_ACTIONS, RUN_COLUMNS, StateFilter } from "../components/runs.js";
 import { PagedTable, Table } from "../components/table.js";
 import { day, timestamp } from "../format.js";
 import { useFetch, useLive } from "../live/hooks.js";
-import { withQuery } from "../router.js";
-import { html } from "../ui.js";
+import { navigate, serviceLink, withQuery } from "../router.js";
+import { html, useEffect } from "../ui.js";
 import { OpenBatches } from "./batch/jobs.js";
 import { Backfill, Pause, Start } from "./job/actions.js";
 import { Events, hasEvents } from "./job/events.js";
@@ -30,6 +30,10 @@ const UPCOMING_COLUMNS = [
 export function Job({ parts, query }) {
   const job = useLive(api(parts, { runs: 1 }));
   const grid = useGrid(parts, query);
+  // Links from runs, nodes and search results do not know the kind.
+  const service = job.data?.kind === "service" && serviceLink(job.data.tenant, job.data.name);
+  useEffect(() => void (service && navigate(service, { replace: true })), [service]);
+  if (service) return null;
   if (!job.data) return html`<${Heading} title="Job" /><${Loaded} from=${job} />`;
   return html`<${Details} job=${job.data} grid=${grid} parts=${parts} query=${query} />`;
 }

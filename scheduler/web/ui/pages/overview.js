@@ -6,7 +6,7 @@ import { Table } from "../components/table.js";
 import { QUEUE_COLUMNS, TENANT_COLUMN, resourceColumns } from "../components/usage.js";
 import { nodeState, number } from "../format.js";
 import { useAll, useLive } from "../live/hooks.js";
-import { runLink } from "../router.js";
+import { runLink, serviceLink } from "../router.js";
 import { html } from "../ui.js";
 
 const ROWS_MAX = 6;
@@ -83,6 +83,17 @@ function Warnings() {
   ];
 }
 
+function UnhealthyServices() {
+  const page = useLive(api(["services"], { unhealthy_only: true, page_size: ROWS_MAX })).data;
+  if (!page?.items.length) return null;
+  const link = ({ tenant, name, status }, index) =>
+    html`${index > 0 && ", "}<a href=${serviceLink(tenant, name)}>${tenant}/${name} (${status})</a>`;
+  return html`<div class="note bad">
+    <b>Unhealthy services: </b>${page.items.map(link)}
+    ${page.next_page_token && html`, <a href="/services?only=unhealthy">and more</a>`}
+  </div>`;
+}
+
 function Dashboard({ nodes, status }) {
   const failing = useLive(api(["jobs"], { failing_only: true, runs: 3 }));
   const upcoming = useLive(api(["jobs"], { firing_next: true, page_size: ROWS_MAX }));
@@ -95,6 +106,7 @@ function Dashboard({ nodes, status }) {
     <${Heading} title="Overview" />
     ${status?.alarms.map((message) => html`<${ErrorMessage} error=${{ message }} />`)}
     ${nodes && html`<${Warnings} />`}
+    <${UnhealthyServices} />
     <div class="stats">
       <${Stat} label="Failing jobs" value=${failures} more=${failing.data?.next_page_token} isAlert=${failures}
         href="/jobs?only=failing" />

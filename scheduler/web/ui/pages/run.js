@@ -20,11 +20,12 @@ export function Run({ parts, query }) {
   const live = useLive(api(parts));
   const run = live.data;
   if (!run) return html`<${Heading} title="Run" /><${Loaded} from=${live} />`;
-  const breadcrumbs = html`<a href="/runs">Runs</a> / <${JobName} tenant=${run.tenant} job=${run.job} />`;
+  const section = run.instance ? html`<a href="/services">Services</a>` : html`<a href="/runs">Runs</a>`;
+  const breadcrumbs = html`${section} / <${JobName} tenant=${run.tenant} job=${run.job} />`;
   return html`
-    <${Heading} title="${run.job} ${shortId(run.id)}" breadcrumbs=${breadcrumbs} state=${run.status}>
+    <${Heading} title="${run.instance ?? run.job} ${shortId(run.id)}" breadcrumbs=${breadcrumbs} state=${run.status}>
       <${LineageLink} tenant=${run.tenant} job=${run.job} version=${run.version} subject=${run.id} />
-      <${Actions} run=${run} />
+      ${!run.instance && html`<${Actions} run=${run} />`}
     <//>
     <${Properties} of=${properties(run)} />
     ${

@@ -13,7 +13,7 @@ const NAMES_MAX = 8;
 export const FAILURES_MAX = 100;
 
 /** Shows the tail of both streams, merged by time. Many programs warn on stderr but print errors on stdout. */
-function LastLines({ source }) {
+export function LastLines({ source }) {
   const { lines } = useLog(source, { tail_lines: LAST_LINES });
   const shown = lines.slice(-2 * LAST_LINES);
   return shown.length > 0 && html`<pre>${shown.map((line) => toPlainText(line.text).slice(0, 400)).join("\n")}</pre>`;
