@@ -20,11 +20,11 @@ _MODULES = {
     "_authoring.placeholders": "RUN_DATE",
     "_spec": "Job Spec",
     "_errors": "ConfigError Conflict Denied Error Full GraphError Internal Invalid NotFound OutcomeUnknown "
-    "RunFailed SpecWarning Unavailable Violation",
+    "RunFailed SpecWarning Unavailable UpdateFailed Violation",
     "_client": "AsyncClient",
     "_sync": "Client",
     "_logs": "LogLine",
-    "_views": "Applied Calendar Run Task",
+    "_views": "Applied Calendar Run Service Task",
 }
 _CLIENT_MODULES = ("_client", "_sync", "_logs", "_views")
 _MODULE_OF = {name: module for module, names in _MODULES.items() for name in names.split()}

@@ -25,6 +25,7 @@ from ._errors import OutcomeUnknown as OutcomeUnknown
 from ._errors import RunFailed as RunFailed
 from ._errors import SpecWarning as SpecWarning
 from ._errors import Unavailable as Unavailable
+from ._errors import UpdateFailed as UpdateFailed
 from ._errors import Violation as Violation
 from ._logs import LogLine as LogLine
 from ._spec import Job as Job
@@ -40,4 +41,5 @@ from ._task import secret as secret
 from ._views import Applied as Applied
 from ._views import Calendar as Calendar
 from ._views import Run as Run
+from ._views import Service as Service
 from ._views import Task as Task

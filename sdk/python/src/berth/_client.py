@@ -11,19 +11,37 @@ from datetime import date, datetime
 from typing import Any, Self
 
 from . import _blobs, _config, _context, _results, _runs, _upload
-from ._errors import Error, GraphError, Invalid, OutcomeUnknown, RunFailed, SpecWarning, Unavailable
+from ._errors import (
+    Conflict,
+    Error,
+    GraphError,
+    Invalid,
+    OutcomeUnknown,
+    RunFailed,
+    SpecWarning,
+    Unavailable,
+    UpdateFailed,
+)
 from ._logs import LogLine, LogReader
 from ._pool import Pool, Reply
 from ._rejections import errors_among
 from ._spec import Job, Spec, as_text, resolved_text
-from ._views import Applied, Calendar, Run, Task
-from .v1 import calendars_pb2, jobs_pb2, runs_pb2, semaphores_pb2, tokens_pb2
+from ._views import Applied, Calendar, Run, Service, Task
+from .v1 import calendars_pb2, jobs_pb2, runs_pb2, semaphores_pb2, services_pb2, tokens_pb2
 from .v1.errors_pb2 import SEVERITY_ERROR
 from .v1.job_spec_pb2 import JobSpec
 from .v1.types_pb2 import SKIP_REASON_ALREADY_SUCCEEDED
 
+_SERVICE_POLL_INTERVAL_S = 0.3
+
 _TenantRequest = (
     jobs_pb2.SubmitRequest
+    | jobs_pb2.StopJobRequest
+    | jobs_pb2.DeleteJobRequest
+    | services_pb2.ScaleServiceRequest
+    | services_pb2.RestartServiceRequest
+    | services_pb2.PromoteServiceRequest
+    | services_pb2.RollbackServiceRequest
     | calendars_pb2.SetCalendarRequest
     | calendars_pb2.DeleteCalendarRequest
     | semaphores_pb2.SetSemaphoreRequest
@@ -73,7 +91,10 @@ class AsyncClient:
         await _read_upload(spec)
 
     async def apply(self, spec: Spec | Job, *, idempotency_key: str | None = None) -> Applied:
-        """Registers a job and activates its schedule, without starting a run."""
+        """Registers a job and activates its schedule, without starting a run.
+
+        For a service, this starts an update. Pass the result to `wait_for_service`.
+        """
         with _maybe_repeated(idempotency_key):
             request = await self._prepare_submit(spec)
             reply = await self._write("Jobs/Submit", request, jobs_pb2.SubmitReply, idempotency_key)
@@ -297,6 +318,84 @@ class AsyncClient:
         tenant, name = await self._split_name(name)
         request = semaphores_pb2.DeleteSemaphoreRequest(tenant=tenant, name=name)
         await self._write("Semaphores/Delete", request, semaphores_pb2.DeleteSemaphoreReply, None)
+
+    async def service(self, name: str) -> Service:
+        """Returns a service (`NAME` or `TENANT/NAME`) with its instances."""
+        return await self._get_service(name, None)
+
+    async def services(self, *, selector: str | None = None) -> AsyncGenerator[Service, None]:
+        """Yields the tenant's services, without their instances. `selector` matches labels."""
+        request = services_pb2.ListServicesRequest(tenant=await self._default_tenant(), selector=selector)
+        while True:
+            page = await self._pool.call("Services/List", request, services_pb2.ListServicesReply)
+            for view in page.services:
+                yield Service.from_view(view)
+            if not page.next_page_token:
+                return
+            request.page_token = page.next_page_token
+
+    async def wait_for_service(self, change: Applied | str, *, timeout: float | None = None) -> Service:
+        """Waits for an update to finish or to reach its canaries. Given a name, waits for the instances.
+
+        Raises `UpdateFailed` once a failed update is reverted or paused, and `Conflict` if a later change
+        supersedes it. Raises `TimeoutError` after `timeout` seconds, without stopping the update.
+        """
+        name, version = (change.job, change.version) if isinstance(change, Applied) else (change, None)
+        async with asyncio.timeout(timeout):
+            while (service := await self._get_service(name, version)).view.outcome == "pending":
+                await asyncio.sleep(_SERVICE_POLL_INTERVAL_S)
+        if service.view.outcome == "superseded":
+            raise Conflict(f"the update of {name} to version {version} was superseded by a later change")
+        if service.view.outcome != "succeeded":
+            raise UpdateFailed(service)
+        return service
+
+    async def scale_service(self, name: str, replicas: int) -> None:
+        """Sets the number of instances, until a spec with different `replicas` is applied."""
+        tenant, name = await self._split_name(name)
+        request = services_pb2.ScaleServiceRequest(tenant=tenant, name=name, replicas=replicas)
+        await self._write("Services/Scale", request, services_pb2.ScaleServiceReply, None)
+
+    async def restart_service(self, name: str, index: int | None = None) -> None:
+        """Replaces one instance or all of them, within the disruption budget."""
+        tenant, name = await self._split_name(name)
+        request = services_pb2.RestartServiceRequest(tenant=tenant, name=name, instance=index)
+        await self._write("Services/Restart", request, services_pb2.RestartServiceReply, None)
+
+    async def promote_service(self, name: str) -> Applied:
+        """Continues an update beyond its canaries or after a pause, and returns it."""
+        service = await self.service(name)
+        request = services_pb2.PromoteServiceRequest(tenant=service.tenant, name=service.name)
+        await self._write("Services/Promote", request, services_pb2.PromoteServiceReply, None)
+        return Applied(f"{service.tenant}/{service.name}", service.view.update.version, False)
+
+    async def rollback_service(self, name: str, version: int | None = None) -> Applied:
+        """Starts an update to an earlier version, by default the last stable one, and returns it."""
+        service = await self.service(name)
+        request = services_pb2.RollbackServiceRequest(
+            tenant=service.tenant, name=service.name, version=version
+        )
+        reply = await self._write("Services/Rollback", request, services_pb2.RollbackServiceReply, None)
+        return Applied(f"{service.tenant}/{service.name}", reply.version, reply.version != service.version)
+
+    async def stop_service(self, name: str) -> None:
+        """Stops all instances, until the service is applied again."""
+        service = await self.service(name)
+        request = jobs_pb2.StopJobRequest(tenant=service.tenant, job=service.name)
+        await self._write("Jobs/Stop", request, jobs_pb2.StopJobReply, None)
+
+    async def delete_service(self, name: str, *, timeout: float | None = None) -> None:
+        """Stops a service, waits for its instances to exit, and deletes it. Its volumes are kept."""
+        await self.stop_service(name)
+        service = await self.wait_for_service(name, timeout=timeout)
+        request = jobs_pb2.DeleteJobRequest(tenant=service.tenant, job=service.name)
+        await self._write("Jobs/Delete", request, jobs_pb2.DeleteJobReply, None)
+
+    async def _get_service(self, name: str, awaited_version: int | None) -> Service:
+        tenant, name = await self._split_name(name)
+        request = services_pb2.GetServiceRequest(tenant=tenant, name=name, awaited_version=awaited_version)
+        reply = await self._pool.call("Services/Get", request, services_pb2.GetServiceReply)
+        return Service.from_view(reply.service)
 
     async def _start(
         self,

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from ._views import Run
+    from ._views import Run, Service
 
 
 class Error(Exception):
@@ -99,3 +99,15 @@ class RunFailed(Error):
 
     def __reduce__(self) -> tuple[object, ...]:
         return RunFailed, (self.run,)
+
+
+class UpdateFailed(Error):
+    """The awaited update of a service failed, or an instance is in a crash loop."""
+
+    def __init__(self, service: Service) -> None:
+        failure = service.view.failure
+        super().__init__(f"{service.tenant}/{service.name}: {failure.reason}; see the logs of {failure.run}")
+        self.service = service
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return UpdateFailed, (self.service,)

@@ -1,10 +1,11 @@
-"""Jobs, runs and tasks as returned by the servers."""
+"""Jobs, runs, tasks and services as returned by the servers."""
 
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from typing import Literal, Self
 
 from .v1 import runs_pb2 as runs
+from .v1.services_pb2 import ServiceInstanceView, ServiceView
 from .v1.types_pb2 import EndReason, SkipReason
 
 Status = Literal["waiting", "running", "succeeded", "failed", "cancelled", "skipped"]
@@ -92,6 +93,29 @@ class Task:
             outputs={key: list(output.values) for key, output in view.outputs.items()},
             view=view,
         )
+
+
+@dataclass(frozen=True)
+class Service:
+    """A snapshot of a service. `view` is the full API message."""
+
+    tenant: str
+    name: str
+    version: int
+    status: str
+    """Such as `healthy`, `updating`, `canary`, `degraded` or `stopped`."""
+    desired: int
+    ready: int
+    view: ServiceView = field(repr=False, compare=False)
+
+    @classmethod
+    def from_view(cls, view: ServiceView) -> Self:
+        return cls(view.tenant, view.name, view.version, view.status, view.desired, view.ready, view)
+
+    @property
+    def instances(self) -> list[ServiceInstanceView]:
+        """The unfinished instances. Pass the `run` of one to `Client.logs`."""
+        return list(self.view.instances)
 
 
 def format_reason(reason: EndReason) -> str:
