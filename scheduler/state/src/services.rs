@@ -5,6 +5,7 @@
 //! ```
 //! Both steps are pure. `apply/service.rs` carries out the result, and the API shows the same survey.
 
+mod attempts;
 pub(crate) mod replacement;
 mod survey;
 
@@ -14,10 +15,8 @@ use berth_types::command::reply::Rejection;
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle};
 use berth_types::job_spec::{JobSpec, Replicas};
 use berth_types::model::{
-    AttemptState, NodeState, Release, ReplaceCause, RolloutState, Run, RunState, Service, ServiceInstance,
-    Task, TaskState,
+    NodeState, Release, ReplaceCause, RolloutState, Run, RunState, Service, ServiceInstance, Task, TaskState,
 };
-use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
 pub(crate) use survey::{Slot, Survey};
@@ -231,13 +230,6 @@ impl State {
     pub(crate) fn task_of_instance(&self, run: &Run) -> Option<&Task> {
         let step = self.step(run.first_step);
         (step.opened > 0).then(|| self.task(step.first_task))
-    }
-
-    /// Returns how the last finished attempt of an instance ended.
-    pub fn last_exit(&self, run: RunHandle) -> Option<&EndReason> {
-        let latest = self.attempt(self.task_of_instance(self.run(run))?.latest_attempt()?);
-        let ended = if latest.is_live() { self.tables.attempts.get(latest.previous.get()?)? } else { latest };
-        if let AttemptState::Ended { reason, .. } = &ended.state { Some(reason) } else { None }
     }
 
     pub(crate) fn current_release(&self, job: JobHandle) -> Release {

@@ -69,7 +69,7 @@ pub(crate) enum Node {
     Remove {
         #[arg(add = ArgValueCandidates::new(completion::nodes))]
         name: String,
-        /// Declare the host dead and reschedule its tasks immediately
+        /// Declare the host dead, discard its volumes and reschedule its tasks immediately
         #[arg(long)]
         dead: bool,
     },
@@ -173,15 +173,18 @@ impl Node {
                 session.output.data(|| text, || json!({ "name": name, "admitted": true }))
             }
             Node::Remove { name, dead } => {
-                let volumes = if dead { volumes_on(&client, &name).await } else { None };
-                if let Some(names) = volumes {
+                let volumes = if dead { volumes_on(&client, &name).await } else { Vec::new() };
+                if !volumes.is_empty() {
+                    let names = volumes.join(", ");
                     session.output.warn(&format!(
                         "these volumes are lost with the node, and service instances get empty ones: {names}"
                     ));
                 }
                 client.remove_node(&name, dead).await?;
                 let text = format!("{}: removed\n", berth_spec::escape(&name));
-                session.output.data(|| text, || json!({ "name": name, "removed": true }))
+                session
+                    .output
+                    .data(|| text, || json!({ "name": name, "removed": true, "lost_volumes": volumes }))
             }
         }
     }
@@ -212,7 +215,8 @@ async fn bind(
 
 /// Warns about volumes on a draining node, because tasks that use them cannot run anywhere else.
 async fn warn_about_volumes(session: &Session, client: &Client, node: &str) {
-    if let Some(names) = volumes_on(client, node).await {
+    let names = volumes_on(client, node).await.join(", ");
+    if !names.is_empty() {
         session.output.warn(&format!(
             "tasks that use these volumes will wait until the node is undrained: {names}; to move the \
              files, undrain the node and copy them with a job"
@@ -220,12 +224,11 @@ async fn warn_about_volumes(session: &Session, client: &Client, node: &str) {
     }
 }
 
-/// Lists the volumes on a node, if it has any.
-async fn volumes_on(client: &Client, node: &str) -> Option<String> {
-    let volumes = client.volumes(None).await.ok()?;
+/// Lists the volumes on a node as `TENANT/NAME`.
+async fn volumes_on(client: &Client, node: &str) -> Vec<String> {
+    let volumes = client.volumes(None).await.unwrap_or_default();
     let volumes = volumes.iter().filter(|volume| volume.node == node);
-    let names: Vec<String> = volumes.map(|volume| format!("{}/{}", volume.tenant, volume.name)).collect();
-    (!names.is_empty()).then(|| names.join(", "))
+    volumes.map(|volume| format!("{}/{}", volume.tenant, volume.name)).collect()
 }
 
 /// Prints the state of a node after a change.

@@ -9,7 +9,7 @@ use berth_state::State;
 use berth_state::services::{CRASH_LOOP, InstanceStatus, Phase, ServiceStatus};
 use berth_types::id::{JobHandle, RunHandle};
 use berth_types::job_spec::{HealthCheck, JobSpec, ProgramSpec, Replicas, ScaleTarget, TaskSpec};
-use berth_types::model::{RolloutState, RunState, Service};
+use berth_types::model::{NodeState, RolloutState, RunState, Service};
 use berth_types::name::pluralize;
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
@@ -138,7 +138,13 @@ impl<'a> ServiceSnapshot<'a> {
     /// Returns the values of `outcome` and `failure`. An update that fails is pending until it has been reverted.
     fn outcome(&self, awaited_version: Option<u64>) -> (&'static str, Option<v1::ServiceFailureView>) {
         let (job, rollout) = (self.state.job(self.job), &self.record.rollout);
-        let is_draining = self.status.instances.iter().any(|instance| instance.phase == Phase::Draining);
+        // An instance on a lost node may not finish for a long time.
+        let is_connected = |node| self.state.node(node).state == NodeState::Ready;
+        let is_draining = self
+            .status
+            .instances
+            .iter()
+            .any(|instance| instance.is_draining() && instance.node.is_some_and(is_connected));
         match (awaited_version, rollout.state) {
             (Some(version), _) if version > job.version => return ("pending", None),
             (Some(version), _) if version < rollout.version || !job.enabled => return ("superseded", None),
@@ -149,6 +155,10 @@ impl<'a> ServiceSnapshot<'a> {
                 let is_reverted = rollout.state == RolloutState::Reverted && !is_draining;
                 let is_over = is_reverted || self.crash_loop().is_some();
                 return if is_over { ("failed", self.update_failure()) } else { ("pending", None) };
+            }
+            // Unrelated replacements, such as recycling, may keep the service from ever settling.
+            (Some(_), RolloutState::Done) if self.status.ready >= self.status.desired && !is_draining => {
+                return ("succeeded", None);
             }
             _ => {}
         }
@@ -195,6 +205,7 @@ impl<'a> ServiceSnapshot<'a> {
             self.task,
             self.status.desired,
         ));
+        warnings.extend(self.status.blocked.clone());
         let live = self.status.instances.iter().filter_map(|instance| instance.attempt);
         let placed: Vec<Timestamp> = live.map(|attempt| state.attempt(attempt).placed).collect();
         for name in self.task.secrets().collect::<BTreeSet<_>>() {

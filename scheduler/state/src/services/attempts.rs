@@ -15,7 +15,14 @@ impl State {
         std::iter::successors(latest, move |(_, attempt)| retained(attempt.previous.get()?))
     }
 
-    /// Returns the last attempt of an instance that ended without having been cancelled, and its result.
+    /// Returns how the last finished attempt of an instance ended.
+    pub fn last_exit(&self, run: RunHandle) -> Option<&EndReason> {
+        self.instance_attempts(run).find_map(|(_, attempt)| {
+            if let AttemptState::Ended { reason, .. } = &attempt.state { Some(reason) } else { None }
+        })
+    }
+
+    /// Returns the last attempt of an instance that ended or is stopping without having been cancelled, and its result.
     pub fn last_instance_failure(&self, run: RunHandle) -> Option<(AttemptHandle, &EndReason)> {
         self.instance_attempts(run).find_map(|(handle, attempt)| match &attempt.state {
             AttemptState::Ended { reason, .. } | AttemptState::Stopping(reason) => {

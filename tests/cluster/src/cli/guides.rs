@@ -53,6 +53,11 @@ fn events_guide() {
 }
 
 #[test]
+fn services_guide() {
+    run_with_dev("guides/services.md");
+}
+
+#[test]
 fn tenants_guide() {
     run_with_dev("guides/tenants.md");
 }
