@@ -265,3 +265,6 @@ fn cron(expression: &Slot<FreeText>, timezone: &Slot<FreeText>, reader: &mut Rea
     }
     Some(cron)
 }
+
+#[cfg(test)]
+mod tests;

@@ -33,6 +33,11 @@ pub(crate) fn accepted_mutant(fuzzer: &mut Fuzzer) -> Option<JobSpec> {
     // The server's admission checks cover what needs the time zone database.
     let owner = ScheduleOwner { tenant: &spec.tenant, job: &spec.name, calendar: None };
     let is_valid = spec.schedule.iter().all(|schedule| CompiledSchedule::new(&schedule.when, owner).is_ok())
+        && spec
+            .service
+            .iter()
+            .flat_map(|service| service.crons())
+            .all(|(_, cron)| CompiledSchedule::new(&cron.recurrence(), owner).is_ok())
         && spec.data.iter().all(|data| data.timezone.is_empty() || time_zone(&data.timezone).is_ok());
     is_valid.then_some(spec)
 }

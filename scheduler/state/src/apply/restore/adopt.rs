@@ -50,6 +50,11 @@ impl Change<'_> {
             self.cancel_run(run, RecoveredAttempt::CANCELLED_BY);
         }
         self.open_steps();
+        // The work item for this waits until the cluster resumes, but later attempts may depend on the end of the run.
+        if let Some(run) = self.state.run_with_id(recovered.labels.run) {
+            self.sync_services(run);
+            self.open_steps();
+        }
         self.propagate_results();
         let at = self.now;
         (self.now, self.suppress_notifications) = (now, false);
@@ -99,11 +104,7 @@ impl Change<'_> {
             }
         });
         self.state.tables.attempts.update(recovered.attempt, |attempt| attempt.number = number);
-        let run = self.state.step(handle).run;
         self.replay(node, &recovered);
-        // Work items wait until the cluster resumes, but later attempts may depend on the end of this run.
-        self.open_steps();
-        self.sync_services(run);
     }
 
     /// Marks the step's next array index as lost, so that it runs again. The task was placed before the

@@ -5,7 +5,7 @@ pub(super) mod original;
 use std::collections::BTreeMap;
 
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::command::{Command, MarkTask, RecoveredAttempts, RetryRun};
+use berth_types::command::{AttemptUpdate, Command, MarkTask, RecoveredAttempts, RetryRun};
 use berth_types::fixtures::{SimpleCalendar, test_job, test_task};
 use berth_types::id::{NodeHandle, TenantHandle};
 use berth_types::job_spec::template::Template;
@@ -97,6 +97,23 @@ fn run_created_after_backup_keeps_id_uid_and_attempts() {
         restored.end(attempt, OK);
     }
     assert_eq!(restored.state.run_result(original.cluster.state.run(run).id), Some(&OK));
+}
+
+#[test]
+fn user_of_a_run_scoped_service_shows_that_it_was_ready() {
+    let spec =
+        parse_job("j", "services: [{ name: db, fake: {} }]\ntasks: [{ name: a, after: [db], fake: {} }]");
+    let mut original = OriginalCluster::new();
+    let run = original.cluster.run(spec);
+    original.save();
+    let service = original.start(run, 0, 0, 0);
+    original.cluster.report(service, AttemptUpdate::Started { at: original.cluster.now, ports: Vec::new() });
+    let user = original.start(run, 1, 0, 1);
+    let mut restored = original.restore(&[0, 1]).resumed();
+    assert!(restored.is_stoppable(service) && restored.state.step(restored.step(run, 0)).was_ready);
+    restored.end(user, OK);
+    restored.end(service, BAD);
+    assert_eq!(restored.result_of(run), Some(OK));
 }
 
 #[test]

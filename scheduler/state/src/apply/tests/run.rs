@@ -8,6 +8,7 @@ pub(super) mod control;
 mod queue;
 mod retries;
 mod semaphores;
+mod services;
 mod setup;
 mod stopping;
 mod trigger_rules;
