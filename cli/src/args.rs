@@ -145,6 +145,12 @@ pub(crate) enum Command {
     /// Show the server and agent configuration
     #[command(subcommand)]
     Config(config::Config),
+    /// Run this node's service proxy; the agent starts it
+    #[command(hide = true)]
+    Proxy {
+        /// The proxy's settings, as JSON
+        settings: String,
+    },
     /// Generate man pages in a directory
     #[command(hide = true)]
     Manual { dir: PathBuf },

@@ -19,7 +19,10 @@ use crate::session::Session;
 
 pub(crate) async fn run(cli: Cli) -> Result<Exit, Failure> {
     let session = Session::new(&cli.global);
-    let is_daemon = matches!(cli.command, Command::Dev(_) | Command::Server(_) | Command::Agent(_));
+    let is_daemon = matches!(
+        cli.command,
+        Command::Dev(_) | Command::Server(_) | Command::Agent(_) | Command::Proxy { .. }
+    );
     let mut command = pin!(dispatch(cli, &session));
     let result = tokio::select! {
         result = &mut command => result,
@@ -82,6 +85,7 @@ async fn dispatch(cli: Cli, session: &Session) -> Result<Exit, Failure> {
         Command::Connection(connection) => Box::pin(connection.run(session)).await,
         Command::Import(import) => import.run(session),
         Command::Config(config) => config.run(session),
+        Command::Proxy { settings } => Box::pin(daemon::proxy::run(&settings)).await,
         Command::Manual { dir } => help::write_man_pages(&dir),
     }
 }

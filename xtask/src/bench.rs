@@ -11,7 +11,7 @@ use crate::host::Host;
 use crate::setup::{Environment, Lifetime, Prerequisite};
 use crate::{connect, workspace};
 
-const BENCHMARKS: [&str; 14] = [
+const BENCHMARKS: [&str; 15] = [
     "all",
     "array",
     "group",
@@ -22,6 +22,7 @@ const BENCHMARKS: [&str; 14] = [
     "launch",
     "log",
     "placement",
+    "proxy",
     "lineage",
     "search",
     "state",
@@ -52,6 +53,9 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
             Prerequisite::ConnectorClients,
         ])?;
         connect::build_release()?;
+    }
+    if ["all", "proxy"].contains(&name) {
+        environment.provide_available(&[Prerequisite::Wrk, Prerequisite::Haproxy])?;
     }
     // The benchmarks start real servers and agents.
     let binaries = ["berth", "berth-transfer", "berth-search", "berth-bench"].map(|name| ["--bin", name]);

@@ -60,6 +60,8 @@ pub(crate) enum Prerequisite {
     GoAndNode,
     Prometheus,
     Promtool,
+    Wrk,
+    Haproxy,
     Qemu,
     PackagingTools,
 }
@@ -127,6 +129,8 @@ impl Environment {
                 host.require(&[("curl", "curl")])?;
                 ("BERTH_TEST_PROMETHEUS", test::alerts::require_program(host, "prometheus")?)
             }
+            Wrk => return host.require(&[("wrk", "wrk")]),
+            Haproxy => return host.require(&[("haproxy", "haproxy")]),
             Qemu => return guest::require(host),
             PackagingTools => return dist::require(host, true),
             Uv => ("BERTH_TEST_UV", uv(host)?),

@@ -30,6 +30,8 @@ pub struct Config {
     pub publish_ports: Vec<RangeInclusive<u16>>,
     /// How many connections a tenant may have from its tasks, and again from peers and on published ports.
     pub connections_per_tenant: usize,
+    /// Makes the proxy exit at the end of its standard input, so that it does not outlive `berth dev`.
+    pub exit_with_stdin: bool,
 }
 
 impl Config {

@@ -1,10 +1,34 @@
-//! The per-node service proxy.
+//! The per-node service proxy (ADR 120), a process that outlives the agent.
+//!
+//! ```text
+//!   task ── virtual IP ──┐                               ┌──> local task
+//!                        ├──> frontend ──> balancer ─────┤
+//!   client ── published ─┘     (TCP or HTTP)             └── mTLS ──> peer's proxy ──> its local task
+//! ```
+//!
+//! Only the caller's proxy parses HTTP. The proxy of the instance's node accepts or refuses a tunnel before it carries
+//! a byte, so the caller can try another instance without ever replaying a request.
+//!
+//! The agent configures the proxy through a [`Client`]. This crate knows nothing about jobs or the servers.
 
+#![forbid(unsafe_code)]
+
+mod balancer;
 mod config;
 mod control;
 mod frame;
+mod frontend;
+mod http;
+mod limits;
+mod local;
+mod peer;
+mod routes;
+mod server;
+mod socket;
 mod table;
 
 pub use config::{CONNECTIONS_PER_TENANT, Config};
 pub use control::{Client, Counters, ServiceCounters, Status, TaskCounters};
+pub use peer::ReadSerial;
+pub use server::{Error, Server};
 pub use table::{AttemptId, Endpoint, Instance, Peer, Port, Protocol, Service, Table, Task};

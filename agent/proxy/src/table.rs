@@ -24,7 +24,7 @@ pub struct Table {
 pub struct Peer {
     /// Its peer port. Without one, it can call but cannot be called.
     pub address: Option<SocketAddr>,
-    /// Certificates with a lower serial have been replaced.
+    /// The serial of the node's latest join. Certificates from earlier joins are rejected.
     pub min_serial: u64,
     /// The tenants that the node is bound to, or `None` for all. It reaches only the published ports of others.
     pub tenants: Option<BTreeSet<String>>,

@@ -3,4 +3,5 @@
 pub(crate) mod agent;
 pub(crate) mod config;
 pub(crate) mod dev;
+pub(crate) mod proxy;
 pub(crate) mod server;

@@ -16,6 +16,7 @@ mod connect;
 mod incoming;
 mod keyring;
 mod keys;
+mod node;
 mod public;
 mod signed_epoch;
 mod trust;
@@ -26,6 +27,7 @@ pub use connect::{Connector, Dialer, Duplex, Peering, Stream};
 pub use incoming::{AcceptPolicy, Accepted, PeerInfo, incoming};
 pub use keyring::{Keyring, SecretsKey};
 pub use keys::{CredentialBundle, Credentials, Error, HostKey, LiveKeys};
+pub use node::NodeTls;
 pub use public::PublicCertificate;
 pub use signed_epoch::{FIRST_EPOCH, SignedEpoch};
 

@@ -40,6 +40,17 @@ pub(crate) fn client(trusted: Fingerprint, own: Option<&Credentials>) -> Result<
     Ok(config)
 }
 
+/// Builds the configuration with which a node calls another. The caller must verify that node's certificate.
+pub(crate) fn node_client(keys: &Credentials) -> Result<ClientConfig, Error> {
+    let provider = provider();
+    let nodes = Arc::new(KeyPossession(Arc::clone(&provider)));
+    Ok(ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(nodes)
+        .with_client_cert_resolver(Arc::new(CertResolver(keys.live()))))
+}
+
 /// Builds a server configuration. The caller must verify a client's certificate; see [`KeyPossession`].
 pub(crate) fn server(keys: &Credentials) -> Result<ServerConfig, Error> {
     let provider = provider();
@@ -168,6 +179,42 @@ impl ClientCertVerifier for KeyPossession {
         _: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signature, &self.0.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// For [`node_client`]. A node's certificate has no DNS name and no `serverAuth` usage, which WebPKI would require.
+impl ServerCertVerifier for KeyPossession {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

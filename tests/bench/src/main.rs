@@ -15,6 +15,7 @@
 //!   fires      1,000 jobs scheduled every second on a local cluster
 //!   transfers  one 1 GiB file and many small files, compared with `cp`
 //!   search     indexing and searching 5 GB of logs, compared with a full scan
+//!   proxy      HTTP requests through the service proxy, compared with HAProxy
 //!   footprint  binary size, and the memory of an idle server and agent
 //!   all        the short form of every benchmark, compared with the ratios in docs/reference/benchmarks.md
 //! ```
@@ -41,7 +42,7 @@ use report::{Format, Report, Size};
 /// Runs a benchmark and adds its rows to the report.
 type Benchmark = fn(Size, &mut Report) -> Result<()>;
 
-const BENCHMARKS: [(&str, Benchmark); 14] = [
+const BENCHMARKS: [(&str, Benchmark); 15] = [
     ("state", in_process::state::run),
     ("time", in_process::schedules::run),
     ("placement", in_process::placement::run),
@@ -55,6 +56,7 @@ const BENCHMARKS: [(&str, Benchmark); 14] = [
     ("fires", end_to_end::fires::run),
     ("transfers", components::transfers::run),
     ("search", components::search::run),
+    ("proxy", components::proxy::run),
     ("footprint", end_to_end::footprint::run),
 ];
 

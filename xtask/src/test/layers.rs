@@ -5,15 +5,16 @@ use anyhow::{Result, ensure};
 use crate::command::{cargo, quiet};
 
 /// Packages and their forbidden dependencies. The shim runs once per task and outlives its agent, so it has
-/// no async runtime. The Raft log knows nothing about jobs. The web UI reaches servers only as an API client.
+/// no async runtime. The Raft log and the proxy know nothing about jobs. The web UI reaches servers only as an API client.
 /// A crash in the search index must not take down a server.
-const FORBIDDEN: [(&str, &[&str]); 8] = [
+const FORBIDDEN: [(&str, &[&str]); 9] = [
     ("berth-client", &["berth-state", "berth-planner"]),
     ("berth-agent", &["berth-state", "berth-planner"]),
     ("berth-executors", &["berth-state", "berth-planner"]),
     ("berth-planner", &["tokio"]),
     ("berth-cli", &["tantivy"]),
     ("berth-web", &["berth-scheduler", "berth-raft"]),
+    ("berth-proxy", &["berth-types", "berth-proto"]),
     ("berth-shim", &["tokio"]),
     ("berth-raft", &["berth-types", "berth-daemon"]),
 ];

@@ -1,0 +1,148 @@
+//! Connections from tasks and on published ports: who is calling, and which name.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout_at};
+use tokio_util::either::Either;
+
+use crate::balancer::{self, Backend, Location, Upstream, WAIT_MAX};
+use crate::limits::{Hold, Origin};
+use crate::local::Target;
+use crate::routes::{Destination, Route, Scope, Traffic};
+use crate::server::Proxy;
+use crate::table::{Protocol, Task};
+use crate::{http, socket};
+
+/// How long a connection waits for its route, which can reach the node after the task has started.
+const ROUTE_WAIT_MAX: Duration = Duration::from_secs(2);
+
+/// An admitted connection to a service.
+#[derive(Debug)]
+pub(crate) struct Caller {
+    pub(crate) proxy: Arc<Proxy>,
+    pub(crate) traffic: Arc<Traffic>,
+    destination: Destination,
+    _permit: Hold,
+}
+
+impl Caller {
+    /// Returns the current route, unless the destination no longer belongs to the service that was called.
+    pub(crate) fn route(&self) -> Option<Arc<Route>> {
+        let route = self.proxy.routes.load().route(&self.destination);
+        route.filter(|route| route.traffic.service == self.traffic.service)
+    }
+}
+
+/// Starts serving a connection to a virtual IP address. Its source address selects the names that it can see.
+pub(crate) fn accept_redirected(proxy: &Arc<Proxy>, stream: TcpStream, from: IpAddr) {
+    let (IpAddr::V4(address), Some(SocketAddr::V4(to))) = (from, socket::original_destination(&stream))
+    else {
+        return socket::reset(stream);
+    };
+    let Some(task) = proxy.tasks.owner(address) else {
+        tracing::debug!(%from, %to, "rejecting a connection from an unknown address");
+        return socket::reset(stream);
+    };
+    let Err(mut stream) = dispatch(proxy, stream, &task, from, to) else { return };
+    let Some(permit) = proxy.limits.admit(&task.tenant, Origin::Task) else { return socket::reset(stream) };
+    let (shared, deadline) = (Arc::clone(proxy), Instant::now() + ROUTE_WAIT_MAX);
+    proxy.spawn_connection(async move {
+        let _permit = permit;
+        loop {
+            let changed = shared.routes_changed.notified();
+            let Err(unrouted) = dispatch(&shared, stream, &task, from, to) else { return };
+            stream = unrouted;
+            if timeout_at(deadline, changed).await.is_err() {
+                tracing::debug!(tenant = task.tenant, %to, "rejecting a connection without a route");
+                return socket::reset(stream);
+            }
+        }
+    });
+}
+
+/// Looks for `to` among the names of the task's run, then of its tenant. Returns the stream if there is none.
+fn dispatch(
+    proxy: &Arc<Proxy>,
+    stream: TcpStream,
+    task: &Task,
+    from: IpAddr,
+    to: SocketAddrV4,
+) -> Result<(), TcpStream> {
+    let routes = proxy.routes.load();
+    for run in [Some(task.run), None] {
+        let scope = Scope { tenant: task.tenant.clone(), run };
+        let destination = Destination::Virtual(scope.clone(), to);
+        if routes.route(&destination).is_some() {
+            accept_balanced(proxy, stream, destination, from, task.virtual_ip);
+            return Ok(());
+        }
+        if let Some((target, location)) = routes.instance(scope, to) {
+            accept_direct(proxy, stream, task, target, location);
+            return Ok(());
+        }
+    }
+    Err(stream)
+}
+
+/// Starts serving a connection to a service. `virtual_ip` is the caller's, if it is an instance.
+pub(crate) fn accept_balanced(
+    proxy: &Arc<Proxy>,
+    stream: TcpStream,
+    destination: Destination,
+    from: IpAddr,
+    virtual_ip: Option<Ipv4Addr>,
+) {
+    let Some(route) = proxy.routes.load().route(&destination) else { return socket::reset(stream) };
+    let traffic = Arc::clone(&route.traffic);
+    let origin = match destination {
+        Destination::Virtual(..) => Origin::Task,
+        Destination::Published(_) => Origin::Published,
+    };
+    let Some(permit) = proxy.limits.admit(&traffic.service.scope.tenant, origin) else {
+        traffic.rejected.fetch_add(1, Ordering::Relaxed);
+        return socket::reset(stream);
+    };
+    traffic.connections.fetch_add(1, Ordering::Relaxed);
+    let caller = Caller { proxy: Arc::clone(proxy), traffic, destination, _permit: permit };
+    match route.protocol {
+        Protocol::Tcp => proxy.spawn_connection(serve_tcp(caller, stream, virtual_ip)),
+        Protocol::Http => {
+            proxy.spawn_connection(http::serve(caller, stream, virtual_ip.map_or(from, IpAddr::V4)))
+        }
+    }
+}
+
+fn accept_direct(proxy: &Arc<Proxy>, stream: TcpStream, task: &Task, target: Target, location: Location) {
+    let Some(permit) = proxy.limits.admit(&task.tenant, Origin::Task) else { return socket::reset(stream) };
+    let (shared, source) = (Arc::clone(proxy), task.virtual_ip);
+    proxy.spawn_connection(async move {
+        let _permit = permit;
+        match location.connect(&shared, &target, source).await {
+            Ok(upstream) => relay(stream, upstream).await,
+            Err(error) => {
+                tracing::debug!(attempt = target.attempt.0, %error, "cannot connect to an instance");
+                socket::reset(stream);
+            }
+        }
+    });
+}
+
+async fn serve_tcp(caller: Caller, stream: TcpStream, source: Option<Ipv4Addr>) {
+    let (proxy, _active) = (&caller.proxy, caller.traffic.active.hold());
+    let open = |backend: Arc<Backend>| async move { backend.connect(proxy, source).await };
+    match balancer::acquire(&caller, Instant::now() + WAIT_MAX, open).await {
+        Some(upstream) => relay(stream, upstream).await,
+        None => {
+            caller.traffic.failures.fetch_add(1, Ordering::Relaxed);
+            socket::reset(stream);
+        }
+    }
+}
+
+async fn relay(client: TcpStream, upstream: Upstream) {
+    socket::relay(Either::Left(client), upstream.stream, upstream.lease.lost()).await;
+}

@@ -1,0 +1,67 @@
+//! Counts what is in progress, and limits each tenant's connections. A connection over the limit is reset.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use rustix::process::{Resource, getrlimit};
+
+/// A connection has two descriptors and there are three origins, so this leaves half of them to other tenants.
+const OPEN_FILES_PER_CONNECTION: u64 = 12;
+
+/// Counts its live [`Hold`]s.
+#[derive(Debug, Default)]
+pub(crate) struct Gauge(Arc<()>);
+
+#[derive(Debug)]
+pub(crate) struct Hold {
+    _count: Arc<()>,
+}
+
+impl Gauge {
+    pub(crate) fn hold(&self) -> Hold {
+        Hold { _count: Arc::clone(&self.0) }
+    }
+
+    pub(crate) fn get(&self) -> u64 {
+        Arc::strong_count(&self.0) as u64 - 1
+    }
+}
+
+/// Each origin has its own limit, so that a flood on a published port does not cut a tenant off from its database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Origin {
+    Task,
+    Peer,
+    Published,
+}
+
+#[derive(Debug)]
+pub(crate) struct Limits {
+    per_tenant: u64,
+    open: Mutex<HashMap<(String, Origin), Gauge>>,
+}
+
+impl Limits {
+    pub(crate) fn new(configured: usize) -> Limits {
+        let open_files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let per_tenant = (configured as u64).min(open_files / OPEN_FILES_PER_CONNECTION);
+        if per_tenant < configured as u64 {
+            tracing::warn!(
+                open_files,
+                per_tenant,
+                "the open file limit lowers the connection limit; raise RLIMIT_NOFILE"
+            );
+        }
+        Limits { per_tenant, open: Mutex::default() }
+    }
+
+    pub(crate) fn admit(&self, tenant: &str, origin: Origin) -> Option<Hold> {
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let gauge = open.entry((tenant.to_owned(), origin)).or_default();
+        (gauge.get() < self.per_tenant).then(|| gauge.hold())
+    }
+
+    pub(crate) fn forget_idle_tenants(&self) {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, gauge| gauge.get() > 0);
+    }
+}

@@ -1,0 +1,224 @@
+//! The tasks on this node. Every connection to one, from this node or another, passes [`LocalTasks::connect`].
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use socket2::SockRef;
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+
+use crate::control::TaskCounters;
+use crate::limits::{Gauge, Hold};
+use crate::socket;
+use crate::table::{AttemptId, Task};
+
+/// Allows for two retransmissions of the SYN when a task's accept queue is full.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A port of a task, and the scope in which the caller found it.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Target {
+    pub(crate) tenant: String,
+    pub(crate) run: Option<u64>,
+    pub(crate) attempt: AttemptId,
+    pub(crate) port: TargetPort,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) enum TargetPort {
+    /// A named port, through the service's name. Subject to draining.
+    Balanced(String),
+    /// Any port, through the instance's name.
+    Direct(u16),
+}
+
+/// Why a node did not open a connection. The task has received nothing.
+#[derive(Debug, Serialize, Deserialize, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error("the tenant has no such task or port on the node")]
+    Unknown,
+    #[error("the task is draining")]
+    Draining,
+    #[error("the tenant has too many connections on the node")]
+    Limit,
+    #[error("cannot connect to the task: {0}")]
+    Connect(String),
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct LocalTasks {
+    index: RwLock<Index>,
+    /// Changes only while `index` is locked for writing, so a drain counts every connection that was admitted.
+    draining: watch::Sender<BTreeSet<AttemptId>>,
+}
+
+#[derive(Debug, Default)]
+struct Index {
+    by_attempt: HashMap<AttemptId, Entry>,
+    by_address: HashMap<Ipv4Addr, Arc<Task>>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    task: Arc<Task>,
+    connections: Gauge,
+    connections_total: AtomicU64,
+    address_released: CancellationToken,
+}
+
+struct Admission {
+    address: SocketAddr,
+    source: Option<Ipv4Addr>,
+    hold: Option<Hold>,
+    address_released: CancellationToken,
+}
+
+impl LocalTasks {
+    pub(crate) fn add(&self, task: Task) {
+        let (task, mut index) = (Arc::new(task), self.write());
+        let owner =
+            task.address.and_then(|address| index.by_address.get(&address)).map(|owner| owner.attempt);
+        if let Some(owner) = owner.filter(|owner| *owner != task.attempt) {
+            self.remove_from(&mut index, owner);
+        }
+        if index.by_attempt.get(&task.attempt).is_some_and(|old| old.task.address != task.address) {
+            self.remove_from(&mut index, task.attempt);
+        }
+        index.by_address.extend(task.address.map(|address| (address, Arc::clone(&task))));
+        let entry = index.by_attempt.entry(task.attempt).and_modify(|entry| entry.task = Arc::clone(&task));
+        entry.or_insert_with(|| Entry {
+            task,
+            connections: Gauge::default(),
+            connections_total: AtomicU64::new(0),
+            address_released: CancellationToken::new(),
+        });
+    }
+
+    pub(crate) fn remove(&self, attempt: AttemptId) {
+        self.remove_from(&mut self.write(), attempt);
+    }
+
+    fn remove_from(&self, index: &mut Index, attempt: AttemptId) {
+        let Some(entry) = index.by_attempt.remove(&attempt) else { return };
+        if let Some(address) = entry.task.address {
+            index.by_address.remove(&address);
+        }
+        entry.address_released.cancel();
+        self.draining.send_if_modified(|draining| draining.remove(&attempt));
+    }
+
+    pub(crate) fn replace(&self, tasks: Vec<Task>) {
+        let kept: HashSet<_> = tasks.iter().map(|task| task.attempt).collect();
+        for old in self.list().iter().filter(|old| !kept.contains(&old.attempt)) {
+            self.remove(old.attempt);
+        }
+        for task in tasks {
+            self.add(task);
+        }
+    }
+
+    /// Returns the number of load-balanced connections that remain.
+    pub(crate) fn drain(&self, attempt: AttemptId) -> u64 {
+        let index = self.write();
+        let Some(entry) = index.by_attempt.get(&attempt) else { return 0 };
+        self.draining.send_if_modified(|draining| draining.insert(attempt));
+        entry.connections.get()
+    }
+
+    pub(crate) fn is_draining(&self, attempt: AttemptId) -> bool {
+        self.draining.borrow().contains(&attempt)
+    }
+
+    pub(crate) fn watch_draining(&self) -> watch::Receiver<BTreeSet<AttemptId>> {
+        self.draining.subscribe()
+    }
+
+    pub(crate) fn owner(&self, address: Ipv4Addr) -> Option<Arc<Task>> {
+        self.read().by_address.get(&address).cloned()
+    }
+
+    pub(crate) fn list(&self) -> Vec<Task> {
+        self.read().by_attempt.values().map(|entry| Task::clone(&entry.task)).collect()
+    }
+
+    pub(crate) fn counters(&self) -> BTreeMap<AttemptId, TaskCounters> {
+        let count = |entry: &Entry| {
+            let connections_total = entry.connections_total.load(Ordering::Relaxed);
+            (entry.task.attempt, TaskCounters { connections: entry.connections.get(), connections_total })
+        };
+        self.read().by_attempt.values().filter(|entry| !entry.task.ports.is_empty()).map(count).collect()
+    }
+
+    /// Connects to a task, from the caller's virtual IP address `source` if possible. A drain waits for the hold.
+    pub(crate) async fn connect(
+        &self,
+        target: &Target,
+        source: Option<Ipv4Addr>,
+    ) -> Result<(TcpStream, Option<Hold>), Refusal> {
+        let Admission { address, source, hold, address_released } = self.admit(target, source)?;
+        tokio::select! {
+            biased;
+            // A retransmitted SYN must not reach the next owner of the address.
+            () = address_released.cancelled() => Err(Refusal::Unknown),
+            opened = open(address, source) => Ok((opened.map_err(|error| Refusal::Connect(error.to_string()))?, hold)),
+        }
+    }
+
+    fn admit(&self, target: &Target, source: Option<Ipv4Addr>) -> Result<Admission, Refusal> {
+        let index = self.read();
+        let entry = index.by_attempt.get(&target.attempt).ok_or(Refusal::Unknown)?;
+        let task = &entry.task;
+        if task.tenant != target.tenant || target.run.is_some_and(|run| run != task.run) {
+            return Err(Refusal::Unknown);
+        }
+        let (port, hold) = match &target.port {
+            TargetPort::Balanced(_) if self.is_draining(task.attempt) => return Err(Refusal::Draining),
+            TargetPort::Balanced(name) => {
+                let port = task.ports.get(name).ok_or(Refusal::Unknown)?;
+                entry.connections_total.fetch_add(1, Ordering::Relaxed);
+                (*port, Some(entry.connections.hold()))
+            }
+            // On the host's network, the other ports belong to someone else.
+            TargetPort::Direct(port)
+                if task.address.is_some() || task.ports.values().any(|own| own == port) =>
+            {
+                (*port, None)
+            }
+            TargetPort::Direct(_) => return Err(Refusal::Unknown),
+        };
+        Ok(Admission {
+            address: (task.address.unwrap_or(Ipv4Addr::LOCALHOST), port).into(),
+            // A task would drop a packet that comes from its own address.
+            source: source.filter(|source| task.address.is_some() && task.virtual_ip != Some(*source)),
+            hold,
+            address_released: entry.address_released.clone(),
+        })
+    }
+
+    fn read(&self) -> RwLockReadGuard<'_, Index> {
+        self.index.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn write(&self) -> RwLockWriteGuard<'_, Index> {
+        self.index.write().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn open(address: SocketAddr, source: Option<Ipv4Addr>) -> io::Result<TcpStream> {
+    let socket = TcpSocket::new_v4()?;
+    socket::configure(&SockRef::from(&socket))?;
+    // Tenants share virtual IP addresses, so one that uses up the ports of an address must not block the others.
+    if let Some(source) = source
+        && let Err(error) = socket.bind((source, 0).into())
+    {
+        tracing::debug!(%source, %error, "cannot bind the caller's address; connecting from the host's");
+    }
+    timeout(CONNECT_TIMEOUT, socket.connect(address)).await?
+}

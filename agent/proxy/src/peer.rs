@@ -1,0 +1,171 @@
+//! The protocol between proxies. After the TLS handshake, the caller sends a [`Hello`] that asks for one of two things:
+//!
+//! - A tunnel. The reply is a `Result<(), Refusal>`, after which the connection carries the task's bytes.
+//! - A [`link`]. The receiver sends the set of its draining tasks, whenever it changes and as a heartbeat.
+
+pub(crate) mod link;
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use berth_listener::Connection;
+use berth_tls::{Certificate, Identity};
+use serde::{Deserialize, Serialize};
+use socket2::SockRef;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_util::either::Either;
+
+use crate::frame;
+use crate::limits::{Hold, Origin};
+use crate::local::{Refusal, Target};
+use crate::server::Proxy;
+use crate::socket::{self, Stream};
+
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+const HELLO_BYTES_MAX: u32 = 4 << 10;
+
+/// Extracts the serial from the claims of a node's certificate, for comparison with [`crate::Peer::min_serial`].
+pub type ReadSerial = fn(claims: &[u8]) -> Option<u64>;
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Hello {
+    node: String,
+    purpose: Purpose,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+enum Purpose {
+    Tunnel { target: Target, source: Option<Ipv4Addr> },
+    Link,
+}
+
+/// The node at the other end of a connection.
+#[derive(Debug)]
+struct Remote {
+    node: String,
+    /// `None` in a cluster without TLS.
+    serial: Option<u64>,
+}
+
+impl Remote {
+    /// Checks that the other end is `node`, and that this is a peer.
+    fn authenticate(proxy: &Proxy, node: String, certificate: Option<Certificate>) -> io::Result<Remote> {
+        let serial = certificate.map(|Certificate { identity, claims, .. }| {
+            (proxy.read_serial)(&claims)
+                .filter(|_| matches!(identity, Identity::Node(name) if name == node))
+                .ok_or_else(|| io::Error::other(format!("the certificate does not belong to node {node:?}")))
+        });
+        let remote = Remote { serial: serial.transpose()?, node };
+        remote.check(proxy)?;
+        Ok(remote)
+    }
+
+    fn check(&self, proxy: &Proxy) -> io::Result<()> {
+        match proxy.routes.load().table.peers.get(&self.node).filter(|_| self.node != proxy.config.node) {
+            Some(peer) if self.serial.is_none_or(|serial| serial >= peer.min_serial) => Ok(()),
+            _ => Err(io::Error::other(format!(
+                "node {:?} is unknown or its certificate is revoked",
+                self.node
+            ))),
+        }
+    }
+
+    async fn revoked(&self, proxy: &Proxy) {
+        loop {
+            let changed = proxy.routes_changed.notified();
+            if self.check(proxy).is_err() {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    fn may_call(&self, proxy: &Proxy, target: &Target) -> bool {
+        let routes = proxy.routes.load();
+        let Some(peer) = routes.table.peers.get(&self.node) else { return false };
+        peer.tenants.as_ref().is_none_or(|tenants| tenants.contains(&target.tenant))
+            || routes.is_published(target)
+    }
+}
+
+async fn dial(proxy: &Proxy, node: &str, purpose: Purpose) -> io::Result<(Stream, Remote)> {
+    let address = proxy.routes.load().table.peers.get(node).and_then(|peer| peer.address);
+    let address = address.ok_or_else(|| io::Error::other("the node has no proxy address"))?;
+    let plain = TcpStream::connect(address).await?;
+    socket::configure(&SockRef::from(&plain))?;
+    let (mut stream, certificate) = match proxy.tls.load_full() {
+        Some(tls) => tls.connect(plain).await.map(|(stream, peer)| (Either::Right(stream), Some(peer)))?,
+        None => (Either::Left(plain), None),
+    };
+    let remote = Remote::authenticate(proxy, node.to_owned(), certificate)?;
+    frame::write(&mut stream, &Hello { node: proxy.config.node.clone(), purpose }).await?;
+    Ok((stream, remote))
+}
+
+/// Serves a connection to the peer port.
+pub(crate) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, connection: Connection) {
+    let (stream, remote, purpose) = match connection.run(Box::pin(greet(&proxy, stream))).await {
+        Some(Ok(greeted)) => greeted,
+        Some(Err(error)) => return connection.reject(&error),
+        None => return,
+    };
+    let served = match purpose {
+        Purpose::Tunnel { target, source } => {
+            // From here on, the tenant's limit applies.
+            drop(connection);
+            serve_tunnel(&proxy, stream, &remote, &target, source).await
+        }
+        Purpose::Link => {
+            connection.authenticate(Some(&remote.node));
+            let link = proxy.replaced.run_until_cancelled(serve_link(&proxy, stream, &remote));
+            connection.run(link).await.flatten().unwrap_or(Ok(()))
+        }
+    };
+    if let Err(error) = served {
+        tracing::debug!(node = remote.node, %error, "a connection from a peer failed");
+    }
+}
+
+async fn greet(proxy: &Proxy, plain: TcpStream) -> io::Result<(Stream, Remote, Purpose)> {
+    let (mut stream, certificate) = match proxy.tls.load_full() {
+        Some(tls) => tls.accept(plain).await.map(|(stream, peer)| (Either::Right(stream), Some(peer)))?,
+        None => (Either::Left(plain), None),
+    };
+    let Hello { node, purpose } = frame::read(&mut stream, HELLO_BYTES_MAX).await?;
+    Ok((stream, Remote::authenticate(proxy, node, certificate)?, purpose))
+}
+
+async fn serve_tunnel(
+    proxy: &Proxy,
+    mut stream: Stream,
+    remote: &Remote,
+    target: &Target,
+    source: Option<Ipv4Addr>,
+) -> io::Result<()> {
+    let opened: Result<(Hold, _), Refusal> = async {
+        if !remote.may_call(proxy, target) {
+            return Err(Refusal::Unknown);
+        }
+        let permit = proxy.limits.admit(&target.tenant, Origin::Peer).ok_or(Refusal::Limit)?;
+        Ok((permit, proxy.tasks.connect(target, source).await?))
+    }
+    .await;
+    frame::write(&mut stream, &opened.as_ref().map(|_| ())).await?;
+    if let Ok((_permit, (task, _hold))) = opened {
+        socket::relay(stream, Either::Left(task), remote.revoked(proxy)).await;
+    }
+    Ok(())
+}
+
+async fn serve_link(proxy: &Proxy, mut stream: Stream, remote: &Remote) -> io::Result<()> {
+    let mut draining = proxy.tasks.watch_draining();
+    loop {
+        remote.check(proxy)?;
+        let current = draining.borrow_and_update().clone();
+        frame::write(&mut stream, &current).await?;
+        let _ = timeout(HEARTBEAT_INTERVAL, draining.changed()).await;
+    }
+}

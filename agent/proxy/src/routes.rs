@@ -1,0 +1,194 @@
+//! An immutable index of a [`Table`]. Counters, connection pools and links carry over from one to the next.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use crate::balancer::{Backend, Location};
+use crate::control::ServiceCounters;
+use crate::limits::Gauge;
+use crate::local::{Target, TargetPort};
+use crate::peer::link::Link;
+use crate::table::{AttemptId, Endpoint, Port, Protocol, Service, Table};
+
+/// The tasks that can see a name.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Scope {
+    pub(crate) tenant: String,
+    pub(crate) run: Option<u64>,
+}
+
+/// An address of a service's port.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum Destination {
+    Virtual(Scope, SocketAddrV4),
+    Published(u16),
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct ServiceId {
+    pub(crate) scope: Scope,
+    pub(crate) name: String,
+}
+
+/// The live form of [`ServiceCounters`].
+#[derive(Debug, Default)]
+pub(crate) struct Traffic {
+    pub(crate) service: ServiceId,
+    pub(crate) active: Gauge,
+    pub(crate) waiting: Gauge,
+    pub(crate) connections: AtomicU64,
+    pub(crate) requests: AtomicU64,
+    pub(crate) failures: AtomicU64,
+    pub(crate) rejected: AtomicU64,
+}
+
+/// One port of a service.
+#[derive(Debug)]
+pub(crate) struct Route {
+    pub(crate) protocol: Protocol,
+    pub(crate) traffic: Arc<Traffic>,
+    ready: Vec<Arc<Backend>>,
+    fallback: Vec<Arc<Backend>>,
+    turn: AtomicUsize,
+}
+
+impl Route {
+    /// Returns the backends in the order in which to try them: round robin, ready ones first.
+    pub(crate) fn candidates(&self) -> impl Iterator<Item = &Arc<Backend>> {
+        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        rotate(&self.ready, turn).chain(rotate(&self.fallback, turn))
+    }
+}
+
+fn rotate<T>(items: &[T], turn: usize) -> impl Iterator<Item = &T> {
+    let (head, tail) = items.split_at(turn.checked_rem(items.len()).unwrap_or(0));
+    tail.iter().chain(head)
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Routes {
+    pub(crate) table: Table,
+    routes: HashMap<Destination, Arc<Route>>,
+    instances: HashMap<(Scope, Ipv4Addr), (AttemptId, Location)>,
+    published: HashSet<Target>,
+    traffic: HashMap<ServiceId, Arc<Traffic>>,
+    backends: HashMap<Target, Arc<Backend>>,
+    links: HashMap<String, Arc<Link>>,
+}
+
+impl Routes {
+    /// Indexes a table for the proxy of `node`.
+    pub(crate) fn new(table: Table, node: &str, previous: &Routes) -> Routes {
+        let mut builder = Builder { next: Routes::default(), node, previous };
+        for service in &table.services {
+            builder.add_service(service);
+        }
+        for instance in &table.instances {
+            let scope = Scope { tenant: instance.tenant.clone(), run: instance.run };
+            let place = (instance.endpoint.attempt, builder.locate(&instance.endpoint));
+            builder.next.instances.insert((scope, instance.virtual_ip), place);
+        }
+        Routes { table, ..builder.next }
+    }
+
+    pub(crate) fn route(&self, destination: &Destination) -> Option<Arc<Route>> {
+        self.routes.get(destination).cloned()
+    }
+
+    pub(crate) fn instance(&self, scope: Scope, address: SocketAddrV4) -> Option<(Target, Location)> {
+        let (attempt, location) = self.instances.get(&(scope.clone(), *address.ip()))?.clone();
+        let Scope { tenant, run } = scope;
+        Some((Target { tenant, run, attempt, port: TargetPort::Direct(address.port()) }, location))
+    }
+
+    pub(crate) fn is_published(&self, target: &Target) -> bool {
+        self.published.contains(target)
+    }
+
+    pub(crate) fn published_ports(&self) -> BTreeSet<u16> {
+        self.table
+            .services
+            .iter()
+            .flat_map(|service| &service.ports)
+            .filter_map(|port| port.publish)
+            .collect()
+    }
+
+    pub(crate) fn counters(&self) -> Vec<ServiceCounters> {
+        let read = |traffic: &Arc<Traffic>| ServiceCounters {
+            tenant: traffic.service.scope.tenant.clone(),
+            run: traffic.service.scope.run,
+            name: traffic.service.name.clone(),
+            active: traffic.active.get(),
+            waiting: traffic.waiting.get(),
+            connections_total: traffic.connections.load(Ordering::Relaxed),
+            requests_total: traffic.requests.load(Ordering::Relaxed),
+            failures_total: traffic.failures.load(Ordering::Relaxed),
+            rejected_total: traffic.rejected.load(Ordering::Relaxed),
+        };
+        self.traffic.values().map(read).collect()
+    }
+}
+
+struct Builder<'a> {
+    next: Routes,
+    node: &'a str,
+    previous: &'a Routes,
+}
+
+impl Builder<'_> {
+    fn add_service(&mut self, service: &Service) {
+        let scope = Scope { tenant: service.tenant.clone(), run: service.run };
+        let id = ServiceId { scope: scope.clone(), name: service.name.clone() };
+        let traffic = self.previous.traffic.get(&id).cloned();
+        let traffic =
+            traffic.unwrap_or_else(|| Arc::new(Traffic { service: id.clone(), ..Traffic::default() }));
+        for port in &service.ports {
+            let destination =
+                Destination::Virtual(scope.clone(), SocketAddrV4::new(service.virtual_ip, port.port));
+            let turn = self.previous.route(&destination).map_or(0, |old| old.turn.load(Ordering::Relaxed));
+            let route = Arc::new(Route {
+                protocol: port.protocol,
+                traffic: Arc::clone(&traffic),
+                ready: service.ready.iter().map(|endpoint| self.backend(&scope, port, endpoint)).collect(),
+                fallback: service
+                    .fallback
+                    .iter()
+                    .map(|endpoint| self.backend(&scope, port, endpoint))
+                    .collect(),
+                turn: AtomicUsize::new(turn),
+            });
+            if let Some(published) = port.publish {
+                self.next.routes.insert(Destination::Published(published), Arc::clone(&route));
+            }
+            self.next.routes.insert(destination, route);
+        }
+        self.next.traffic.insert(id, traffic);
+    }
+
+    fn backend(&mut self, scope: &Scope, port: &Port, endpoint: &Endpoint) -> Arc<Backend> {
+        let Scope { tenant, run } = scope.clone();
+        let target =
+            Target { tenant, run, attempt: endpoint.attempt, port: TargetPort::Balanced(port.name.clone()) };
+        let location = self.locate(endpoint);
+        let backend = self.previous.backends.get(&target).cloned();
+        let backend = backend.unwrap_or_else(|| Arc::new(Backend::new(target.clone(), location)));
+        if port.publish.is_some() {
+            self.next.published.insert(target.clone());
+        }
+        self.next.backends.insert(target, Arc::clone(&backend));
+        backend
+    }
+
+    fn locate(&mut self, endpoint: &Endpoint) -> Location {
+        if endpoint.node == self.node {
+            return Location::Local;
+        }
+        let link = self.next.links.entry(endpoint.node.clone()).or_insert_with_key(|node| {
+            self.previous.links.get(node).cloned().unwrap_or_else(|| Arc::new(Link::new(node.clone())))
+        });
+        Location::Remote(Arc::clone(link))
+    }
+}

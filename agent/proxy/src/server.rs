@@ -1,0 +1,234 @@
+//! The proxy's life cycle, and the control loop, which is the only writer of its routes and tasks.
+
+mod files;
+mod listeners;
+mod takeover;
+
+use std::fs::File;
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use berth_tls::NodeTls;
+use tokio::io::AsyncWriteExt;
+use tokio::net::{UnixListener, UnixStream};
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
+
+use self::files::Saved;
+use self::listeners::{ACCEPT_RETRY_DELAY, Listeners};
+use self::takeover::{Inheritance, Predecessor};
+use crate::config::Config;
+use crate::control::{self, Counters, Request, Status};
+use crate::frame;
+use crate::limits::Limits;
+use crate::local::LocalTasks;
+use crate::peer::ReadSerial;
+use crate::routes::Routes;
+use crate::table::Table;
+
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// An error starting a proxy. A proxy that was already running continues.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("cannot use the directory {path}: {source}")]
+    Directory { path: PathBuf, source: io::Error },
+    #[error("cannot load the node's credentials from {path}: {source}")]
+    Credentials { path: PathBuf, source: io::Error },
+    #[error("cannot listen on {address}: {source}; free the port or configure another")]
+    Listen { address: SocketAddr, source: io::Error },
+    #[error("cannot take over from the running proxy: {0}; stop that process")]
+    Takeover(#[source] io::Error),
+}
+
+/// What all connections share.
+#[derive(Debug)]
+pub(crate) struct Proxy {
+    pub(crate) config: Config,
+    pub(crate) routes: ArcSwap<Routes>,
+    pub(crate) routes_changed: Notify,
+    pub(crate) tasks: LocalTasks,
+    pub(crate) limits: Limits,
+    pub(crate) tls: ArcSwapOption<NodeTls>,
+    pub(crate) read_serial: ReadSerial,
+    /// Cancelled when a successor has the listeners.
+    pub(crate) replaced: CancellationToken,
+    /// Cancelled when clients have had time to move to the successor.
+    pub(crate) retired: CancellationToken,
+    stopped: CancellationToken,
+    connections: TaskTracker,
+    runtime: Handle,
+}
+
+impl Proxy {
+    /// Runs `work` until the proxy stops.
+    pub(crate) fn spawn(&self, work: impl Future<Output: Send> + Send + 'static) {
+        self.runtime.spawn(self.stopped.child_token().run_until_cancelled_owned(Box::pin(work)));
+    }
+
+    /// Like [`Proxy::spawn`], for work that a replaced proxy finishes before it exits.
+    pub(crate) fn spawn_connection(&self, work: impl Future<Output = ()> + Send + 'static) {
+        self.spawn(self.connections.track_future(work));
+    }
+}
+
+/// A running proxy. Dropping it closes all of its connections.
+#[derive(Debug)]
+pub struct Server {
+    proxy: Arc<Proxy>,
+    control: UnixListener,
+    listeners: Listeners,
+    predecessor: Option<Predecessor>,
+    _stop: DropGuard,
+}
+
+enum Next {
+    Continue,
+    Stop,
+    /// Holds the connection to the successor.
+    Retire(std::os::unix::net::UnixStream),
+}
+
+impl Server {
+    /// Starts forwarding on the current Tokio runtime. If a proxy is running in the directory, blocks until that has
+    /// handed over its sockets.
+    pub fn start(config: Config, read_serial: ReadSerial) -> Result<Server, Error> {
+        let path = config.dir.clone();
+        let in_dir = |source| Error::Directory { path: path.clone(), source };
+        berth_durable::create_private_dir(&path).map_err(in_dir)?;
+        // Two proxies that start together must not both conclude that they are the first.
+        let lock = File::open(&path).map_err(in_dir)?;
+        lock.lock().map_err(in_dir)?;
+
+        let proxy = Arc::new(Proxy {
+            routes: ArcSwap::default(),
+            routes_changed: Notify::new(),
+            tasks: LocalTasks::default(),
+            limits: Limits::new(config.connections_per_tenant),
+            tls: ArcSwapOption::empty(),
+            read_serial,
+            replaced: CancellationToken::new(),
+            retired: CancellationToken::new(),
+            stopped: CancellationToken::new(),
+            connections: TaskTracker::new(),
+            runtime: Handle::current(),
+            config,
+        });
+        let stop = proxy.stopped.clone().drop_guard();
+        if proxy.config.exit_with_stdin {
+            let stopped = proxy.stopped.clone();
+            // Not one of the runtime's threads, whose shutdown would wait for the read.
+            std::thread::spawn(move || {
+                let _ = io::copy(&mut io::stdin(), &mut io::sink());
+                stopped.cancel();
+            });
+        }
+        files::follow_credentials(&proxy)?;
+        let inherited = takeover::request(&path, &proxy.tasks).map_err(Error::Takeover)?;
+        let Inheritance { saved: Saved { table, ports }, control, sockets, mut predecessor } = match inherited
+        {
+            Some(inheritance) => inheritance,
+            None => Inheritance::from_disk(&path).map_err(in_dir)?,
+        };
+        let control = UnixListener::from_std(control).map_err(in_dir)?;
+        proxy.routes.store(Arc::new(Routes::new(table, &proxy.config.node, &Routes::default())));
+        let listeners = Listeners::open(&proxy, ports, sockets)?;
+        if let Some(predecessor) = &mut predecessor {
+            predecessor.confirm().map_err(Error::Takeover)?;
+        }
+        proxy.spawn(files::save_changes(Arc::clone(&proxy), listeners.ports()));
+        tracing::info!(
+            release = proxy.config.release,
+            took_over = predecessor.is_some(),
+            "the proxy has started"
+        );
+        Ok(Server { proxy, control, listeners, predecessor, _stop: stop })
+    }
+
+    /// Serves the control socket. Returns when the proxy is told to stop, when its directory is deleted, or when it has
+    /// been replaced and its last connection has closed.
+    pub async fn run(mut self) {
+        if let Some(predecessor) = self.predecessor.take() {
+            predecessor.retired().await;
+        }
+        let mut housekeeping = interval(HOUSEKEEPING_INTERVAL);
+        housekeeping.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let successor = loop {
+            let next = tokio::select! {
+                accepted = self.control.accept() => async { self.answer(accepted?.0).await }.await,
+                _ = housekeeping.tick() => self.keep_house(),
+                () = self.proxy.stopped.cancelled() => Ok(Next::Stop),
+            };
+            match next {
+                Ok(Next::Continue) => {}
+                Ok(Next::Stop) => return,
+                Ok(Next::Retire(successor)) => break successor,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot serve the control socket");
+                    sleep(ACCEPT_RETRY_DELAY).await;
+                }
+            }
+        };
+        drop((self.control, self.listeners));
+        takeover::retire(&self.proxy, successor).await;
+    }
+
+    fn keep_house(&mut self) -> io::Result<Next> {
+        self.proxy.limits.forget_idle_tenants();
+        self.listeners.update_published();
+        // Without the socket, nothing could update or stop this process.
+        let is_reachable = self.proxy.config.dir.join(control::SOCKET).try_exists()?;
+        Ok(if is_reachable { Next::Continue } else { Next::Stop })
+    }
+
+    async fn answer(&mut self, mut stream: UnixStream) -> io::Result<Next> {
+        let request =
+            timeout(control::TIMEOUT, frame::read(&mut stream, control::MESSAGE_BYTES_MAX)).await??;
+        let next = if matches!(request, Request::Stop) { Next::Stop } else { Next::Continue };
+        let (routes, tasks) = (self.proxy.routes.load_full(), &self.proxy.tasks);
+        let reply = match request {
+            Request::Status => frame::encode(&self.status()),
+            Request::Counters => {
+                frame::encode(&Counters { services: routes.counters(), tasks: tasks.counters() })
+            }
+            Request::Table => frame::encode(&routes.table),
+            Request::SetTable(table) => frame::encode(&self.set_table(table)),
+            Request::SetTasks(all) => frame::encode(&self.listeners.change_owners(|| tasks.replace(all))?),
+            Request::AddTask(task) => frame::encode(&self.listeners.change_owners(|| tasks.add(task))?),
+            // A queued connection from an address without an owner is rejected, so removal cannot fail.
+            Request::RemoveTask(attempt) => frame::encode(&tasks.remove(attempt)),
+            Request::Drain(attempt) => frame::encode(&tasks.drain(attempt)),
+            Request::Stop => frame::encode(&()),
+            Request::TakeOver => return takeover::hand_over(self, stream).await.map(Next::Retire),
+        }?;
+        timeout(control::TIMEOUT, stream.write_all(&reply)).await??;
+        Ok(next)
+    }
+
+    fn set_table(&mut self, table: Table) {
+        let previous = self.proxy.routes.load_full();
+        if previous.table != table {
+            self.proxy.routes.store(Arc::new(Routes::new(table, &self.proxy.config.node, &previous)));
+            self.proxy.routes_changed.notify_waiters();
+            self.listeners.update_published();
+        }
+    }
+
+    fn status(&self) -> Status {
+        let ports = self.listeners.ports();
+        Status {
+            pid: std::process::id(),
+            config: self.proxy.config.clone(),
+            redirect_address: ports.redirect,
+            peer_address: ports.peer,
+            unavailable_ports: self.listeners.unavailable.clone(),
+        }
+    }
+}

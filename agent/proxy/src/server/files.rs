@@ -1,0 +1,88 @@
+//! Saves the routing table and reloads the node's credentials, in the background, so a slow disk delays no traffic.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::{fs, io};
+
+use berth_tls::{Credentials, NodeTls};
+use serde::{Deserialize, Serialize};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use super::listeners::Ports;
+use super::{Error, HOUSEKEEPING_INTERVAL, Proxy};
+use crate::table::Table;
+
+const TABLE: &str = "table.json";
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Saved {
+    pub(super) table: Table,
+    pub(super) ports: Ports,
+}
+
+impl Saved {
+    /// Reads the file. If it is unusable, the proxy starts without routes, which the servers send again.
+    pub(super) fn load(dir: &Path) -> Saved {
+        let path = dir.join(TABLE);
+        let bytes = berth_durable::remove_temporary_files(&path).and_then(|()| fs::read(&path));
+        bytes.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).unwrap_or_else(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!(%error, "cannot load the saved routing table");
+            }
+            Saved::default()
+        })
+    }
+}
+
+/// Saves the latest table at most once per interval, until the proxy is replaced.
+pub(super) async fn save_changes(proxy: Arc<Proxy>, ports: Ports) {
+    while !proxy.replaced.is_cancelled() {
+        let changed = proxy.routes_changed.notified();
+        let (routes, path) = (proxy.routes.load_full(), proxy.config.dir.join(TABLE));
+        let written = blocking(move || {
+            let saved = Saved { table: routes.table.clone(), ports };
+            berth_durable::write_private_file(&path, &serde_json::to_vec(&saved)?)
+        });
+        if let Err(error) = written.await {
+            tracing::warn!(%error, "cannot save the routing table");
+        }
+        sleep(HOUSEKEEPING_INTERVAL).await;
+        changed.await;
+    }
+}
+
+/// Loads the credentials, and again whenever the agent has renewed them.
+pub(super) fn follow_credentials(proxy: &Arc<Proxy>) -> Result<(), Error> {
+    let Some(path) = proxy.config.keys.clone() else { return Ok(()) };
+    let mut certificate =
+        reload(proxy, &path, &[]).map_err(|source| Error::Credentials { path: path.clone(), source })?;
+    let shared = Arc::clone(proxy);
+    proxy.spawn(async move {
+        loop {
+            sleep(HOUSEKEEPING_INTERVAL).await;
+            let (proxy, path, current) = (Arc::clone(&shared), path.clone(), certificate.clone());
+            certificate = blocking(move || reload(&proxy, &path, &current)).await.unwrap_or_else(|error| {
+                if !certificate.is_empty() {
+                    tracing::warn!(%error, "cannot reload the node's credentials; keeping the previous ones");
+                }
+                Vec::new()
+            });
+        }
+    });
+    Ok(())
+}
+
+/// Installs the credentials unless their certificate is `current`, and returns their certificate.
+fn reload(proxy: &Proxy, dir: &Path, current: &[u8]) -> io::Result<Vec<u8>> {
+    let keys = Credentials::open(dir).map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
+    let certificate = keys.certificate_der();
+    if certificate != current {
+        proxy.tls.store(Some(Arc::new(NodeTls::new(&keys)?)));
+    }
+    Ok(certificate)
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    spawn_blocking(work).await?
+}

@@ -1,0 +1,227 @@
+//! The TCP listeners: one for redirected connections, one for peers, and one per published port.
+
+use std::collections::{BTreeMap, HashMap};
+use std::future::poll_fn;
+use std::io;
+use std::net::{SocketAddr, TcpListener};
+use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use berth_listener::{Limiter, Limits};
+use serde::{Deserialize, Serialize};
+use socket2::SockRef;
+use tokio::net::TcpStream;
+use tokio::time::sleep;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::{Error, Proxy};
+use crate::routes::Destination;
+use crate::socket::{self, BACKLOG};
+use crate::{frontend, peer};
+
+/// The delay after `accept` fails, for example because the process is out of file descriptors.
+pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The bound addresses. They are kept across restarts, because the firewall and the peers know them.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+pub(super) struct Ports {
+    pub(super) redirect: Option<SocketAddr>,
+    pub(super) peer: Option<SocketAddr>,
+}
+
+#[derive(Debug)]
+pub(super) struct Listeners {
+    proxy: Arc<Proxy>,
+    redirect: Option<Listener>,
+    peer: Option<Listener>,
+    published: BTreeMap<u16, Listener>,
+    pub(super) unavailable: BTreeMap<u16, String>,
+    /// The predecessor's sockets. Empty after startup.
+    inherited: HashMap<SocketAddr, TcpListener>,
+}
+
+impl Listeners {
+    pub(super) fn open(
+        proxy: &Arc<Proxy>,
+        previous: Ports,
+        inherited: HashMap<SocketAddr, TcpListener>,
+    ) -> Result<Listeners, Error> {
+        let mut listeners = Listeners {
+            proxy: Arc::clone(proxy),
+            redirect: None,
+            peer: None,
+            published: BTreeMap::new(),
+            unavailable: BTreeMap::new(),
+            inherited,
+        };
+        // Bind both before accepting on either, so that a takeover that fails loses no connection.
+        let peers = Role::Peer(Limiter::new("proxy peers", Limits::default()));
+        let redirect = proxy
+            .config
+            .redirect_listen
+            .map(|address| listeners.bind(address, previous.redirect, Role::Redirect))
+            .transpose()?;
+        let peer = proxy
+            .config
+            .peer_listen
+            .map(|address| listeners.bind(address, previous.peer, peers))
+            .transpose()?;
+        listeners.redirect = redirect.map(Acceptor::start);
+        listeners.peer = peer.map(Acceptor::start);
+        listeners.update_published();
+        listeners.inherited.clear();
+        Ok(listeners)
+    }
+
+    /// Binds `address`. If that leaves the port open, prefers the `previous` one.
+    fn bind(
+        &mut self,
+        address: SocketAddr,
+        previous: Option<SocketAddr>,
+        role: Role,
+    ) -> Result<Acceptor, Error> {
+        let mut listen =
+            |address| self.inherited.remove(&address).map_or_else(|| socket::listen(address), Ok);
+        let previous = previous.filter(|previous| address.port() == 0 && address.ip() == previous.ip());
+        let socket = previous.and_then(|previous| listen(previous).ok()).map_or_else(|| listen(address), Ok);
+        let acceptor = socket.and_then(|socket| {
+            let (address, socket) = (socket.local_addr()?, tokio::net::TcpListener::from_std(socket)?);
+            Ok(Acceptor {
+                proxy: Arc::clone(&self.proxy),
+                socket,
+                address,
+                role,
+                identifying: Mutex::new(()),
+            })
+        });
+        acceptor.map_err(|source| Error::Listen { address, source })
+    }
+
+    /// Opens and closes published ports to match the routes.
+    pub(super) fn update_published(&mut self) {
+        let mut wanted = self.proxy.routes.load().published_ports();
+        wanted.retain(|port| self.proxy.config.publish_ports.iter().any(|range| range.contains(port)));
+        self.published.retain(|port, _| wanted.remove(port));
+        let reported = std::mem::take(&mut self.unavailable);
+        for port in wanted {
+            match self.bind((self.proxy.config.publish_address, port).into(), None, Role::Published) {
+                Ok(acceptor) => {
+                    self.published.insert(port, acceptor.start());
+                }
+                Err(error) => {
+                    if !reported.contains_key(&port) {
+                        tracing::warn!(%error, "cannot publish a port");
+                    }
+                    self.unavailable.insert(port, error.to_string());
+                }
+            }
+        }
+    }
+
+    /// Runs `change`, which gives addresses new owners, after identifying the connections in the accept queue. One
+    /// that a finished task has left there would otherwise act as the tenant of the next task with its address.
+    pub(super) fn change_owners(&self, change: impl FnOnce()) -> io::Result<()> {
+        if let Some(listener) = &self.redirect {
+            listener.acceptor.accept_queued()?;
+        }
+        change();
+        Ok(())
+    }
+
+    pub(super) fn ports(&self) -> Ports {
+        let address = |listener: &Listener| listener.acceptor.address;
+        Ports { redirect: self.redirect.as_ref().map(address), peer: self.peer.as_ref().map(address) }
+    }
+
+    pub(super) fn sockets(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        let all = self.redirect.iter().chain(&self.peer).chain(self.published.values());
+        all.map(|listener| listener.acceptor.socket.as_fd())
+    }
+}
+
+/// Accepts connections until it is dropped.
+#[derive(Debug)]
+struct Listener {
+    acceptor: Arc<Acceptor>,
+    _stop: DropGuard,
+}
+
+#[derive(Debug)]
+enum Role {
+    Redirect,
+    Peer(Limiter),
+    Published,
+}
+
+#[derive(Debug)]
+struct Acceptor {
+    proxy: Arc<Proxy>,
+    socket: tokio::net::TcpListener,
+    address: SocketAddr,
+    role: Role,
+    /// Held from `accept` until the caller is identified; see [`Listeners::change_owners`].
+    identifying: Mutex<()>,
+}
+
+impl Acceptor {
+    fn start(self) -> Listener {
+        let (acceptor, dropped) = (Arc::new(self), CancellationToken::new());
+        let running = dropped.clone().run_until_cancelled_owned(Arc::clone(&acceptor).run());
+        acceptor.proxy.spawn_connection(async {
+            running.await;
+        });
+        Listener { acceptor, _stop: dropped.drop_guard() }
+    }
+
+    async fn run(self: Arc<Self>) {
+        loop {
+            let accepted = poll_fn(|context| {
+                let _identifying = self.lock();
+                self.socket.poll_accept(context).map_ok(|(stream, from)| self.dispatch(stream, from))
+            });
+            if let Err(error) = accepted.await {
+                tracing::debug!(%error, "cannot accept a connection");
+                sleep(ACCEPT_RETRY_DELAY).await;
+            }
+        }
+    }
+
+    /// Asks the kernel directly, because the runtime may not have noticed the latest connections.
+    fn accept_queued(&self) -> io::Result<()> {
+        let _identifying = self.lock();
+        for _ in 0..=BACKLOG {
+            let (stream, from) = match SockRef::from(&self.socket).accept() {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                accepted => accepted?,
+            };
+            stream.set_nonblocking(true)?;
+            self.dispatch(
+                TcpStream::from_std(stream.into())?,
+                from.as_socket().ok_or(io::ErrorKind::InvalidData)?,
+            );
+        }
+        Ok(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ()> {
+        self.identifying.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn dispatch(&self, stream: TcpStream, from: SocketAddr) {
+        let (proxy, from) = (&self.proxy, from.ip().to_canonical());
+        match &self.role {
+            Role::Redirect => frontend::accept_redirected(proxy, stream, from),
+            Role::Peer(limiter) => {
+                proxy.spawn_connection(peer::serve(Arc::clone(proxy), stream, limiter.admit(from.into())))
+            }
+            Role::Published => frontend::accept_balanced(
+                proxy,
+                stream,
+                Destination::Published(self.address.port()),
+                from,
+                None,
+            ),
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! `berth proxy`: the service proxy, which an agent starts as a separate process (ADR 120).
+
+use berth_daemon::{open_files, telemetry};
+use berth_proxy::Server;
+use berth_types::encoding::stored;
+use berth_types::model::CertificateClaims;
+
+use crate::failure::Failure;
+use crate::failure::exit::Exit;
+
+pub(crate) async fn run(settings: &str) -> Result<Exit, Failure> {
+    let config = serde_json::from_str(settings).map_err(|error| {
+        Failure::usage(format!(
+            "cannot parse the proxy's settings: {error}; let `berth agent` start the proxy"
+        ))
+    })?;
+    let mut log = telemetry::Config::default();
+    if let Ok(filter) = std::env::var("BERTH_LOG_FILTER") {
+        log.filter = filter;
+    }
+    telemetry::init(&log).map_err(|error| Failure::other(error.to_string()))?;
+    open_files::raise()?;
+    Server::start(config, read_serial).map_err(|error| Failure::other(error.to_string()))?.run().await;
+    Ok(Exit::Ok)
+}
+
+/// Ignores renewals, which must not close a node's connections.
+fn read_serial(claims: &[u8]) -> Option<u64> {
+    let claims: CertificateClaims = stored::read(claims).ok()?;
+    Some(claims.serial.join)
+}
