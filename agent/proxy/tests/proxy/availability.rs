@@ -1,0 +1,138 @@
+//! Drains, unreachable peers, waiting, and replacing the proxy itself.
+
+use std::fs;
+use std::net::TcpListener;
+
+use berth_proxy::Config;
+use berth_proxy::Protocol::{Http, Tcp};
+
+use crate::harness::{Cluster, Load, Node, PUBLISHED, TENANT, wait_until};
+
+#[test]
+fn updates_with_stale_tables_deliver_every_post_exactly_once() {
+    let cluster = Cluster::start();
+    let (load, mut old, mut received) = (Load::start(&cluster), cluster.far.serve(), 0);
+    for node in [&cluster.near, &cluster.far].repeat(5) {
+        let new = node.serve();
+        // The tables list the old instance until after it has exited.
+        cluster.route(Http, &[&old.endpoint, &new.endpoint]);
+        wait_until(|| new.requests() > 20);
+        received += old.drain_and_stop();
+        old = new;
+    }
+    assert_eq!(load.finish(), received + old.requests());
+}
+
+#[test]
+fn requests_wait_for_the_first_instance_and_for_a_replacement() {
+    let cluster = Cluster::start();
+    let (load, mut received) = (Load::start(&cluster), 0);
+    for _ in 0..2 {
+        wait_until(|| cluster.near.counters().waiting == 6 && cluster.far.counters().waiting == 3);
+        let app = cluster.far.serve();
+        cluster.route(Http, &[&app.endpoint]);
+        wait_until(|| app.requests() > 20);
+        received += app.drain_and_stop();
+    }
+    let last = cluster.near.serve();
+    cluster.route(Http, &[&last.endpoint]);
+    let sent = load.finish();
+    assert_eq!(sent, received + last.requests());
+    assert_eq!(sent, cluster.near.counters().requests_total + cluster.far.counters().requests_total);
+    wait_until(|| cluster.near.counters().active == 0);
+}
+
+#[test]
+fn a_drain_counts_balanced_connections_and_spares_direct_ones() {
+    let cluster = Cluster::start();
+    let (app, unready, caller) = (cluster.far.serve(), cluster.far.serve(), cluster.near.add_task(TENANT));
+    cluster.route(Tcp, &[&app.endpoint]);
+    cluster.near.edit(|table| table.services[0].fallback = vec![unready.endpoint.clone()]);
+    let mut balanced = [(); 2].map(|()| cluster.near.connect(&caller));
+    assert!(balanced.iter_mut().all(|wire| wire.post("ready")));
+    assert_eq!(cluster.far.client.drain(app.endpoint.attempt).unwrap(), 2);
+    balanced[0].post("still open");
+    cluster.near.connect(&caller).post("fallback");
+    assert_eq!(unready.requests(), 1);
+
+    cluster.route_direct(TENANT, None, &app.endpoint);
+    let mut direct = cluster.near.connect(&caller);
+    direct.post("direct");
+    drop(balanced);
+    assert_eq!(app.drain_and_stop(), 4);
+}
+
+#[test]
+fn a_silent_peer_gets_no_traffic_until_it_answers_again() {
+    let cluster = Cluster::start();
+    let (near, far) = (cluster.near.serve(), cluster.far.serve());
+    cluster.route(Tcp, &[&near.endpoint, &far.endpoint]);
+    let post = || cluster.near.connect_published().post("x");
+    wait_until(|| post() && far.requests() == 1);
+    cluster.far.frozen(|| assert!((0..20).all(|_| post())));
+    assert_eq!(far.requests(), 1);
+    wait_until(|| post() && far.requests() > 1);
+}
+
+#[test]
+fn takeovers_lose_no_request() {
+    let mut cluster = Cluster::start();
+    let (first, second) = (cluster.far.serve(), cluster.near.serve());
+    cluster.route(Http, &[&first.endpoint, &second.endpoint]);
+    let load = Load::start(&cluster);
+    let occupied = TcpListener::bind("127.0.0.1:0").unwrap();
+    for node in [&mut cluster.near, &mut cluster.far] {
+        let before = first.requests();
+        wait_until(|| first.requests() > before + 20);
+        assert!(
+            Node::start(Config { peer_listen: occupied.local_addr().ok(), ..node.config.clone() }).is_err()
+        );
+        node.config.release = "2".into();
+        let old = node.replace();
+        assert_eq!(node.client.status().unwrap().config.release, "2");
+        wait_until(|| old.running.is_finished());
+    }
+    let received = first.drain_and_stop();
+    assert_eq!(load.finish(), received + second.requests());
+}
+
+#[test]
+fn a_replaced_proxy_keeps_its_tcp_connections() {
+    let mut cluster = Cluster::start();
+    let app = cluster.far.serve();
+    cluster.route(Tcp, &[&app.endpoint]);
+    let mut wire = cluster.near.connect_published();
+    wire.post("before");
+    let old = [cluster.near.replace(), cluster.far.replace()];
+    cluster.route(Tcp, &[]);
+    wire.post("after");
+    drop(wire);
+    wait_until(|| old.iter().all(|node| node.running.is_finished()));
+}
+
+#[test]
+fn a_restart_restores_routes_and_ports_but_not_the_owners_of_addresses() {
+    let cluster = Cluster::start();
+    let (app, caller) = (cluster.far.serve(), cluster.near.add_task(TENANT));
+    cluster.route(Http, &[&app.endpoint]);
+    let status = cluster.near.client.status().unwrap();
+    let saved = || fs::read_to_string(status.config.dir.join("table.json")).unwrap_or_default();
+    wait_until(|| saved().contains(&app.endpoint.attempt.0.to_string()));
+    drop(cluster.near);
+
+    let occupied = TcpListener::bind((status.config.publish_address, PUBLISHED)).unwrap();
+    let near = Node::start(status.config.clone()).unwrap();
+    assert!(near.client.status().unwrap().unavailable_ports[&PUBLISHED].contains("in use"));
+    drop(occupied);
+    wait_until(|| near.client.status().unwrap() == status);
+    near.connect_published().post("restored");
+    assert!(!near.connect(&caller).is_answered());
+}
+
+#[test]
+fn exits_on_request_or_without_its_socket() {
+    let cluster = Cluster::start();
+    cluster.near.client.stop().unwrap();
+    fs::remove_file(cluster.far.config.dir.join("control.sock")).unwrap();
+    wait_until(|| cluster.near.running.is_finished() && cluster.far.running.is_finished());
+}

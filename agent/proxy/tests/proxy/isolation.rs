@@ -1,0 +1,171 @@
+//! Who may connect, and how often.
+
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::thread;
+use std::time::{Duration, SystemTime};
+
+use berth_proxy::Protocol::Http;
+use berth_proxy::{AttemptId, Endpoint, Service, Task};
+
+use crate::harness::{
+    CONNECTIONS_MAX, Cluster, PORT, PUBLISHED, TENANT, Wire, issue, new_address, wait_until,
+};
+
+#[test]
+fn names_are_visible_only_in_their_tenant_and_run() {
+    let cluster = Cluster::start();
+    let (near, app) = (&cluster.near, cluster.near.serve());
+    cluster.route(Http, &[&app.endpoint]);
+    near.edit(|table| table.services[0].run = Some(1));
+    let other_run = Task { run: 2, ..near.add_task(TENANT) };
+    near.client.add_task(other_run.clone()).unwrap();
+    let finished = near.add_task(TENANT);
+    near.client.remove_task(finished.attempt).unwrap();
+    let unknown = Task { address: Some(new_address()), ..finished.clone() };
+    for mut wire in [near.add_task("other"), other_run, finished, unknown].map(|task| near.connect(&task)) {
+        assert!(!wire.is_answered());
+    }
+    assert_eq!(app.requests(), 0);
+    assert!(near.connect(&near.add_task(TENANT)).is_answered());
+}
+
+#[test]
+fn the_node_of_a_task_checks_the_tenant_even_if_the_table_is_wrong() {
+    let cluster = Cluster::start();
+    for app in [cluster.near.serve(), cluster.far.serve()] {
+        for (tenant, run, is_allowed) in [("other", 1, false), (TENANT, 2, false), (TENANT, 1, true)] {
+            let caller = Task { run, ..cluster.near.add_task(tenant) };
+            cluster.near.client.add_task(caller.clone()).unwrap();
+            cluster.route_direct(tenant, Some(run), &app.endpoint);
+            assert_eq!(cluster.near.connect(&caller).is_answered(), is_allowed);
+        }
+        assert_eq!(app.requests(), 1);
+    }
+}
+
+#[test]
+fn queued_connections_keep_their_tenant_when_an_address_is_reused() {
+    let cluster = Cluster::start();
+    let (near, app) = (&cluster.near, cluster.near.serve());
+    cluster.route(Http, &[&app.endpoint]);
+    let previous = near.add_task("other");
+    let next = Task { attempt: AttemptId(1), tenant: TENANT.into(), ..previous.clone() };
+    thread::scope(|scope| {
+        near.frozen(|| {
+            for _ in 0..500 {
+                near.connect(&previous);
+            }
+            scope.spawn(|| near.client.add_task(next.clone()).unwrap());
+        });
+    });
+    assert!(near.connect(&next).is_answered());
+    assert_eq!(near.counters().connections_total, 1);
+}
+
+#[test]
+fn a_task_on_the_host_network_exposes_only_its_own_ports() {
+    let mut cluster = Cluster::start();
+    let neighbor = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+    neighbor.set_nonblocking(true).unwrap();
+    let to = (cluster.near.address, neighbor.local_addr().unwrap().port()).into();
+    cluster.near.config.redirect_listen = Some(to);
+    cluster.near.replace();
+    let task = Task { address: None, ..cluster.far.add_task(TENANT) };
+    cluster.far.client.add_task(task.clone()).unwrap();
+    cluster.route_direct(TENANT, None, &Endpoint { attempt: task.attempt, node: "far".into() });
+    let from = cluster.near.add_task(TENANT).address.unwrap();
+    assert!(!Wire::open(from, to).is_answered());
+    assert!(neighbor.accept().is_err());
+
+    cluster.far.client.add_task(Task { ports: [("own".into(), to.port())].into(), ..task }).unwrap();
+    let _client = Wire::open(from, to);
+    wait_until(|| neighbor.accept().is_ok());
+}
+
+#[test]
+fn both_peers_need_their_own_valid_certificates() {
+    let (mut cluster, foreign) = (Cluster::start(), Cluster::start());
+    let (app, caller) = (cluster.far.serve(), cluster.near.add_task(TENANT));
+    cluster.route_direct(TENANT, None, &app.endpoint);
+    let (now, year) = (SystemTime::now(), Duration::from_secs(365 * 24 * 3600));
+    for own in ["near", "far"] {
+        for (authority, name, issued) in [
+            (&foreign.authority, own, now),
+            (&cluster.authority, own, now - year),
+            (&cluster.authority, "third", now),
+        ] {
+            let node = if own == "near" { &mut cluster.near } else { &mut cluster.far };
+            issue(authority, &node.config, name, issued);
+            node.replace();
+            assert!(!cluster.near.connect(&caller).is_answered(), "{own} as {name}");
+        }
+        // A renewal needs no restart.
+        issue(
+            &cluster.authority,
+            if own == "near" { &cluster.near.config } else { &cluster.far.config },
+            own,
+            now,
+        );
+        wait_until(|| cluster.near.connect(&caller).is_answered());
+    }
+    cluster.near.config.keys = None;
+    cluster.near.replace();
+    assert!(!cluster.near.connect(&caller).is_answered());
+    assert_eq!(app.requests(), 2);
+
+    cluster.far.config.keys = None;
+    cluster.far.replace();
+    wait_until(|| cluster.near.connect(&caller).is_answered());
+}
+
+#[test]
+fn revoking_a_node_closes_its_tunnels() {
+    let cluster = Cluster::start();
+    let (app, caller) = (cluster.far.serve(), cluster.near.add_task(TENANT));
+    cluster.route_direct(TENANT, None, &app.endpoint);
+    let mut open = cluster.near.connect(&caller);
+    assert!(open.is_answered());
+    cluster.far.edit(|table| table.peers.get_mut("near").unwrap().min_serial = 2);
+    wait_until(|| !open.is_answered());
+    assert!(!cluster.near.connect(&caller).is_answered());
+}
+
+#[test]
+fn a_node_that_is_bound_to_other_tenants_reaches_only_published_ports() {
+    let cluster = Cluster::start();
+    let app = cluster.far.serve();
+    cluster.route(Http, &[&app.endpoint]);
+    cluster.far.edit(|table| table.peers.get_mut("near").unwrap().tenants = Some(["other".into()].into()));
+    assert!(cluster.near.connect_published().is_answered());
+    cluster.route_direct(TENANT, None, &app.endpoint);
+    assert!(!cluster.near.connect(&cluster.near.add_task(TENANT)).is_answered());
+}
+
+#[test]
+fn only_allowed_ports_are_published() {
+    let cluster = Cluster::start();
+    cluster.near.edit(|table| table.services[0].ports[0].publish = Some(PORT - 1));
+    assert!(TcpStream::connect((cluster.near.address, PORT - 1)).is_err());
+    wait_until(|| TcpStream::connect((cluster.near.address, PUBLISHED)).is_err());
+}
+
+#[test]
+fn a_tenant_at_its_limit_affects_neither_others_nor_its_published_ports() {
+    let cluster = Cluster::start();
+    let (near, app) = (&cluster.near, cluster.near.serve());
+    cluster.route(Http, &[&app.endpoint]);
+    near.edit(|table| {
+        let mut other = Service { tenant: "other".into(), ready: Vec::new(), ..table.services[0].clone() };
+        other.ports[0].publish = None;
+        table.services.push(other);
+    });
+    let (caller, other) = (near.add_task(TENANT), near.add_task("other"));
+    let _flood = [(); CONNECTIONS_MAX + 1].map(|()| near.connect(&other));
+    let mut held = [(); CONNECTIONS_MAX].map(|()| near.connect(&caller));
+    assert!(held.iter_mut().all(Wire::is_answered));
+    assert!(!near.connect(&caller).is_answered());
+    assert_eq!(near.counters().rejected_total, 1);
+    assert!(near.connect_published().is_answered());
+    drop(held);
+    wait_until(|| near.connect(&caller).is_answered());
+}

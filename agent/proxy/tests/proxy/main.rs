@@ -1,0 +1,8 @@
+//! Real proxies with mTLS, real HTTP servers and raw clients, each on its own loopback address.
+
+#![expect(clippy::unwrap_used, reason = "the harness fails the test by panicking")]
+
+mod availability;
+mod forwarding;
+mod harness;
+mod isolation;
