@@ -87,7 +87,6 @@ impl Remote {
         let routes = proxy.routes.load();
         let Some(peer) = routes.table.peers.get(&self.node) else { return false };
         peer.tenants.as_ref().is_none_or(|tenants| tenants.contains(&target.tenant))
-            || routes.is_published(target)
     }
 }
 

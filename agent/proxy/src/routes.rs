@@ -1,6 +1,6 @@
 //! An immutable index of a [`Table`]. Counters, connection pools and links carry over from one to the next.
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -72,7 +72,6 @@ pub(crate) struct Routes {
     pub(crate) table: Table,
     routes: HashMap<Destination, Arc<Route>>,
     instances: HashMap<(Scope, Ipv4Addr), (AttemptId, Location)>,
-    published: HashSet<Target>,
     traffic: HashMap<ServiceId, Arc<Traffic>>,
     backends: HashMap<Target, Arc<Backend>>,
     links: HashMap<String, Arc<Link>>,
@@ -101,10 +100,6 @@ impl Routes {
         let (attempt, location) = self.instances.get(&(scope.clone(), *address.ip()))?.clone();
         let Scope { tenant, run } = scope;
         Some((Target { tenant, run, attempt, port: TargetPort::Direct(address.port()) }, location))
-    }
-
-    pub(crate) fn is_published(&self, target: &Target) -> bool {
-        self.published.contains(target)
     }
 
     pub(crate) fn published_ports(&self) -> BTreeSet<u16> {
@@ -175,9 +170,6 @@ impl Builder<'_> {
         let location = self.locate(endpoint);
         let backend = self.previous.backends.get(&target).cloned();
         let backend = backend.unwrap_or_else(|| Arc::new(Backend::new(target.clone(), location)));
-        if port.publish.is_some() {
-            self.next.published.insert(target.clone());
-        }
         self.next.backends.insert(target, Arc::clone(&backend));
         backend
     }

@@ -26,7 +26,7 @@ pub struct Peer {
     pub address: Option<SocketAddr>,
     /// The serial of the node's latest join. Certificates from earlier joins are rejected.
     pub min_serial: u64,
-    /// The tenants that the node is bound to, or `None` for all. It reaches only the published ports of others.
+    /// The tenants whose tasks it may call, or `None` for all.
     pub tenants: Option<BTreeSet<String>>,
 }
 

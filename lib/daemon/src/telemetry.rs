@@ -63,6 +63,8 @@ pub fn check(config: &Config) -> Result<(), Error> {
 pub fn init(config: &Config) -> Result<(), Error> {
     let filter = filter(config)?;
     let builder = tracing_subscriber::fmt().with_max_level(LevelFilter::TRACE).with_writer(io::stderr);
+    // Reporting a failed write would panic, and the proxy can outlive the reader of its agent's stderr.
+    let builder = builder.log_internal_errors(false);
     let started = match config.format {
         Format::Text => builder.with_ansi(io::stderr().is_terminal()).finish().with(filter).try_init(),
         Format::Json => {

@@ -131,14 +131,14 @@ fn revoking_a_node_closes_its_tunnels() {
 }
 
 #[test]
-fn a_node_that_is_bound_to_other_tenants_reaches_only_published_ports() {
+fn a_bound_node_reaches_only_its_tenants() {
     let cluster = Cluster::start();
-    let app = cluster.far.serve();
-    cluster.route(Http, &[&app.endpoint]);
-    cluster.far.edit(|table| table.peers.get_mut("near").unwrap().tenants = Some(["other".into()].into()));
-    assert!(cluster.near.connect_published().is_answered());
+    let (app, caller) = (cluster.far.serve(), cluster.near.add_task(TENANT));
     cluster.route_direct(TENANT, None, &app.endpoint);
-    assert!(!cluster.near.connect(&cluster.near.add_task(TENANT)).is_answered());
+    for tenant in [TENANT, "other"] {
+        cluster.far.edit(|table| table.peers.get_mut("near").unwrap().tenants = Some([tenant.into()].into()));
+        assert_eq!(cluster.near.connect(&caller).is_answered(), tenant == TENANT);
+    }
 }
 
 #[test]
