@@ -5,6 +5,7 @@ pub(crate) mod cgroups;
 pub(crate) mod cluster;
 pub(crate) mod daemon;
 pub(crate) mod hosts;
+pub(crate) mod network;
 pub(crate) mod ports;
 pub(crate) mod programs;
 pub(crate) mod secure_cluster;

@@ -5,7 +5,7 @@ mod arrays;
 mod calendars;
 mod control_flow;
 mod lineage;
-mod notifications;
+pub(crate) mod notifications;
 mod outputs;
 mod remote;
 mod retries;

@@ -1,4 +1,17 @@
-//! Services.
+//! Acceptance tests of services, on three servers and three agents that have separate network namespaces and use mTLS.
+//!
+//! Results come from the event log of the application (`app.c`), from `wrk` and from `tcpdump`. With
+//! `BERTH_TEST_SIZE=long`, the tests repeat their steps more often and observe for longer.
 
+mod app;
+mod discovery;
+mod examples;
+mod faults;
+mod fixture;
 mod health;
+mod load;
 mod prometheus;
+mod recovery;
+mod scaling;
+mod site;
+mod updates;

@@ -14,28 +14,23 @@ use serde_json::Value;
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{READY_TIMEOUT, with_cluster};
 use crate::harness::daemon::Daemon;
-use crate::harness::hosts::{Hosts, Network};
+use crate::harness::hosts::Hosts;
 use crate::harness::specs;
 use crate::harness::waiting::until;
 
 /// Three servers, two agents, and a job that runs every two seconds.
-struct Fixture<'a> {
+struct Fixture {
     servers: Vec<Daemon>,
     agents: Vec<Daemon>,
-    hosts: Hosts<'a>,
+    hosts: Hosts,
     /// The host on which operator commands run.
     host: u32,
 }
 
-fn with_fixture(test: impl AsyncFnOnce(&mut Fixture<'_>) -> Result<()>) {
+fn with_fixture(test: impl AsyncFnOnce(&mut Fixture) -> Result<()>) {
     with_cluster(0, async |cluster| {
-        let Some(network) = Network::new() else {
-            #[expect(clippy::print_stderr, reason = "reports why the test was skipped")]
-            let () = eprintln!("SKIPPED: cannot create network namespaces as this user");
-            return Ok(());
-        };
+        let Some(mut hosts) = Hosts::new(cluster.path())? else { return Ok(()) };
         cluster.directory("work")?;
-        let mut hosts = Hosts { cluster, network, agents: Vec::new() };
         let mut servers = vec![hosts.server(1, None)?];
         hosts.wait_for_voters(1, &[1]).await?;
         for host in [2, 3] {
@@ -54,7 +49,7 @@ fn with_fixture(test: impl AsyncFnOnce(&mut Fixture<'_>) -> Result<()>) {
     });
 }
 
-impl Fixture<'_> {
+impl Fixture {
     fn berth(&self, line: &str) -> Result<Output> {
         self.hosts.run_local(self.host, &Vec::from_iter(line.split(' ')))
     }
@@ -70,7 +65,7 @@ impl Fixture<'_> {
     /// Writes the spec of a job whose tasks record each start and then run a shell command in the `work`
     /// directory.
     fn spec(&self, job: &str, count: u32, line: &str, change: impl FnOnce(&mut JobSpec)) -> Result<()> {
-        let dir = self.hosts.cluster.path();
+        let dir = &self.hosts.dir;
         let line = format!(
             "cd {}/work; echo $BERTH_LOGICAL_DATE $BERTH_RUN_ID $BERTH_TASK_INDEX >> {job}; {line}",
             dir.display()
@@ -85,7 +80,7 @@ impl Fixture<'_> {
 
     /// Returns the number of task starts that a job has recorded. Fails if a task started twice.
     fn count_starts(&self, job: &str) -> Result<usize> {
-        let text = fs::read_to_string(self.hosts.cluster.path().join("work").join(job)).unwrap_or_default();
+        let text = fs::read_to_string(self.hosts.dir.join("work").join(job)).unwrap_or_default();
         ensure!(BTreeSet::from_iter(text.lines()).len() == text.lines().count(), "{job} ran twice:\n{text}");
         Ok(text.lines().count())
     }
@@ -104,7 +99,7 @@ impl Fixture<'_> {
 
     /// Releases the tasks blocked in [`WAIT_FOR_RELEASE`], and waits for the job's latest run.
     fn release_and_wait(&self, job: &str) -> Result<()> {
-        fs::write(self.hosts.cluster.path().join("work/go"), "")?;
+        fs::write(self.hosts.dir.join("work/go"), "")?;
         let runs = self.json(&format!("run list --job {job}"))?;
         self.run_ok(
             &format!("run wait {} --timeout 60s", runs["runs"][0]["id"].as_str().context("a run")?),
@@ -142,7 +137,7 @@ async fn check_fenced(mut server: Daemon) -> Result<()> {
 #[test]
 fn restore_repeats_no_work_and_fences_former_servers() {
     with_fixture(async |fixture| {
-        let dir = fixture.hosts.cluster.path().to_owned();
+        let dir = fixture.hosts.dir.clone();
         let volume = VolumeMount { name: "orders".into(), path: "/data".into(), read_only: false };
         fixture.spec("early", 2, WAIT_FOR_RELEASE, |_| ())?;
         fixture.spec("late", 6, &format!("[ $BERTH_TASK_INDEX -lt 4 ] || {WAIT_FOR_RELEASE}"), |_| ())?;
@@ -161,7 +156,8 @@ fn restore_repeats_no_work_and_fences_former_servers() {
                 berth_types::job_spec::template::Template::parse("${secrets.word}").unwrap(),
             )];
         })?;
-        fs::rename(dir.join("brings.yaml"), fixture.hosts.cluster.directory("upload")?.join("brings.yaml"))?;
+        fs::create_dir_all(dir.join("upload"))?;
+        fs::rename(dir.join("brings.yaml"), dir.join("upload/brings.yaml"))?;
         fs::write(dir.join("upload/word"), "open-sesame")?;
         for line in [
             "secret set word --file upload/word",
@@ -294,7 +290,7 @@ fn recovers_full_cluster_from_one_lagging_survivor() {
         )?;
 
         for host in [1, 2] {
-            fs::remove_dir_all(fixture.hosts.cluster.path().join(format!("s{host}")))?;
+            fs::remove_dir_all(fixture.hosts.dir.join(format!("s{host}")))?;
             fixture.servers.push(fixture.hosts.server(host, Some(&fixture.hosts.join_token(3, "server")?))?);
         }
         fixture.hosts.wait_for_voters(3, &[3, 4, 5]).await?;

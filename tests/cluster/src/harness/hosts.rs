@@ -1,102 +1,102 @@
-//! Servers and agents that use TLS, on simulated hosts with separate addresses.
+//! Servers and agents that use TLS, on simulated hosts with separate network namespaces.
 
-use std::path::PathBuf;
-use std::process::{Command, Output, Stdio};
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
 
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 
 use crate::cli::command_line::check_output;
-use crate::harness::cluster::{Cluster, READY_TIMEOUT};
+use crate::harness::cluster::READY_TIMEOUT;
 use crate::harness::daemon::Daemon;
+use crate::harness::network::{FIRST_AGENT, Network, address};
 use crate::harness::waiting::until;
 use crate::harness::{attempts, cgroups, programs};
 
-/// A private network namespace in which each loopback address stands for a host.
-pub(crate) struct Network(String);
-
-impl Network {
-    /// Creates the network namespace, or returns `None` if that is not possible.
-    pub(crate) fn new() -> Option<Network> {
-        let network = Network(format!("berth-test-{}", std::process::id()));
-        let ip = |arguments: &str| {
-            let mut ip = Command::new("ip");
-            ip.args(arguments.split(' ')).stderr(Stdio::null()).status().is_ok_and(|status| status.success())
-        };
-        let name = &network.0;
-        let created = ip(&format!("netns add {name}")) && ip(&format!("-n {name} link set lo up"));
-        let all = (1..=5).all(|host| ip(&format!("-n {name} addr add 10.99.0.{host}/32 dev lo")));
-        (created && all).then_some(network)
-    }
-
-    /// A `berth` command that runs in this namespace.
-    pub(crate) fn command(&self) -> Command {
-        let mut command = programs::command_at("nsenter".as_ref());
-        command.arg(format!("--net=/run/netns/{}", self.0)).arg(programs::program("berth"));
-        command.stdin(Stdio::null()).stdout(Stdio::null());
-        command
-    }
-}
-
-impl Drop for Network {
-    fn drop(&mut self) {
-        let _ = Command::new("ip").args(["netns", "del", &self.0]).status();
-    }
-}
-
-pub(crate) struct Hosts<'a> {
-    pub(crate) cluster: &'a Cluster,
+pub(crate) struct Hosts {
+    pub(crate) dir: PathBuf,
     pub(crate) network: Network,
-    pub(crate) agents: Vec<(PathBuf, String)>,
+    /// Extra environment variables for servers and agents started from now on.
+    pub(crate) daemon_env: Vec<(&'static str, OsString)>,
+    /// The names of the agents, in the order of their hosts.
+    agents: Vec<String>,
 }
 
-impl Drop for Hosts<'_> {
+impl Drop for Hosts {
     fn drop(&mut self) {
-        for (data_dir, cgroup) in &self.agents {
-            attempts::kill_all(data_dir);
-            cgroups::remove(cgroup);
+        for name in &self.agents {
+            attempts::kill_all(&self.dir.join(name));
+            cgroups::remove(&self.cgroup(name));
         }
     }
 }
 
-impl Hosts<'_> {
+impl Hosts {
+    /// Creates hosts that keep their files in `dir`. Returns `None` if the test must be skipped.
+    #[expect(clippy::print_stderr, reason = "reports why the test was skipped")]
+    pub(crate) fn new(dir: &Path) -> Result<Option<Hosts>> {
+        let Some(network) = Network::new()? else {
+            eprintln!("SKIPPED: cannot create network namespaces as this user");
+            return Ok(None);
+        };
+        Ok(Some(Hosts { dir: dir.to_owned(), network, daemon_env: Vec::new(), agents: Vec::new() }))
+    }
+
     pub(crate) fn server(&self, host: u32, join: Option<&str>) -> Result<Daemon> {
-        let (name, mut command) = (format!("s{host}"), self.network.command());
-        let dir = self.cluster.path();
-        command.args(["server", "--address", &format!("10.99.0.{host}"), "--metrics-listen", "127.0.0.1:0"]);
+        let (name, dir) = (format!("s{host}"), &self.dir);
+        let mut command = self.network.command_on(host, programs::program("berth"));
+        command.args(["server", "--address", &address(host), "--metrics-listen", "127.0.0.1:0"]);
         command.arg("--data-dir").arg(dir.join(&name)).arg("--socket").arg(dir.join(format!("{name}.sock")));
-        command.args(join.iter().flat_map(|join| ["--join", join]));
+        command.args(join.iter().flat_map(|join| ["--join", join])).envs(self.daemon_env.clone());
         Daemon::start(&name, &mut command, &dir.join(format!("{name}.log")))
     }
 
+    /// Starts an agent on the next free host, or restarts it.
     pub(crate) fn agent(&mut self, name: &str, join: Option<&str>) -> Result<Daemon> {
-        let (data_dir, cgroup) =
-            (self.cluster.path().join(name), format!("berth-test-{}-{name}-", std::process::id()));
-        let mut command = self.network.command();
-        command
-            .args(["agent", "--name", name, "--metrics-listen", "127.0.0.1:0"])
-            .arg("--data-dir")
-            .arg(&data_dir);
-        command
-            .env("BERTH_AGENT_CGROUP", &cgroup)
-            .env("BERTH_AGENT_EXECUTORS", "exec")
-            .env("BERTH_AGENT_CPU", "1")
-            .env("BERTH_POLICY_WRITABLE_PATHS", self.cluster.path().join("work"));
-        command.args(join.iter().flat_map(|join| ["--join", join]));
-        self.agents.push((data_dir, cgroup));
-        Daemon::start(name, &mut command, &self.cluster.path().join(format!("{name}.log")))
+        if self.host_of(name).is_err() {
+            self.agents.push(name.to_owned());
+        }
+        self.start_agent(name, join)
     }
 
-    /// Runs an operator command on a server's host, through its Unix socket.
+    /// Starts an agent that already has a host.
+    pub(crate) fn start_agent(&self, name: &str, join: Option<&str>) -> Result<Daemon> {
+        let mut command = self.network.command_on(self.host_of(name)?, programs::program("berth"));
+        command.args(["agent", "--name", name, "--metrics-listen", "127.0.0.1:0"]);
+        command.arg("--data-dir").arg(self.dir.join(name));
+        command
+            .env("BERTH_AGENT_CGROUP", self.cgroup(name))
+            .env("BERTH_AGENT_EXECUTORS", "exec")
+            .env("BERTH_AGENT_CPU", "1")
+            .env("BERTH_POLICY_WRITABLE_PATHS", self.dir.join("work"));
+        command.args(join.iter().flat_map(|join| ["--join", join])).envs(self.daemon_env.clone());
+        Daemon::start(name, &mut command, &self.dir.join(format!("{name}.log")))
+    }
+
+    pub(crate) fn host_of(&self, agent: &str) -> Result<u32> {
+        let found = (FIRST_AGENT..).zip(&self.agents).find(|(_, name)| *name == agent);
+        Ok(found.with_context(|| format!("no agent is named {agent}"))?.0)
+    }
+
+    fn cgroup(&self, agent: &str) -> String {
+        format!("{}-{agent}-", self.network.name)
+    }
+
+    /// The address of a server's Unix socket.
+    pub(crate) fn socket(&self, host: u32) -> String {
+        format!("unix:{}/s{host}.sock", self.dir.display())
+    }
+
+    /// Runs an operator command through a server's Unix socket.
     pub(crate) fn run_local(&self, host: u32, arguments: &[&str]) -> Result<Output> {
-        let socket = self.cluster.path().join(format!("s{host}.sock"));
-        self.run_remote(&format!("unix:{}", socket.display()), "", arguments)
+        self.run_remote(&self.socket(host), "", arguments)
     }
 
     pub(crate) fn run_remote(&self, server: &str, token: &str, arguments: &[&str]) -> Result<Output> {
         let mut command = self.network.command();
         command.args(arguments).env("BERTH_SERVER", server).env("BERTH_TOKEN", token).env("HOME", "/nowhere");
-        Ok(command.current_dir(self.cluster.path()).stdout(Stdio::piped()).output()?)
+        Ok(command.current_dir(&self.dir).stdout(Stdio::piped()).output()?)
     }
 
     pub(crate) fn join_token(&self, host: u32, role: &str) -> Result<String> {

@@ -1,6 +1,6 @@
 //! An in-process webhook receiver.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -38,7 +38,11 @@ pub(crate) struct Received {
 impl Receiver {
     /// Starts a receiver that responds with `status`. It stops with the test's runtime.
     pub(crate) async fn start(status: u16) -> Result<Receiver> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
+        Receiver::start_on(Ipv4Addr::LOCALHOST, status).await
+    }
+
+    pub(crate) async fn start_on(address: Ipv4Addr, status: u16) -> Result<Receiver> {
+        let listener = TcpListener::bind((address, 0)).await?;
         let address = listener.local_addr()?;
         let shared = Arc::new(Shared { status: status.into(), received: Mutex::default() });
         let router = Router::new()

@@ -2,6 +2,7 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -11,7 +12,7 @@ use berth_types::time::Millis;
 use serde_json::Value;
 
 use crate::cli::command_line::check_output;
-use crate::harness::cluster::{Cluster, with_cluster};
+use crate::harness::cluster::with_cluster;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::specs;
 use crate::harness::waiting::until;
@@ -26,7 +27,7 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(45);
 fn failure_notification_survives_receiver_errors_and_leader_kill() {
     with_cluster(3, async |cluster| {
         let receiver = Receiver::start(500).await?;
-        add_channel(cluster, &receiver)?;
+        add_channel(&cluster.channels(), &receiver)?;
         cluster.add_agent("a", "1")?;
         cluster.wait_for_node("a").await?;
 
@@ -66,7 +67,7 @@ fn tests_channel_and_resends_before_next_retry() {
             0,
             &["alarm", "cannot read", "channels.toml"],
         )?;
-        add_channel(cluster, &receiver)?;
+        add_channel(&cluster.channels(), &receiver)?;
         let status = cluster.berth(&["operator", "status"])?;
         check_output(&status, 0, &[])?;
         ensure!(
@@ -114,7 +115,7 @@ fn tests_channel_and_resends_before_next_retry() {
 fn late_run_triggers_notification_and_is_cancelled() {
     with_cluster(1, async |cluster| {
         let receiver = Receiver::start(204).await?;
-        add_channel(cluster, &receiver)?;
+        add_channel(&cluster.channels(), &receiver)?;
         cluster.add_agent("a", "1")?;
         cluster.wait_for_node("a").await?;
         let mut spec = specs::shell("nightly", 1, "100m", "sleep 60")?;
@@ -172,11 +173,11 @@ fn tenant_channel_triggers_and_resolves_a_pagerduty_alert() {
 }
 
 /// Configures the notification channel `ops` to deliver to this receiver.
-fn add_channel(cluster: &Cluster, receiver: &Receiver) -> Result<()> {
-    let (file, url) = (cluster.channels(), receiver.url());
+pub(crate) fn add_channel(file: &Path, receiver: &Receiver) -> Result<()> {
+    let url = receiver.url();
     let text = format!("[ops]\nkind = \"webhook\"\nurl = \"{url}\"\nsecret = \"{SECRET}\"\nprivate = true\n");
-    fs::write(&file, text)?;
-    Ok(fs::set_permissions(&file, Permissions::from_mode(0o600))?)
+    fs::write(file, text)?;
+    Ok(fs::set_permissions(file, Permissions::from_mode(0o600))?)
 }
 
 fn check_failure_event(message: &Received, run: &str) -> Result<()> {

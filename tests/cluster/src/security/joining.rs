@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, READY_TIMEOUT, with_cluster};
-use crate::harness::hosts::{Hosts, Network};
+use crate::harness::hosts::Hosts;
 use crate::harness::specs;
 use crate::harness::waiting::until;
 
@@ -93,13 +93,9 @@ fn enables_tls_on_running_cluster_without_losing_work() {
 #[test]
 fn servers_and_agents_join_over_tls_and_a_lost_server_is_replaced() {
     with_cluster(0, async |cluster| {
-        let Some(network) = Network::new() else {
-            eprintln!("SKIPPED: cannot create network namespaces as this user");
-            return Ok(());
-        };
+        let Some(mut hosts) = Hosts::new(cluster.path())? else { return Ok(()) };
         let spec = specs::shell("hello", 2, "100m", "echo hello")?;
         std::fs::write(cluster.path().join("job.yaml"), berth_spec::to_yaml(&spec))?;
-        let mut hosts = Hosts { cluster, network, agents: Vec::new() };
         let mut first = hosts.server(1, None)?;
         hosts.wait_for_voters(1, &[1]).await?;
         let _second = hosts.server(2, Some(&hosts.join_token(1, "server")?))?;

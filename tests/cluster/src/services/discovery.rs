@@ -1,0 +1,119 @@
+//! Who can reach a service, and what the network between nodes can see.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File};
+use std::net::Ipv4Addr;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::app::{self, Event};
+use super::fixture::{Tenant, eventually, merge, with_containers, with_tenant};
+use super::site::{NODES, PUBLISHED_PORTS, Site};
+use crate::harness::daemon::Daemon;
+use crate::harness::network::{BRIDGE, address};
+use crate::size;
+
+/// The addresses of its node that a task can see.
+const GATEWAYS: [&str; 2] = ["169.254.1.1", "198.19.0.1"];
+const NAMES: [&str; 4] = ["web", "web-0", "web-1", "web-2"];
+
+#[test]
+fn processes_are_reachable_only_by_their_tenant_and_over_tls() {
+    with_tenant(Site::shared, async |tenant| check_isolation(tenant).await);
+}
+
+#[test]
+fn containers_are_reachable_only_by_their_tenant_and_over_tls() {
+    with_containers(Site::shared, async |tenant| check_isolation(tenant).await);
+}
+
+async fn check_isolation(tenant: &Tenant) -> Result<()> {
+    let script = "umask 0; busybox ip -o -4 addr >> $DIR/addresses; exec $APP ${instance.index} v1";
+    tenant.deploy("v1", &merge(tenant.task("web", script), &json!({ "distinct": "node" })))?;
+    let hosts = &tenant.site.hosts;
+    let nodes = NODES.iter().map(|node| hosts.host_of(node).map(address)).collect::<Result<Vec<_>>>()?;
+    let both_ports = |host: &str| [format!("{host}:8080"), format!("{host}:9000")];
+
+    let capture = tenant.dir.join("capture");
+    let mut tcpdump = Command::new("tcpdump");
+    tcpdump.args(["-i", BRIDGE, "--immediate-mode", "-U", "-w", "-"]).stdout(File::create(&capture)?);
+    tcpdump.arg(format!("tcp and (src host {0}) and (dst host {0})", nodes.join(" or ")));
+    let mut tcpdump = Daemon::start("tcpdump", &mut tcpdump, &capture.with_extension("log"))?;
+    eventually("the capture", || Ok(tcpdump.log()?.contains("listening on"))).await?;
+    let mut targets: BTreeSet<String> = NAMES.into_iter().flat_map(both_ports).collect();
+    let responses = probe(tenant, &targets, 1, 60)?;
+    ensure!(responses.len() == targets.len(), "{responses:?}");
+    ensure!(
+        NODES.iter().all(|node| responses.iter().any(|response| response.node == *node)),
+        "{responses:?}"
+    );
+    eventually("packets between the nodes", || Ok(capture.metadata()?.len() > 4096)).await?;
+    tcpdump.stop().await?;
+    let packets = String::from_utf8_lossy(&fs::read(&capture)?).into_owned();
+    for plaintext in ["/probe", "response", "HTTP/1.1"] {
+        ensure!(!packets.contains(plaintext), "the capture contains `{plaintext}`");
+    }
+
+    let known = tenant.run_script("grep web /etc/hosts; cut -d/ -f1 $DIR/addresses")?;
+    let is_address = |word: &&str| word.parse::<Ipv4Addr>().is_ok_and(|address| !address.is_loopback());
+    let addresses: BTreeSet<&str> = known.split_whitespace().filter(is_address).collect();
+    ensure!(addresses.len() > NAMES.len(), "expected virtual and real addresses: {known}");
+    targets.extend(addresses.into_iter().flat_map(both_ports));
+    for (node, address) in NODES.iter().zip(&nodes) {
+        for port in tenant.listeners(node)?.into_iter().filter(|port| !PUBLISHED_PORTS.contains(port)) {
+            targets.extend(GATEWAYS.iter().chain([&address.as_str()]).map(|host| format!("{host}:{port}")));
+        }
+    }
+    // With a service of its own, the intruder is known to the proxies, and may have the same virtual IPs.
+    let mut intruder = Tenant::create(&tenant.site)?;
+    intruder.image.clone_from(&tenant.image);
+    intruder.timeout *= 10;
+    intruder.deploy("own", &json!({ "replicas": 1 }))?;
+    let before = tenant.events()?;
+    let responses = probe(&intruder, &targets, size(1, 100), 4)?;
+    ensure!(responses.iter().all(|response| response.version == "own"), "{responses:?}");
+    ensure!(tenant.events()? == before, "a connection from another tenant has arrived");
+    Ok(())
+}
+
+/// Sends `rounds` requests to each target from a task, and returns the responses that arrive in time.
+fn probe(tenant: &Tenant, targets: &BTreeSet<String>, rounds: u64, seconds: u32) -> Result<Vec<Event>> {
+    let targets = Vec::from_iter(targets.iter().map(String::as_str)).join(" ");
+    let printed = tenant.run_script(&format!(
+        "for round in $(seq {rounds}); do
+           for target in {targets}; do busybox timeout {seconds} busybox wget -qO- http://$target/probe & done
+           [ $((round % 10)) != 0 -a $round != {rounds} ] || wait
+         done"
+    ))?;
+    printed.lines().map(Event::parse).collect()
+}
+
+#[test]
+fn concurrent_runs_reach_only_their_own_services_and_release_them() {
+    with_tenant(Site::shared, async |tenant| {
+        let db = json!({ "count": 2, "ports": { "http": 8080 }, "health": { "http": "/healthz", "interval": "200ms" } });
+        let db = merge(tenant.task("db", "exec $APP $BERTH_TASK_INDEX v1"), &db);
+        // Both clients send their requests while the services of both runs are up.
+        let script = "set -e; umask 0; cd $DIR
+            meet() { echo >> $1; until [ $(wc -l < $1) = 2 ]; do sleep 0.1; done; }
+            meet before
+            for name in db-0 db-1 db db db db; do curl -fsS http://$name:8080/; done > $BERTH_RUN_ID
+            meet after";
+        let client = merge(tenant.task("client", script), &json!({ "after": ["db"] }));
+        let first = tenant.start_job("pipeline", &json!({ "services": [db], "tasks": [client] }))?;
+        for run in [first, tenant.start_run("pipeline")?] {
+            tenant.berth(&format!("run wait {run}"))?;
+            let lines = app::lines(&tenant.dir.join(&run));
+            let responses = lines.iter().map(|line| Event::parse(line)).collect::<Result<Vec<_>>>()?;
+            ensure!(
+                responses.len() == 6 && responses.iter().all(|response| response.run == run),
+                "{lines:?}"
+            );
+            ensure!((responses[0].index, responses[1].index) == (0, 1), "{lines:?}");
+        }
+        ensure!(tenant.events()?.of("stop").len() == 4 && tenant.processes()?.is_empty());
+        Ok(())
+    });
+}

@@ -1,0 +1,96 @@
+//! Runs the examples in `examples/services` as their READMEs describe.
+
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use serde_json::Value;
+
+use super::fixture::{Tenant, eventually, required, stdout_of, with_tenant};
+use super::load::Load;
+use super::site::Site;
+use crate::harness::programs;
+
+/// Copies an example into the tenant's directory, with the tenant's port and with `tools` in place of `/opt`.
+fn copy_example(tenant: &Tenant, name: &str) -> Result<()> {
+    fs::create_dir(tenant.dir.join(name))?;
+    for file in programs::repository().join("examples/services").join(name).read_dir()? {
+        let file = file?;
+        let text = fs::read_to_string(file.path())?
+            .replace("/opt/", &tenant.site.path("tools/").to_string_lossy())
+            .replace("publish: 8000", &format!("publish: {}", tenant.port));
+        fs::write(tenant.dir.join(name).join(file.file_name()), text)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn web_application_survives_an_update_and_a_rollback() {
+    with_tenant(Site::shared, async |tenant| {
+        copy_example(tenant, "web")?;
+        let greets_with = |greeting: &str| {
+            let page = stdout_of(&mut tenant.curl("a", "/")?)?;
+            ensure!(page.starts_with(&format!("{greeting} from web-")), "{page}");
+            Ok(())
+        };
+        tenant.berth("service apply web/web.yaml --upload")?;
+        let load = Load::start(tenant, "a").await?;
+        greets_with("Hello")?;
+        ensure!(tenant.berth("exec web-0 -- curl -s http://web-2:8080/")?.contains("Hello from web-2"));
+        let source = tenant.dir.join("web/app.py");
+        fs::write(&source, fs::read_to_string(&source)?.replace("Hello", "Welcome"))?;
+        tenant.berth("service apply web/web.yaml --upload")?;
+        greets_with("Welcome")?;
+        tenant.berth("service rollback web")?;
+        greets_with("Hello")?;
+        load.finish().await
+    });
+}
+
+#[test]
+fn opensearch_keeps_its_data_through_a_rolling_restart() {
+    let Some(distribution) = required("BERTH_TEST_OPENSEARCH") else { return };
+    with_tenant(Site::private, async |tenant| {
+        tenant.timeout *= 10;
+        stdout_of(Command::new("cp").arg("-r").arg(&distribution).arg(tenant.site.path("tools/opensearch")))?;
+        fs::create_dir_all(tenant.site.path("tools/opensearch/plugins"))?;
+        copy_example(tenant, "opensearch")?;
+        let get = |path: &str| tenant.run_script(&format!("curl -fsS 'http://search:9200/{path}'"));
+        tenant.berth("service apply opensearch/search.yaml --upload")?;
+        tenant.berth("job run opensearch/load.yaml --wait")?;
+        // A node's ID is stored in its data directory.
+        let members = "_cat/nodes?h=name,id&full_id&s=name";
+        let (before, processes) = (get(members)?, tenant.processes()?);
+        ensure!(before.lines().count() == 3 && processes.len() >= 3, "{before} {processes:?}");
+
+        tenant.berth("service restart search")?;
+        ensure!(tenant.processes()?.iter().all(|pid| !processes.contains(pid)), "a node was not restarted");
+        ensure!(get(members)? == before);
+        ensure!(get("_cat/health?h=status")?.trim() == "green");
+        let found: Value = serde_json::from_str(&get("numbers/_count")?)?;
+        ensure!(found["count"] == 1000, "{found}");
+        Ok(())
+    });
+}
+
+#[test]
+fn concurrent_spark_runs_shuffle_across_nodes_and_leave_no_process() {
+    let Some(distribution) = required("BERTH_TEST_SPARK") else { return };
+    with_tenant(Site::private, async |tenant| {
+        tenant.timeout *= 10;
+        stdout_of(Command::new("cp").arg("-r").arg(&distribution).arg(tenant.site.path("tools/spark")))?;
+        copy_example(tenant, "spark")?;
+        let start = |limit: u64| tenant.start_run(&format!("spark/sums.yaml --upload -p limit={limit}"));
+        let runs = [(start(10_000)?, 10_000_u64), (start(20_000)?, 20_000)];
+        eventually("the processes", || Ok(!tenant.processes()?.is_empty())).await?;
+        for (run, limit) in runs {
+            tenant.berth(&format!("run wait {run}"))?;
+            let log = tenant.berth(&format!("logs {run} --task driver --stream stdout"))?;
+            let sums: Vec<u64> = (0..10).map(|digit| (digit..limit).step_by(10).sum()).collect();
+            ensure!(log.contains(&format!("sums: {sums:?}")), "{log}");
+            ensure!(log.contains("computed by worker-0, worker-1 on 2 nodes"), "{log}");
+        }
+        ensure!(tenant.processes()?.is_empty(), "processes were left behind");
+        Ok(())
+    });
+}

@@ -1,0 +1,96 @@
+//! Autoscaling, and one instance per node.
+
+use std::io::Write as _;
+use std::process::Stdio;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::fixture::{eventually, observe, with_tenant};
+use super::load::{CONNECTIONS, Load};
+use super::site::Site;
+use crate::cli::command_line::check_output;
+use crate::harness::programs;
+use crate::size;
+
+#[test]
+fn per_node_instance_does_not_keep_a_pool_from_shrinking() {
+    with_tenant(Site::private, async |tenant| {
+        let site = &tenant.site;
+        let (script, berth) =
+            (programs::repository().join("examples/providers/local.sh"), programs::program("berth"));
+        let [machines, tools, work] = ["machines", "tools", "work"].map(|name| site.path(name));
+        let server = site.hosts.socket(1);
+        // Temporary files are readable only by their owner, as the server requires.
+        let mut file = tempfile::NamedTempFile::new_in(site.path(""))?;
+        write!(
+            file,
+            r#"[local]
+            kind = "command"
+            command = [{script:?}]
+            [local.env]
+            INSTANCES = {machines:?}
+            BERTH = {berth:?}
+            BERTH_SERVER = {server:?}
+            BERTH_POLICY_HOST_PATHS = {tools:?}
+            BERTH_POLICY_WRITABLE_PATHS = {work:?}
+            "#
+        )?;
+        file.persist(site.path("providers.toml"))?;
+        tenant.deploy("v1", &json!({ "replicas": "per_node" }))?;
+        let before = tenant.events()?.live();
+        ensure!(before.len() == 3);
+
+        let pool = "pool apply edge --provider local --max 1 --shape cpu=1,memory=2Gi --cool-down 1s";
+        tenant.berth(&format!("{pool} --min 1"))?;
+        tenant.settle(4).await?;
+        ensure!(tenant.events()?.live()[3].node.starts_with("edge"));
+        tenant.berth(&format!("{pool} --min 0"))?;
+        eventually("an empty pool", || Ok(machines.read_dir()?.count() == 0)).await?;
+        tenant.settle(3).await?;
+        let events = tenant.events()?;
+        ensure!(events.live() == before && events.of("start").len() == 4);
+        Ok(())
+    });
+}
+
+#[test]
+fn requests_wake_a_service_that_has_scaled_to_zero() {
+    with_tenant(Site::shared, async |tenant| {
+        let replicas = |idle| json!({ "replicas": { "min": 0, "max": 3, "target": { "connections": 100 }, "idle": idle } });
+        tenant.deploy("v1", &replicas("1s"))?;
+        tenant.settle(0).await?;
+        tenant.deploy("v1", &replicas("1h"))?;
+        tenant.settle(0).await?;
+        tenant.wait_for_port("b").await?;
+        let before = tenant.events()?.of("start").len();
+        let request = |_| Ok(tenant.curl("b", "/")?.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?);
+        for curl in (0..50).map(request).collect::<Result<Vec<_>>>()? {
+            check_output(&curl.wait_with_output()?, 0, &["response 0 v1"])?;
+        }
+        ensure!(tenant.events()?.of("start").len() == before + 1);
+        tenant.deploy("v1", &replicas("1s"))?;
+        tenant.settle(0).await
+    });
+}
+
+#[test]
+fn steady_load_keeps_the_replica_count_steady() {
+    with_tenant(Site::shared, async |tenant| {
+        let target = json!({ "connections": CONNECTIONS + 1 });
+        tenant.deploy("v1", &json!({ "replicas": { "min": 1, "max": 9, "target": target } }))?;
+        let load = Load::start_with(tenant, "a", "/slow", 0).await?;
+        tenant.settle(2).await?;
+        // The long size outlasts the delay before scaling down.
+        observe(size(4, 360), || {
+            let events = tenant.events()?;
+            ensure!(
+                events.of("start").len() == 2 && events.of("stop").is_empty(),
+                "the replica count changed"
+            );
+            Ok(())
+        })
+        .await?;
+        load.finish().await
+    });
+}
