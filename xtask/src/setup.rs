@@ -60,6 +60,8 @@ pub(crate) enum Prerequisite {
     GoAndNode,
     Prometheus,
     Promtool,
+    /// The programs that the tests of services use to send requests and to capture packets.
+    ServiceTools,
     Wrk,
     Haproxy,
     Qemu,
@@ -128,6 +130,15 @@ impl Environment {
             Prometheus => {
                 host.require(&[("curl", "curl")])?;
                 ("BERTH_TEST_PROMETHEUS", test::alerts::require_program(host, "prometheus")?)
+            }
+            ServiceTools => {
+                host.require(&[
+                    ("busybox", "busybox-static"),
+                    ("curl", "curl"),
+                    ("tcpdump", "tcpdump"),
+                    ("wrk", "wrk"),
+                ])?;
+                ("BERTH_TEST_SERVICE_TOOLS", "1".into())
             }
             Wrk => return host.require(&[("wrk", "wrk")]),
             Haproxy => return host.require(&[("haproxy", "haproxy")]),

@@ -176,10 +176,22 @@ pub(super) const SUITES: &[Suite] = &[
     Suite {
         name: "cluster",
         about: "the remaining tests with real server and agent processes",
-        steps: &[
-            tests("cluster", &[], "cluster", &[]),
-            tests("cluster: Prometheus", &[Prometheus], "cluster", &["services::prometheus::"]),
-        ],
+        steps: &[tests("cluster", &[], "cluster", &[])],
+    },
+    Suite {
+        name: "service-examples",
+        about: "the examples of services: a web application, an OpenSearch cluster and Spark",
+        steps: &[tests(
+            "service-examples",
+            &[ServiceTools, OpenSearch, Spark, Uv],
+            "cluster",
+            &["services::examples::"],
+        )],
+    },
+    Suite {
+        name: "services",
+        about: "services on six simulated hosts, with wrk, Docker, tcpdump and Prometheus",
+        steps: &[tests("services", &[ServiceTools, Docker, Prometheus], "cluster", &["services::"])],
     },
     Suite {
         name: "simulation",
@@ -192,10 +204,7 @@ pub(super) const SUITES: &[Suite] = &[
     Suite {
         name: "docker",
         about: "the Docker executor against a real engine",
-        steps: &[
-            tests("docker", &[Docker], "docker", &[]),
-            tests("docker: health checks", &[Docker], "cluster", &["services::health::checks_containers"]),
-        ],
+        steps: &[tests("docker", &[Docker], "docker", &[])],
     },
     Suite {
         name: "upgrade",

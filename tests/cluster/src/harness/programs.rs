@@ -1,9 +1,11 @@
 //! Builds the binaries under test, once per process.
 
-use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
+use std::{env, fs};
+
+use anyhow::{Context as _, Result, ensure};
 
 /// The path of a binary. The first call builds all of them.
 pub(crate) fn program(name: &str) -> PathBuf {
@@ -26,6 +28,16 @@ pub(crate) fn command_at(program: &Path) -> Command {
     let mut command = Command::new(program);
     remove_variables(&mut command, &["BERTH_"]);
     command
+}
+
+/// Compiles a C program or library to `target`.
+pub(crate) fn compile_c(source: &str, flags: &[&str], target: &Path) -> Result<()> {
+    let file = target.with_extension("c");
+    fs::write(&file, source)?;
+    let output =
+        Command::new("cc").args(flags).arg("-o").arg(target).arg(file).output().context("cannot run cc")?;
+    ensure!(output.status.success(), "cc failed: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
 }
 
 fn remove_variables(command: &mut Command, prefixes: &[&str]) {

@@ -1,19 +1,9 @@
-//! Builds the test application, and reads its events.
+//! Reads the events of the test application, `app.c`.
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
-use anyhow::{Context as _, Result, bail};
-
-use crate::cli::command_line::check_output;
-
-pub(super) fn compile(program: &Path) -> Result<()> {
-    let source = program.with_extension("c");
-    fs::write(&source, include_str!("app.c"))?;
-    let output = Command::new("cc").args(["-static", "-pthread", "-o"]).arg(program).arg(source).output();
-    check_output(&output.context("cannot run cc")?, 0, &[])
-}
+use anyhow::{Result, bail};
 
 /// A line of the event log, or the body of a response.
 #[derive(Debug, Clone, PartialEq, Eq)]

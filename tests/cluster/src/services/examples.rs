@@ -55,6 +55,11 @@ fn opensearch_keeps_its_data_through_a_rolling_restart() {
         stdout_of(Command::new("cp").arg("-r").arg(&distribution).arg(tenant.site.path("tools/opensearch")))?;
         fs::create_dir_all(tenant.site.path("tools/opensearch/plugins"))?;
         copy_example(tenant, "opensearch")?;
+        let (library, spec) =
+            (tenant.site.path("tools/open_files.so"), tenant.dir.join("opensearch/search.yaml"));
+        programs::compile_c(include_str!("open_files.c"), &["-shared", "-fPIC"], &library)?;
+        let env = format!("env:\n  LD_PRELOAD: {}", library.display());
+        fs::write(&spec, fs::read_to_string(&spec)?.replace("env:", &env))?;
         let get = |path: &str| tenant.run_script(&format!("curl -fsS 'http://search:9200/{path}'"));
         tenant.berth("service apply opensearch/search.yaml --upload")?;
         tenant.berth("job run opensearch/load.yaml --wait")?;

@@ -12,9 +12,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use anyhow::Result;
 use tempfile::TempDir;
 
-use super::app;
 use crate::harness::daemon::Daemon;
 use crate::harness::hosts::Hosts;
+use crate::harness::programs;
 
 pub(super) const SERVERS: [u32; 3] = [1, 2, 3];
 pub(super) const NODES: [&str; 3] = ["a", "b", "c"];
@@ -57,7 +57,7 @@ impl Site {
     fn configure(&mut self) -> Result<()> {
         create_writable_dir(&self.path("work"))?;
         fs::create_dir(self.path("tools"))?;
-        app::compile(&self.path("tools/app"))?;
+        programs::compile_c(include_str!("app.c"), &["-static", "-pthread"], &self.path("tools/app"))?;
         fs::write(self.path("tools/load.lua"), include_str!("load.lua"))?;
         let ports = format!(r#"["{}-{}"]"#, PUBLISHED_PORTS.start, PUBLISHED_PORTS.end - 1);
         self.hosts.daemon_env = vec![
