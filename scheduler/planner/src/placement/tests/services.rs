@@ -96,7 +96,7 @@ fn spread_counts_all_instances() {
     for (number, zone) in ["x", "x", "x", "y"].into_iter().enumerate() {
         leader.sized_node(number, "8", &[("zone", zone)]);
     }
-    leader.deploy("a", "replicas: 4\nspread: zone");
+    leader.deploy("a", "replicas: 4\nspread: { over: zone }");
     assert_eq!(leader.pass(100), ["n0", "n3", "n1", "n3"]);
 }
 
