@@ -10,12 +10,14 @@ pub mod message;
 use std::env;
 
 /// Job specs that together use every field.
-pub const SPECS: [&str; 5] = [
+pub const SPECS: [&str; 7] = [
     include_str!("../corpus/graph.yaml"),
     include_str!("../corpus/programs.yaml"),
     include_str!("../corpus/producer.yaml"),
     include_str!("../corpus/consumer.yaml"),
     include_str!("../corpus/control.yaml"),
+    include_str!("../corpus/scratch.yaml"),
+    include_str!("../corpus/service.yaml"),
 ];
 
 /// `BERTH_TEST_SIZE=long` runs this many times as many cases.

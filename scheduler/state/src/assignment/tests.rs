@@ -147,6 +147,7 @@ fn substitutes_every_variable() {
     task.index=0
     task.count=1
     task.value=de
+    instance.index=0
     attempt=1
     node.name=n1
     ");

@@ -59,10 +59,12 @@ impl Target {
         let mut target = Target { cluster, pool, hints: Hints::new(), agent };
         for (key, text) in (1..).zip(SPECS) {
             let spec = berth_spec::parse(text.as_bytes(), "corpus").unwrap().job;
-            let run = submit(&target.cluster, &spec, key).await.run;
             let message = target.reflect(&job_spec::to_proto(&spec));
             target.hint("spec", [Value::Message(message)]);
-            target.hint("run", [Value::String(run)]);
+            if spec.service.is_none() {
+                let run = submit(&target.cluster, &spec, key).await.run;
+                target.hint("run", [Value::String(run)]);
+            }
             target.hint("job", [Value::String(spec.name.clone())]);
             target.hint("subject", [Value::String(spec.name)]);
         }

@@ -97,8 +97,8 @@ impl World {
         let submit = Submit {
             tenant: spec.tenant.clone(),
             job: spec.name.clone(),
+            start: spec.service.is_none().then(|| RequestId(self.fuzzer.bits().into())),
             spec: Some(Arc::new(spec)),
-            start: Some(RequestId(self.fuzzer.bits().into())),
             as_of: self.fuzzer.one_in(2).then(|| self.time().min(Timestamp::LATEST)),
             force: self.fuzzer.one_in(2),
             ..Submit::default()

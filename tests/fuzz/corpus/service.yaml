@@ -1,0 +1,15 @@
+apiVersion: berth/v1
+kind: Service
+name: web
+replicas:
+  min: 1
+  max: 3
+  target: { metric: queue, value: 2.5 }
+  schedule: [{ cron: "0 8 * * *", for: 10h, min: 2 }]
+fake: { runs_for: 1h }
+ports: { http: { port: 8080, protocol: http, publish: 8443 }, admin: 9090 }
+health: { http: /healthz, port: admin }
+update: { canary: 1 }
+recycle: { age: 24h, memory: 200Mi, cron: "0 3 * * *", timezone: Europe/Berlin }
+metrics: { port: admin }
+volumes: ["web-${instance.index}:/data"]
