@@ -277,7 +277,7 @@ impl Index {
         self.semaphores.track_run(tables, handle);
         let run = tables.runs.get(handle).expect("a tracked run exists");
         let has_services = matches!(run.state, RunState::Active | RunState::Cancelling { .. })
-            && tables.specs.get(run.spec).is_some_and(|record| record.spec.has_run_services());
+            && tables.specs.get(run.spec).is_some_and(|record| record.services.is_some());
         set_membership(&mut self.runs_with_services, handle, has_services);
     }
 
