@@ -2,13 +2,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::api::TenantSpec;
 
 use crate::harness::cluster::{Cluster, with_cluster};
+use crate::harness::programs;
 use crate::harness::waiting::until;
 use crate::observability::endpoints;
 
@@ -44,12 +44,8 @@ fn servers_with_slow_disks_elect_a_leader_and_accept_writes() {
 }
 
 fn compile_library(directory: &Path) -> Result<PathBuf> {
-    let (source, library) = (directory.join("slow_fsync.c"), directory.join("slow_fsync.so"));
-    fs::write(&source, include_str!("slow_fsync.c"))?;
-    let mut cc = Command::new("cc");
-    cc.args(["-shared", "-fPIC", &format!("-DDELAY_MS={FSYNC_MS}"), "-o"]).arg(&library).arg(&source);
-    let output = cc.output().context("cannot run cc")?;
-    ensure!(output.status.success(), "cc failed: {}", String::from_utf8_lossy(&output.stderr));
+    let (library, delay) = (directory.join("slow_fsync.so"), format!("-DDELAY_MS={FSYNC_MS}"));
+    programs::compile_c(include_str!("slow_fsync.c"), &["-shared", "-fPIC", &delay], &library)?;
     Ok(library)
 }
 

@@ -29,7 +29,7 @@ fn crash_loop_notifies_once_and_retains_ten_attempts() {
         let exec = json!({ "command": ["sh", "-c", script] });
         tenant.deploy(
             "v1",
-            &json!({ "replicas": 1, "notify": "ops", "restart": { "max": "100ms" }, "exec": exec }),
+            &json!({ "replicas": 1, "notify": "ops", "restart": { "initial": "10ms", "max": "10ms" }, "exec": exec }),
         )?;
         tenant.wait_for_port("a").await?;
         tenant.curl("a", "/crash")?.args(["-X", "POST"]).output()?;
