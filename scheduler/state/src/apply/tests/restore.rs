@@ -412,7 +412,7 @@ proptest! {
         }
         for (_, (_, trace)) in traces.iter() {
             let task = (trace.labels.run, trace.labels.task.clone(), trace.labels.index);
-            let succeeded = matches!(trace.update, Some(berth_types::command::AttemptUpdate::Ended { reason: EndReason::Succeeded, .. }));
+            let succeeded = matches!(trace.update, Some(AttemptUpdate::Ended { reason: EndReason::Succeeded, .. }));
             prop_assert!(!(succeeded && again.contains_key(&task)), "{trace:?}");
         }
     }
