@@ -101,3 +101,40 @@ fn target_metric(state: &State, attempt: AttemptHandle) -> Option<&str> {
         ScaleTarget::Cpu(_) | ScaleTarget::Connections(_) => None,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use berth_state::testing::{Cluster, submit};
+    use berth_types::command::Command;
+    use berth_types::fixtures;
+
+    use super::*;
+
+    #[test]
+    fn proposes_only_changes_of_own_attempts_at_a_bounded_rate() {
+        let mut cluster = Cluster::new();
+        let (own, other) = (cluster.node("n1"), cluster.node("n2"));
+        cluster.execute(submit(fixtures::service("web", 1), None));
+        cluster.advance_all();
+        let (&(_, run), _) = cluster.state.tables().service_instances.iter().next().unwrap();
+        let attempt = cluster.place(cluster.task(run, 0, 0), own).unwrap();
+        let (mut reports, mut now) = (HealthReports::default(), 0);
+        // Sends a report every millisecond for a second, and returns the number of log entries.
+        let mut entries = |node, message: fn(u64) -> String| {
+            let proposals = (0..1_000).filter_map(|_| {
+                now += 1;
+                let status = HealthStatus { message: message(now), ..HealthStatus::default() };
+                let attempts =
+                    [attempt, AttemptHandle(u64::MAX)].map(|attempt| health::to_proto(attempt, &status));
+                let report = agent::HealthReport { attempts: attempts.into() };
+                reports.record(&cluster.state, node, cluster.state.node(node).epoch, report);
+                let changes = reports.due(&cluster.state, Millis(now))?;
+                Some(cluster.execute(Command::RecordHealth(changes)))
+            });
+            proposals.count()
+        };
+        assert_eq!(entries(other, |now| now.to_string()), 0);
+        assert_eq!(entries(own, |_| "long".repeat(100)), 1);
+        assert_eq!(entries(own, |now| now.to_string()), 10);
+    }
+}

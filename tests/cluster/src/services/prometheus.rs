@@ -19,7 +19,7 @@ const SECRET: &str = "open-sesame";
 #[test]
 fn scrapes_only_the_instances_of_its_tenant() {
     let Ok(program) = std::env::var("BERTH_TEST_PROMETHEUS") else {
-        eprintln!("SKIPPED: no Prometheus: run `cargo xtask test cluster`");
+        eprintln!("SKIPPED: no Prometheus: run `cargo xtask test services`");
         return;
     };
     with_cluster(0, async |cluster| {
