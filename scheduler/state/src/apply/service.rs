@@ -55,8 +55,7 @@ impl Change<'_> {
             | StateEvent::NodeHealthChanged(node) => {
                 let state = &*self.state;
                 let live = state.index.attempts_on(node).map(|attempt| state.step_of_attempt(attempt).run);
-                let jobs: Vec<JobHandle> =
-                    live.chain(state.index.runs_on(node)).map(|run| state.run(run).job).collect();
+                let jobs: Vec<JobHandle> = live.map(|run| state.run(run).job).collect();
                 jobs.into_iter().for_each(|job| self.reconcile_later(job));
                 self.wake_per_node_services_later();
             }

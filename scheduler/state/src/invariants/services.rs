@@ -97,7 +97,7 @@ pub(super) fn disruptions_stay_within_budget(before: &State, after: &State) -> C
         for (index, run, _) in after.instances_of(job).filter(|(index, ..)| *index < service.replicas) {
             let is_interrupted = is_cancelled_while_ready(before, after, run)
                 && before.predecessor(run).is_none()
-                && !after.successor(run).is_some_and(|successor| ready_attempt(after, successor).is_some());
+                && after.successor(run).and_then(|successor| ready_attempt(after, successor)).is_none();
             ensure(
                 "a ready index is interrupted only within the budget",
                 !is_interrupted || is.contains(&index),

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_types::id::{JobHandle, NodeHandle, RunHandle, SpecHandle};
 use berth_types::job_spec::{JobSpec, REPLICAS_MAX, ServiceSpec};
 use berth_types::model::{
-    FileLocation, Node, NodeState, Release, ReplaceCause, RolloutState, Run, RunState, Service,
-    ServiceInstance, Task, TaskState,
+    Node, NodeState, Release, ReplaceCause, RolloutState, Run, RunState, Service, ServiceInstance, Task,
+    TaskState,
 };
 use berth_types::time::{Millis, Timestamp};
 
@@ -300,21 +300,19 @@ impl Surveyor<'_> {
             }
             Phase::Waiting | Phase::Starting | Phase::Ready | Phase::Unready | Phase::Backoff => {}
         }
-        // Between attempts, only a run directory binds the instance to a node. A new run leaves it behind.
-        let home = if let Some(FileLocation::Node(home)) = run.files { Some(home) } else { None };
-        let host = status.node.or(home).and_then(|node| state.tables.nodes.get(node));
+        let host = status.node.map(|node| state.node(node));
         let is_closed = host.is_some_and(|host| host.unschedulable_reason().is_some());
         let must_leave = record.node.is_none() && host.is_some_and(|host| host.is_draining());
         if is_closed && self.is_tied(run, record) {
             // A successor could not start, so only a drain justifies stopping the instance.
-            return (must_leave && status.attempt.is_some()).then_some(ReplaceCause::Drain);
+            return must_leave.then_some(ReplaceCause::Drain);
         }
         let health = status.attempt.and_then(|attempt| state.tables.health.get(&attempt));
         let is_old = |age: Millis| {
             self.has_passed(run.created + age + Millis(age.0 / AGE_JITTER_DIVISOR).jitter(run.id.0))
         };
         let causes = [
-            (ReplaceCause::NodeLost, is_closed && status.attempt.is_none()),
+            // For an instance that is not ready, an update is the better cause, because it needs no budget.
             (ReplaceCause::Drain, must_leave && status.is_ready()),
             (ReplaceCause::Update, record.unknown_spec || !self.has_same_task(run.spec, slot.release.spec)),
             (ReplaceCause::Drain, must_leave),
