@@ -3,16 +3,21 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::net::Ipv4Addr;
+use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 
 use anyhow::{Result, ensure};
+use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::app::{self, Event};
-use super::fixture::{Tenant, eventually, merge, with_containers, with_tenant};
-use super::site::{NODES, PUBLISHED_PORTS, Site};
-use crate::harness::daemon::Daemon;
+use super::fixture::{Tenant, eventually, merge, required, stdout_of, with_containers, with_tenant};
+use super::site::{NODES, PUBLISHED_PORTS, SERVERS, Site};
+use crate::harness::cluster::with_cluster;
+use crate::harness::daemon::{Daemon, signal};
 use crate::harness::network::{BRIDGE, address};
+use crate::harness::{ports, programs};
 use crate::size;
 
 /// The addresses of its node that a task can see.
@@ -116,4 +121,102 @@ fn concurrent_runs_reach_only_their_own_services_and_release_them() {
         ensure!(tenant.events()?.of("stop").len() == 4 && tenant.processes()?.is_empty());
         Ok(())
     });
+}
+
+#[test]
+fn running_tasks_learn_new_names_and_survive_a_crash_of_the_proxy() {
+    with_containers(Site::private, async |tenant| {
+        let site = Arc::clone(&tenant.site);
+        let client = "umask 0; cd $DIR; echo >> started
+            while sleep 0.2; do busybox timeout 5 busybox wget -qO- http://web-0/name >> $FILE; done";
+        let container = tenant.task("container", &client.replace("$FILE", "container"));
+        tenant.image = None;
+        let process = tenant.task("process", &client.replace("$FILE", "process"));
+        tenant.start_job("clients", &json!({ "tasks": [container, process] }))?;
+        let lines = |file: &str| app::lines(&tenant.dir.join(file));
+        eventually("the clients", || Ok(lines("started").len() == 2)).await?;
+        ensure!(proxies(&site.path(""))?.is_empty(), "a cluster without services runs a proxy");
+
+        // The server binds to a privileged port of its virtual IP address.
+        let server = tenant.task("web", "hostname > name; exec busybox httpd -f -p $(hostname):80");
+        let changes = json!({ "replicas": 1, "ports": { "http": 80 }, "health": { "http": "/name" } });
+        tenant.deploy("v1", &merge(server, &changes))?;
+        let more_responses = async || {
+            for file in ["container", "process"] {
+                let before = lines(file).len();
+                eventually(file, || Ok(lines(file).get(before + 1).is_some_and(|line| line == "web-0")))
+                    .await?;
+            }
+            anyhow::Ok(())
+        };
+        let kill_proxies = || {
+            let pids = proxies(&site.path(""))?;
+            ensure!(!pids.is_empty());
+            pids.into_iter().try_for_each(|pid| signal(pid, Signal::SIGKILL))
+        };
+        more_responses().await?;
+        kill_proxies()?;
+        more_responses().await?;
+
+        // Now the nodes have only their disks to recover from.
+        SERVERS.into_iter().for_each(|host| site.kill_server(host));
+        NODES.into_iter().for_each(|node| site.kill_agent(node));
+        kill_proxies()?;
+        NODES.into_iter().try_for_each(|node| site.start_agent(node))?;
+        more_responses().await
+    });
+}
+
+#[test]
+fn rootless_dev_publishes_ports_and_leaves_no_proxy() {
+    const NOBODY: &str = "65534";
+    if required("BERTH_TEST_SERVICE_TOOLS").is_none() || !nix::unistd::geteuid().is_root() {
+        return;
+    }
+    with_cluster(0, async |_| {
+        let home = tempfile::tempdir()?;
+        let (dir, published) = (home.path(), ports::free());
+        std::os::unix::fs::chown(dir, Some(NOBODY.parse()?), None)?;
+        // The build directory may be inaccessible to that user.
+        let (built, program) = (programs::program("berth"), dir.join("berth"));
+        fs::hard_link(&built, &program).or_else(|_| fs::copy(&built, &program).map(drop))?;
+        let berth = |arguments: &str| {
+            let mut command = programs::command_at("setpriv".as_ref());
+            command.args(["--reuid", NOBODY, "--regid", NOBODY, "--clear-groups"]).arg(&program);
+            command.args(arguments.split(' ')).current_dir(dir).env("TMPDIR", dir).env("HOME", dir);
+            command.env("BERTH_SERVER", format!("unix:{}/socket", dir.display()));
+            command
+        };
+        let mut dev =
+            Daemon::start("dev", &mut berth("dev --listen 127.0.0.1:0 --socket socket"), &dir.join("log"))?;
+        eventually("the server", || stdout_of(&mut berth("node show dev")).map(|_| true)).await?;
+        let script = "echo $BERTH_PORT_HTTP > port; exec busybox httpd -f -p $BERTH_PORT_HTTP";
+        let spec = json!({
+            "apiVersion": "berth/v1", "kind": "Service", "name": "web", "replicas": 2,
+            "exec": { "command": ["sh", "-c", script] },
+            "resources": { "cpu": "100m" },
+            "ports": { "http": { "port": 80, "publish": published.port() } },
+        });
+        fs::write(dir.join("web.yaml"), spec.to_string())?;
+        stdout_of(&mut berth("service apply web.yaml --no-wait"))?;
+        let (mut seen, url) = (BTreeSet::new(), format!("http://{published}/port"));
+        eventually("both instances", || {
+            seen.insert(stdout_of(Command::new("curl").args(["-fsS", "--noproxy", "*", &url]))?);
+            Ok(seen.len() == 2)
+        })
+        .await?;
+        ensure!(proxies(dir)?.len() == 1);
+        dev.kill()?;
+        eventually("the proxy to exit", || Ok(proxies(dir)?.is_empty())).await
+    });
+}
+
+/// Returns the PIDs of the proxies whose data is under `dir`.
+fn proxies(dir: &Path) -> Result<Vec<u32>> {
+    let is_proxy = |pid: &u32| {
+        let arguments = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        arguments.split_once("\0proxy\0").is_some_and(|(_, config)| config.contains(&*dir.to_string_lossy()))
+    };
+    let pids = fs::read_dir("/proc")?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    Ok(pids.filter(is_proxy).collect())
 }
