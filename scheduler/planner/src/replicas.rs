@@ -12,6 +12,7 @@ use berth_state::State;
 use berth_types::command::{ServiceDecision, TRANSITIONS_MAX};
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle};
 use berth_types::job_spec::{Autoscaling, Calendar, Cron, ScaleTarget, ScheduleOwner, ServiceSpec};
+use berth_types::model::RolloutState;
 use berth_types::resources::CPU;
 use berth_types::time::{Millis, Timestamp};
 
@@ -49,6 +50,7 @@ pub struct InstanceLoad {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Traffic {
     pub job: JobHandle,
+    /// Those in progress, including the waiting ones.
     pub active: u64,
     /// Those that wait for a ready instance.
     pub waiting: u64,
@@ -236,7 +238,8 @@ impl Samples {
             samples.instances.extend(report.instances.iter().map(|load| (load.attempt, *load)));
             for traffic in &report.traffic {
                 let active = samples.connections.entry(traffic.job).or_default();
-                *active = active.saturating_add(traffic.active);
+                // The backlog of a start is no measure of the load.
+                *active = active.saturating_add(traffic.active.saturating_sub(traffic.waiting));
             }
         }
         samples
@@ -244,7 +247,11 @@ impl Samples {
 
     fn measure(&self, state: &State, job: JobHandle, target: Option<&ScaleTarget>) -> Measurement {
         let connections = self.connections.get(&job).copied();
-        let mut measurement = Measurement { is_busy: connections.is_some(), ..Measurement::default() };
+        // Without instances, an update would succeed before its version has been shown to work.
+        let is_updating =
+            state.service(job).is_some_and(|service| service.rollout.state == RolloutState::Rolling);
+        let mut measurement =
+            Measurement { is_busy: connections.is_some() || is_updating, ..Measurement::default() };
         let steps = state.index().active_runs_of(job).map(|run| state.step(state.run(run).step(0)));
         for attempt in steps.filter(|step| step.live > 0).filter_map(|step| state.latest_attempt(step, 0)) {
             let sample = self.instances.get(&attempt).filter(|_| state.is_ready(attempt));

@@ -72,7 +72,7 @@ impl TestService {
             cpu_millis: Some((10 * load / count).into()),
             metric: Some(f64::from(load) / f64::from(count)),
         });
-        let (active, waiting) = if count == 0 { (0, load.into()) } else { (load.into(), 0) };
+        let (active, waiting) = (load.into(), if count == 0 { load.into() } else { 0 });
         LoadReport {
             instances: instances.collect(),
             traffic: vec![Traffic { job: self.job, active, waiting, new: 0 }],

@@ -1,6 +1,7 @@
 //! Crashes, failed health checks and recycling.
 
 use std::fs;
+use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, ensure};
 use serde_json::json;
@@ -54,8 +55,10 @@ fn crash_loop_notifies_once_and_retains_ten_attempts() {
 #[test]
 fn cron_recycles_each_instance_once() {
     with_tenant(Site::shared, async |tenant| {
-        tenant.deploy("v1", &json!({ "recycle": { "cron": "* * * * *" } }))?;
-        eventually("the next minute", || Ok(tenant.events()?.of("stop").len() >= 3)).await?;
+        tenant.deploy("v1", &json!({}))?;
+        let second = (UNIX_EPOCH.elapsed()?.as_secs() + 3) % 60;
+        tenant.deploy("v1", &json!({ "recycle": { "cron": format!("{second} * * * * *") } }))?;
+        eventually("the scheduled time", || Ok(tenant.events()?.of("stop").len() >= 3)).await?;
         tenant.settle(3).await?;
         observe(size(2, 20), || {
             let mut indexes: Vec<u32> =

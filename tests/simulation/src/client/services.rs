@@ -124,7 +124,7 @@ pub(super) fn next_command(random: &mut Random) -> Command {
             policy.update.auto_revert = random.chance(700);
             policy.recycle.cron = random
                 .chance(300)
-                .then(|| Cron { expression: "* * * * *".to_owned(), timezone: String::new() });
+                .then(|| Cron { expression: "*/15 * * * * *".to_owned(), timezone: String::new() });
             profile.apply(policy, crashes_after)
         }
         8..=10 => profile.control(ServiceAction::Scale { replicas: random.pick(&[0, 1, 2, 3, 3, 4]) }),
