@@ -86,6 +86,14 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
         }
         _ => None,
     };
+    let service = match &notification.event {
+        NotificationEvent::CrashLoop { index, .. } => Some(json!({ "event": "crash_loop", "index": index })),
+        NotificationEvent::CrashLoopEnded => Some(json!({ "event": "crash_loop_ended" })),
+        NotificationEvent::UpdateFailed { version, reverted, .. } => {
+            Some(json!({ "event": "update_failed", "version": version, "reverted": reverted }))
+        }
+        _ => None,
+    };
     let windows = match &notification.event {
         NotificationEvent::Data(windows) => Some(
             json!({ "from": windows.from.rfc3339(), "until": windows.until.rfc3339(), "outputs": windows.outputs }),
@@ -115,6 +123,7 @@ pub(super) fn body(message: &Message<'_>) -> Vec<u8> {
             "result": excerpt.as_ref().filter(|_| succeeded),
             "windows": windows,
             "approval": approval,
+            "service": service,
             "link": message.link(),
             "commands": message.commands(),
         },

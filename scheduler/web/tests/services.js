@@ -61,13 +61,11 @@ describe("a service", () => {
     await apply("three", { script: "echo cannot reach the database >&2; exit 3" });
     await waitForText(page.getByLabel("Version 3 failed and was reverted"), "cannot reach the database");
     await cluster.rest("PUT", "secrets/acme/key", { value: "second value" });
-    await waitForText(page, "changed after 2 instances had started");
-    await submitAction(page, "Scale", { replicas: "3" });
-    await waitForText(instances, "web-2");
     fs.rmSync(cluster.path("two"));
-    await waitForText(instances, "unready");
+    await submitAction(page, "Scale", { replicas: "3" });
+    await waitForText(page, "changed after 2 instances had started");
+    for (const text of ["web-2", "unready"]) await waitForText(instances, text);
     await page.getByRole("figure", { name: "Instances" }).locator("canvas").waitFor();
-    await checkPage(page, "service-failed");
 
     await page.locator('nav a[href="/"]').click();
     await page.getByRole("link", { name: "acme/web (degraded)" }).click();

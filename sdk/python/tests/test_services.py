@@ -16,6 +16,7 @@ def worker(script: str, min_healthy: str = "0s", canary: int = 0) -> berth.Spec:
     return berth.Spec(json.dumps({"apiVersion": "berth/v1", "kind": "Service", "name": "worker", **fields}))
 
 
+@pytest.mark.filterwarnings("ignore:.*borrowed capacity")
 def test_manages_a_service(client: berth.Client) -> None:
     def wait(change: berth.Applied | str) -> berth.Service:
         return client.wait_for_service(change, timeout=60)

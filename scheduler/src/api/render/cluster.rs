@@ -139,7 +139,10 @@ pub(in crate::api) fn tenant(state: &State, handle: TenantHandle) -> v1::TenantV
         used: named_resources(state, state.index().used_by(handle)),
         placements: tenant.grants,
         jobs: jobs().count() as u64,
-        active_runs: jobs().flat_map(|job| state.index().active_runs_of(job)).count() as u64,
+        active_runs: jobs()
+            .filter(|job| state.service(*job).is_none())
+            .flat_map(|job| state.index().active_runs_of(job))
+            .count() as u64,
         parent: tenant.parent.map(|parent| state.tenant(parent).name.clone()).unwrap_or_default(),
         policy: Some(policy_to_proto(&tenant.policy)),
         running: state.index().quotas.account(handle).tree.running,

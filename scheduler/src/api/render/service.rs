@@ -1,5 +1,6 @@
 //! Renders a service, and decides for all clients whether a change to it has succeeded.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use berth_planner::explain;
@@ -102,6 +103,9 @@ impl<'a> ServiceSnapshot<'a> {
             .range(runs)
             .rev()
             .filter_map(|(_, _, run)| finished_instance(state, *run));
+        let mut history: Vec<_> = finished.collect();
+        history.sort_by_key(|instance| Reverse(instance.since_ms));
+        history.truncate(HISTORY_MAX);
         v1::ServiceView {
             instances: self
                 .status
@@ -109,7 +113,7 @@ impl<'a> ServiceSnapshot<'a> {
                 .iter()
                 .map(|status| unfinished_instance(state, status))
                 .collect(),
-            history: finished.take(HISTORY_MAX).collect(),
+            history,
             warnings: self.warnings(),
             ..self.summary(awaited_version)
         }
@@ -271,7 +275,8 @@ fn unfinished_instance(state: &State, status: &InstanceStatus) -> v1::ServiceIns
         }
         Phase::Starting | Phase::Unready => {
             let health = status.attempt.and_then(|attempt| state.tables().health.get(&attempt));
-            health.map(|health| health.status.message.clone())
+            let message = health.map(|health| &health.status.message).filter(|message| !message.is_empty());
+            message.map(|message| format!("health check: {message}"))
         }
         Phase::Backoff => view.last_failure.as_ref().map(|failure| failure.reason.clone()),
         Phase::Lost => Some("its node is disconnected".to_owned()),

@@ -67,7 +67,7 @@ pub(super) fn read(source: &str) -> Result<Vec<Draft>, String> {
 
 fn fields(job: &mut Value, name: &str, unsupported: &mut Vec<Unsupported>) -> Result<Value, String> {
     if !take_if_equal(job, "/Type", "batch") {
-        return Err("the job type is not `batch`; Berth only runs jobs that finish".to_owned());
+        return Err("the job type is not `batch`; write a spec with `kind: Service` by hand".to_owned());
     }
     discard(job, &STATE);
     let defaults =

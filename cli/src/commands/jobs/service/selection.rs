@@ -19,10 +19,12 @@ impl Selection {
         let instance =
             name.rsplit_once('-').and_then(|(service, index)| Some((service, index.parse::<u32>().ok()?)));
         match (Box::pin(client.service(tenant, name)).await, instance) {
-            (Err(Error::NotFound { .. }), Some((service, index))) => Ok(Selection {
-                service: Box::pin(client.service(tenant, service)).await?,
-                index: Some(index),
-            }),
+            (Err(unknown @ Error::NotFound { .. }), Some((service, index))) => {
+                match Box::pin(client.service(tenant, service)).await {
+                    Err(Error::NotFound { .. }) => Err(unknown),
+                    service => Ok(Selection { service: service?, index: Some(index) }),
+                }
+            }
             (service, _) => Ok(Selection { service: service?, index: None }),
         }
     }
