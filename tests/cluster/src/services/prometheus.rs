@@ -31,7 +31,7 @@ fn scrapes_only_the_instances_of_its_tenant() {
         let (acme, other, evil) = (viewer("acme")?, viewer("other")?, viewer("evil")?);
         let discovery = format!("http://{}/v1/metrics/targets", server.ui);
         let jobs = [("acme", &acme), ("other", &other)].map(|(name, token)| {
-            let login = json!({ "credentials": token });
+            let login = json!({ "type": "Bearer", "credentials": token });
             let source = json!({ "url": discovery, "refresh_interval": "500ms", "authorization": login });
             json!({ "job_name": name, "scrape_interval": "1s", "authorization": login, "http_sd_configs": [source] })
         });
