@@ -135,7 +135,9 @@ pub(crate) fn is_singleton(spec: &JobSpec) -> bool {
         !service.update.overlap
             && task.volumes.is_empty()
             && service.replicas != Replicas::PerNode
-            && (task.overlap_conflict().is_none() || service.replicas.max() <= 1)
+            && (task.overlap_conflict().is_none()
+                || task.on_disconnect.is_some()
+                || service.replicas.max() <= 1)
     })
 }
 

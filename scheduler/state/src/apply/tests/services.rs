@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, DrainRequest, HealthReport, ServiceAction};
-use berth_types::fixtures::{test_job, test_task};
+use berth_types::fixtures::{self, test_job, test_task};
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle};
 use berth_types::job_spec::{JobSpec, Notify, ProgramSpec, Replicas, ServiceSpec, UpdatePolicy, VolumeMount};
 use berth_types::model::{HealthStatus, NodeState, NotificationEvent, RolloutState};
@@ -26,14 +26,11 @@ const WEB: JobHandle = JobHandle(0);
 /// A service whose instances take a quarter of a node. With the label `exits` they exit at once, with `hangs` they
 /// never become ready, and with any other they work.
 fn web(label: &str, replicas: u32) -> JobSpec {
-    let mut task = test_task("web", &[]);
-    task.service = Some(Arc::default());
-    if let ProgramSpec::Fake(program) = &mut task.program {
+    let mut spec = fixtures::service("web", replicas);
+    if let ProgramSpec::Fake(program) = &mut spec.tasks[0].program {
         program.output = label.to_owned();
     }
-    let service =
-        Some(Arc::new(ServiceSpec { replicas: Replicas::Fixed(replicas), ..ServiceSpec::default() }));
-    JobSpec { service, notify: Some(vec![Notify::always("ops")]), ..test_job("web", vec![task]) }
+    JobSpec { notify: Some(vec![Notify::always("ops")]), ..spec }
 }
 
 fn with(mut spec: JobSpec, change: impl FnOnce(&mut ServiceSpec)) -> JobSpec {

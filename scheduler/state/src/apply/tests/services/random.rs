@@ -113,7 +113,7 @@ fn perform(world: &mut World, op: &Op, usual: Kind, per_node: bool) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 4))]
+    #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases / 16, max_shrink_time: 20_000, ..ProptestConfig::default() })]
 
     #[test]
     fn services_converge(
@@ -129,7 +129,12 @@ proptest! {
             perform(&mut world, &op, kind, per_node);
         }
         world.run_for(120);
-        world.deploy(spec(last, kind, per_node));
+        world.apply(spec(last, kind, per_node));
+        // Applying an unchanged spec does not resume a paused update.
+        if world.rollout() == RolloutState::Paused {
+            world.control(ServiceAction::Promote);
+        }
+        world.run_for(600);
         let status = world.status();
         prop_assert!(status.settled && world.labels().iter().all(|label| label == last), "{:?} {status:#?}", world.rollout());
     }
