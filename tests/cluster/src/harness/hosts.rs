@@ -8,10 +8,9 @@ use anyhow::{Context as _, Result};
 use serde_json::Value;
 
 use crate::cli::command_line::check_output;
-use crate::harness::cluster::READY_TIMEOUT;
 use crate::harness::daemon::Daemon;
 use crate::harness::network::{FIRST_AGENT, Network, address};
-use crate::harness::waiting::until;
+use crate::harness::waiting::eventually;
 use crate::harness::{attempts, cgroups, programs};
 
 pub(crate) struct Hosts {
@@ -107,7 +106,7 @@ impl Hosts {
     }
 
     pub(crate) async fn wait_for_voters(&self, host: u32, ids: &[u64]) -> Result<()> {
-        until("the members", READY_TIMEOUT, async || {
+        eventually("the members", || {
             let output: Value = serde_json::from_slice(
                 &self.run_local(host, &["operator", "members", "-o", "json"])?.stdout,
             )?;
@@ -115,19 +114,19 @@ impl Hosts {
             let is_voter = |member: &&Value| member["role"] != "learner";
             let found: Vec<u64> =
                 members.iter().filter(is_voter).filter_map(|member| member["id"].as_u64()).collect();
-            Ok((found == ids).then_some(()))
+            Ok(found == ids)
         })
         .await
     }
 
     pub(crate) async fn wait_for_nodes(&self, host: u32, names: &[&str]) -> Result<()> {
-        until("the nodes", READY_TIMEOUT, async || {
+        eventually("the nodes", || {
             let output: Value =
                 serde_json::from_slice(&self.run_local(host, &["node", "list", "-o", "json"])?.stdout)?;
             let nodes = output["nodes"].as_array().context("nodes")?;
             let ready =
                 nodes.iter().filter(|node| node["state"] == "ready").filter_map(|node| node["name"].as_str());
-            Ok((ready.collect::<Vec<_>>() == names).then_some(()))
+            Ok(ready.collect::<Vec<_>>() == names)
         })
         .await
     }

@@ -12,11 +12,12 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::app::{self, Event};
-use super::fixture::{Tenant, eventually, merge, required, stdout_of, with_containers, with_tenant};
+use super::fixture::{Tenant, merge, required, stdout_of, with_containers, with_tenant};
 use super::site::{NODES, PUBLISHED_PORTS, SERVERS, Site};
 use crate::harness::cluster::with_cluster;
 use crate::harness::daemon::{Daemon, signal};
 use crate::harness::network::{BRIDGE, address};
+use crate::harness::waiting::eventually;
 use crate::harness::{ports, programs};
 use crate::size;
 

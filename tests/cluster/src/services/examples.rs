@@ -6,10 +6,11 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 use serde_json::Value;
 
-use super::fixture::{Tenant, eventually, required, stdout_of, with_tenant};
+use super::fixture::{Tenant, required, stdout_of, with_tenant};
 use super::load::Load;
 use super::site::Site;
 use crate::harness::programs;
+use crate::harness::waiting::eventually;
 
 /// Copies an example into the tenant's directory, with the tenant's port and with `tools` in place of `/opt`.
 fn copy_example(tenant: &Tenant, name: &str) -> Result<()> {

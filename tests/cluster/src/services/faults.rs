@@ -4,9 +4,10 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
 
 use super::app::{self, Event};
-use super::fixture::{Tenant, eventually, merge, observe, stdout_of, with_containers, with_tenant};
+use super::fixture::{Tenant, merge, stdout_of, with_containers, with_tenant};
 use super::load::Load;
 use super::site::{NODE_CPU, NODES, SERVERS, Site};
+use crate::harness::waiting::{eventually, observe};
 use crate::size;
 
 #[test]

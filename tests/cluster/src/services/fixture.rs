@@ -2,10 +2,10 @@
 
 use std::ffi::OsString;
 use std::path::PathBuf;
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{env, fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
@@ -14,12 +14,8 @@ use serde_json::{Value, json};
 use super::app::{self, Events};
 use super::site::{PUBLISHED_PORTS, SERVERS, Site, create_writable_dir};
 use crate::cli::command_line::check_output;
-use crate::harness::waiting::until;
+use crate::harness::waiting::{TIMEOUT, eventually};
 use crate::harness::{network, programs};
-
-pub(super) const TIMEOUT: Duration = Duration::from_secs(90);
-/// Most checks start a process, so polling faster would take the CPU from the cluster.
-const POLL_INTERVAL: Duration = Duration::from_millis(150);
 
 pub(super) struct Tenant {
     pub(super) site: Arc<Site>,
@@ -76,25 +72,6 @@ pub(super) fn required(variable: &str) -> Option<OsString> {
         eprintln!("SKIPPED: run `cargo xtask setup services service-examples` and set {variable}");
     }
     value
-}
-
-/// Waits until `condition` holds.
-pub(super) async fn eventually(what: &str, mut condition: impl FnMut() -> Result<bool>) -> Result<()> {
-    until(what, TIMEOUT, async || {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        Ok(condition()?.then_some(()))
-    })
-    .await
-}
-
-/// Checks for some seconds that nothing violates `invariant`.
-pub(super) async fn observe(seconds: u64, mut invariant: impl FnMut() -> Result<()>) -> Result<()> {
-    let started = Instant::now();
-    while started.elapsed().as_secs() < seconds {
-        tokio::time::sleep(POLL_INTERVAL).await;
-        invariant()?;
-    }
-    Ok(())
 }
 
 /// Runs a command that must succeed, and returns its stdout.
@@ -245,7 +222,7 @@ impl Tenant {
     pub(super) fn listeners(&self, node: &str) -> Result<Vec<u16>> {
         let hosts = &self.site.hosts;
         let mut ss = hosts.network.command_on(hosts.host_of(node)?, "ss");
-        let sockets = stdout_of(ss.arg("-Hltn").stdout(std::process::Stdio::piped()))?;
+        let sockets = stdout_of(ss.arg("-Hltn").stdout(Stdio::piped()))?;
         Ok(sockets
             .lines()
             .filter_map(|line| line.split_whitespace().nth(3)?.rsplit(':').next()?.parse().ok())

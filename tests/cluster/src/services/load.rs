@@ -8,8 +8,9 @@ use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::app;
-use super::fixture::{Tenant, eventually};
+use super::fixture::Tenant;
 use crate::harness::daemon::{Daemon, signal};
+use crate::harness::waiting::eventually;
 use crate::size;
 
 const SOURCES: [&str; 2] = ["task", "published"];

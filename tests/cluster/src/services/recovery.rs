@@ -7,11 +7,12 @@ use anyhow::{Context as _, ensure};
 use serde_json::json;
 
 use super::app::{self, Event};
-use super::fixture::{eventually, observe, stdout_of, with_tenant};
+use super::fixture::{stdout_of, with_tenant};
 use super::load::Load;
 use super::site::Site;
 use crate::cli::command_line::check_output;
 use crate::harness::network::CLIENT;
+use crate::harness::waiting::{eventually, observe};
 use crate::harness::webhook_receiver::Receiver;
 use crate::jobs::notifications::add_channel;
 use crate::size;

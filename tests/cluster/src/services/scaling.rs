@@ -6,11 +6,12 @@ use std::process::Stdio;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::fixture::{eventually, observe, with_tenant};
+use super::fixture::with_tenant;
 use super::load::{CONNECTIONS, Load};
 use super::site::Site;
 use crate::cli::command_line::check_output;
 use crate::harness::programs;
+use crate::harness::waiting::{eventually, observe};
 use crate::size;
 
 #[test]

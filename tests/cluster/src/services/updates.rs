@@ -4,10 +4,11 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::app;
-use super::fixture::{Tenant, eventually, with_containers, with_tenant};
+use super::fixture::{Tenant, with_containers, with_tenant};
 use super::load::Load;
 use super::site::Site;
 use crate::cli::command_line::check_output;
+use crate::harness::waiting::eventually;
 use crate::size;
 
 #[test]
