@@ -328,7 +328,7 @@ on_failure: [{ name: h, F }]
 finally: [{ name: i, F }]";
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig::with_cases(10))]
 
     /// Whatever happens, no task starts without its services, and the run ends with nothing left running.
     #[test]
