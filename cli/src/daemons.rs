@@ -22,6 +22,7 @@ use berth_daemon::datadir::{self, DataDir};
 use berth_daemon::metrics::{Endpoint, Health, Registry, Status};
 use berth_daemon::open_files;
 use berth_daemon::tasks::{OnFailure, Tasks};
+use berth_daemon::telemetry;
 use berth_executors::cgroups::Mounts;
 use berth_executors::secrets::Secrets;
 use berth_raft::node::INITIALIZED_MARKER;
@@ -163,6 +164,7 @@ fn bootstrap_mode(config: &config::Server, joined: Option<JoinedServer>) -> Resu
 pub(crate) async fn start_agent(
     config: &config::Agent,
     policy: &config::Policy,
+    log: &telemetry::Config,
     lifetime: TaskLifetime,
     tasks: &Tasks,
 ) -> Result<StartedAgent, Failure> {
@@ -197,7 +199,7 @@ pub(crate) async fn start_agent(
         venv_retention: Some(config.python.retention.get()),
     };
     let secret_client = SecretClient::new(tokio::runtime::Handle::current());
-    let network = ServiceNetwork::new(network_config(config, policy, &name, keys.as_deref(), lifetime)?);
+    let network = ServiceNetwork::new(network_config(config, policy, log, &name, keys.as_deref(), lifetime)?);
     let settings = runtime::Config {
         network: Some(Arc::clone(&network)),
         capacity,
@@ -244,6 +246,7 @@ pub(crate) async fn start_agent(
 fn network_config(
     config: &config::Agent,
     policy: &config::Policy,
+    log: &telemetry::Config,
     node: &str,
     keys: Option<&Credentials>,
     lifetime: TaskLifetime,
@@ -270,6 +273,7 @@ fn network_config(
         publish_address: interface(!is_dev).into(),
         publish_ports: policy.publishable_ports(),
         connections_per_tenant: config.proxy_connections,
+        log: log.clone(),
         ends_with_agent: is_dev,
     })
 }

@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use berth_daemon::tasks::{OnFailure, Tasks};
+use berth_daemon::telemetry;
 use berth_executors::discovery::{Endpoint, Registry, TaskNetwork};
 use berth_executors::executor::Launch;
 use berth_executors::networks::services::{link_container, unlink_containers};
@@ -69,6 +70,8 @@ pub struct Config {
     pub publish_address: IpAddr,
     pub publish_ports: Vec<RangeInclusive<u16>>,
     pub connections_per_tenant: usize,
+    /// The log settings of the proxy, which shares the agent's stderr.
+    pub log: telemetry::Config,
     /// If true, the proxy exits with the agent, as `berth dev` requires.
     pub ends_with_agent: bool,
 }

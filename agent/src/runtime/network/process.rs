@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io, thread};
 
+use berth_daemon::telemetry::Format;
 use berth_executors::cgroups;
 use berth_executors::networks::services::{redirect, remove_redirect, route_virtual_ips};
 use berth_proxy::{AttemptId, Client, Status, Task};
@@ -150,6 +151,11 @@ impl ProxyProcess {
     fn spawn(&mut self, wanted: &berth_proxy::Config) -> io::Result<Status> {
         let mut command = Command::new(&self.config.program);
         command.args(wanted.arguments()?).current_dir("/").process_group(0);
+        let format = match self.config.log.format {
+            Format::Text => "text",
+            Format::Json => "json",
+        };
+        command.env("BERTH_LOG_FILTER", &self.config.log.filter).env("BERTH_LOG_FORMAT", format);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
         if !self.config.ends_with_agent {
             cgroups::move_to_shims(&self.config.cgroup_root, child.id());

@@ -51,9 +51,14 @@ impl Agent {
         telemetry::init(&loaded.log).map_err(|error| Failure::other(error.to_string()))?;
         let tasks = Tasks::new();
         shutdown::on_signals(&tasks)?;
-        let started =
-            daemons::start_agent(&loaded.agent, &loaded.node_policy(), TaskLifetime::OutliveAgent, &tasks)
-                .await?;
+        let started = daemons::start_agent(
+            &loaded.agent,
+            &loaded.node_policy(),
+            &loaded.log,
+            TaskLifetime::OutliveAgent,
+            &tasks,
+        )
+        .await?;
         for missing in &started.missing {
             tracing::warn!(missing, "task isolation is reduced on this node");
         }

@@ -76,8 +76,7 @@ impl Dev {
             Loader::new(session.output, None, UploadArgs::default()).load_one(file, self.job.as_deref())
         };
         let spec = self.run.as_deref().map(load).transpose()?.map(Box::new);
-        let log = telemetry::Config { filter: self.log.clone(), ..telemetry::Config::default() };
-        telemetry::init(&log).map_err(|error| Failure::new(Exit::Usage, None, error.to_string()))?;
+        telemetry::init(&self.log()).map_err(|error| Failure::new(Exit::Usage, None, error.to_string()))?;
         let dir = tempfile::Builder::new().prefix("berth-dev-").tempdir()?;
         let _venvs = VenvCache::link(&std::env::temp_dir(), &dir.path().join("agent"))
             .inspect_err(|error| warn(&format!("cannot keep Python environments after exiting: {error}")));
@@ -100,6 +99,10 @@ impl Dev {
         let path = dir.path().to_owned();
         dir.close().unwrap_or_else(|error| warn(&format!("cannot remove {}: {error}", path.display())));
         result
+    }
+
+    fn log(&self) -> telemetry::Config {
+        telemetry::Config { filter: self.log.clone(), ..telemetry::Config::default() }
     }
 
     async fn run_cluster(
@@ -135,7 +138,8 @@ impl Dev {
             ..config::Policy::default()
         };
         let agent = agent(dir, cgroup, socket.clone());
-        let agent = daemons::start_agent(&agent, &policy, TaskLifetime::StopWithAgent, agents).await?;
+        let agent =
+            daemons::start_agent(&agent, &policy, &self.log(), TaskLifetime::StopWithAgent, agents).await?;
         if let Some(summary) = &agent.rootless_summary {
             session.output.warn(summary);
         } else {
@@ -220,6 +224,8 @@ fn agent(dir: &Path, cgroup: &str, server: String) -> config::Agent {
         servers: vec![server],
         metrics_listen: SocketAddr::from(([127, 0, 0, 1], 0)),
         data_dir: dir.join("agent"),
+        // A shell's limit on open files is often too low for the default.
+        proxy_connections: 1_024,
         cgroup: Some(cgroup.to_owned()),
         python: config::Python::from_variables(|name| std::env::var(name).ok()),
         ..config::Agent::default()

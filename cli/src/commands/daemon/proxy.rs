@@ -18,6 +18,9 @@ pub(crate) async fn run(settings: &str) -> Result<Exit, Failure> {
     if let Ok(filter) = std::env::var("BERTH_LOG_FILTER") {
         log.filter = filter;
     }
+    if std::env::var("BERTH_LOG_FORMAT").is_ok_and(|format| format == "json") {
+        log.format = telemetry::Format::Json;
+    }
     telemetry::init(&log).map_err(|error| Failure::other(error.to_string()))?;
     open_files::raise()?;
     Server::start(config, read_serial).map_err(|error| Failure::other(error.to_string()))?.run().await;

@@ -139,7 +139,7 @@ fn running_tasks_learn_new_names_and_survive_a_crash_of_the_proxy() {
         ensure!(proxies(&site.path(""))?.is_empty(), "a cluster without services runs a proxy");
 
         // The server binds to a privileged port of its virtual IP address.
-        let server = tenant.task("web", "hostname > name; exec busybox httpd -f -p $(hostname):80");
+        let server = tenant.task("web", "hostname > name; exec busybox httpd -f -p $(hostname -i):80");
         let changes = json!({ "replicas": 1, "ports": { "http": 80 }, "health": { "http": "/name" } });
         tenant.deploy("v1", &merge(server, &changes))?;
         let more_responses = async || {
