@@ -42,7 +42,7 @@ fn crash_loop_notifies_once_and_retains_ten_attempts() {
         eventually("the notification", || Ok(!receiver.received().is_empty())).await?;
         let run = tenant.json(&format!("run show {} --tasks", tenant.events()?.of("start")[0].run))?;
         let attempts =
-            run["tasks"][0]["attempts"].as_array().with_context(|| format!("no attempts in {run}"))?;
+            run["all_tasks"][0]["attempts"].as_array().with_context(|| format!("no attempts in {run}"))?;
         ensure!(attempts.len() == 10, "{} attempts are retained", attempts.len());
         let log = tenant.berth(&format!("logs web-0 --attempt {crashes}"))?;
         ensure!(log.contains(&format!("crash {crashes}")), "{log}");
