@@ -9,6 +9,7 @@ mod examples;
 mod faults;
 mod fixture;
 mod health;
+mod lease;
 mod load;
 mod prometheus;
 mod recovery;

@@ -13,7 +13,8 @@ use serde_json::json;
 
 use super::app::{self, Event};
 use super::fixture::{Tenant, merge, required, stdout_of, with_containers, with_tenant};
-use super::site::{NODES, PUBLISHED_PORTS, SERVERS, Site};
+use super::lease::Lease;
+use super::site::{NODES, PUBLISHED_PORTS, SERVERS};
 use crate::harness::cluster::with_cluster;
 use crate::harness::daemon::{Daemon, signal};
 use crate::harness::network::{BRIDGE, address};
@@ -27,12 +28,12 @@ const NAMES: [&str; 4] = ["web", "web-0", "web-1", "web-2"];
 
 #[test]
 fn processes_are_reachable_only_by_their_tenant_and_over_tls() {
-    with_tenant(Site::shared, async |tenant| check_isolation(tenant).await);
+    with_tenant(Lease::shared, async |tenant| check_isolation(tenant).await);
 }
 
 #[test]
 fn containers_are_reachable_only_by_their_tenant_and_over_tls() {
-    with_containers(Site::shared, async |tenant| check_isolation(tenant).await);
+    with_containers(Lease::shared, async |tenant| check_isolation(tenant).await);
 }
 
 async fn check_isolation(tenant: &Tenant) -> Result<()> {
@@ -98,7 +99,7 @@ fn probe(tenant: &Tenant, targets: &BTreeSet<String>, rounds: u64, seconds: u32)
 
 #[test]
 fn concurrent_runs_reach_only_their_own_services_and_release_them() {
-    with_tenant(Site::shared, async |tenant| {
+    with_tenant(Lease::shared, async |tenant| {
         let db = json!({ "count": 2, "ports": { "http": 8080 }, "health": { "http": "/healthz", "interval": "200ms" } });
         let db = merge(tenant.task("db", "exec $APP $BERTH_TASK_INDEX v1"), &db);
         // Both clients send their requests while the services of both runs are up.
@@ -126,7 +127,7 @@ fn concurrent_runs_reach_only_their_own_services_and_release_them() {
 
 #[test]
 fn running_tasks_learn_new_names_and_survive_a_crash_of_the_proxy() {
-    with_containers(Site::private, async |tenant| {
+    with_containers(Lease::exclusive, async |tenant| {
         let site = Arc::clone(&tenant.site);
         let client = "umask 0; cd $DIR; echo >> started
             while sleep 0.2; do busybox timeout 5 busybox wget -qO- http://web-0/name >> $FILE; done";

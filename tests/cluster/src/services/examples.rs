@@ -7,8 +7,8 @@ use anyhow::{Result, ensure};
 use serde_json::Value;
 
 use super::fixture::{Tenant, required, stdout_of, with_tenant};
+use super::lease::Lease;
 use super::load::Load;
-use super::site::Site;
 use crate::harness::programs;
 use crate::harness::waiting::eventually;
 
@@ -27,7 +27,7 @@ fn copy_example(tenant: &Tenant, name: &str) -> Result<()> {
 
 #[test]
 fn web_application_survives_an_update_and_a_rollback() {
-    with_tenant(Site::shared, async |tenant| {
+    with_tenant(Lease::shared, async |tenant| {
         copy_example(tenant, "web")?;
         let greets_with = |greeting: &str| {
             let page = stdout_of(&mut tenant.curl("a", "/")?)?;
@@ -51,7 +51,7 @@ fn web_application_survives_an_update_and_a_rollback() {
 #[test]
 fn opensearch_keeps_its_data_through_a_rolling_restart() {
     let Some(distribution) = required("BERTH_TEST_OPENSEARCH") else { return };
-    with_tenant(Site::private, async |tenant| {
+    with_tenant(Lease::exclusive, async |tenant| {
         tenant.timeout *= 10;
         stdout_of(Command::new("cp").arg("-r").arg(&distribution).arg(tenant.site.path("tools/opensearch")))?;
         fs::create_dir_all(tenant.site.path("tools/opensearch/plugins"))?;
@@ -75,14 +75,14 @@ fn opensearch_keeps_its_data_through_a_rolling_restart() {
         ensure!(get("_cat/health?h=status")?.trim() == "green");
         let found: Value = serde_json::from_str(&get("numbers/_count")?)?;
         ensure!(found["count"] == 1000, "{found}");
-        Ok(())
+        tenant.berth("service stop search").map(drop)
     });
 }
 
 #[test]
 fn concurrent_spark_runs_shuffle_across_nodes_and_leave_no_process() {
     let Some(distribution) = required("BERTH_TEST_SPARK") else { return };
-    with_tenant(Site::private, async |tenant| {
+    with_tenant(Lease::exclusive, async |tenant| {
         tenant.timeout *= 10;
         stdout_of(Command::new("cp").arg("-r").arg(&distribution).arg(tenant.site.path("tools/spark")))?;
         copy_example(tenant, "spark")?;

@@ -5,19 +5,21 @@ use serde_json::json;
 
 use super::app::{self, Event};
 use super::fixture::{Tenant, merge, stdout_of, with_containers, with_tenant};
+use super::lease::Lease;
 use super::load::Load;
-use super::site::{NODE_CPU, NODES, SERVERS, Site};
+use super::site::{NODE_CPU, NODES, SERVERS};
+use crate::cli::command_line::check_output;
 use crate::harness::waiting::{eventually, observe};
 use crate::size;
 
 #[test]
 fn draining_a_single_process_loses_no_request() {
-    with_tenant(Site::private, async |tenant| drain_under_load(tenant).await);
+    with_tenant(Lease::exclusive, async |tenant| drain_under_load(tenant).await);
 }
 
 #[test]
 fn draining_a_single_container_loses_no_request() {
-    with_containers(Site::private, async |tenant| drain_under_load(tenant).await);
+    with_containers(Lease::exclusive, async |tenant| drain_under_load(tenant).await);
 }
 
 async fn drain_under_load(tenant: &Tenant) -> Result<()> {
@@ -27,12 +29,13 @@ async fn drain_under_load(tenant: &Tenant) -> Result<()> {
     tenant.berth(&format!("node drain {drained} --wait"))?;
     tenant.settle(1).await?;
     ensure!(tenant.events()?.live()[0].node != drained);
+    tenant.berth(&format!("node undrain {drained}"))?;
     load.finish().await
 }
 
 #[test]
 fn canary_waits_for_promotion_across_a_failover() {
-    with_tenant(Site::private, async |tenant| {
+    with_tenant(Lease::exclusive, async |tenant| {
         let changes = json!({ "replicas": 4, "update": { "canary": 1 } });
         tenant.deploy("v1", &changes)?;
         let members = tenant.json("operator members")?;
@@ -53,13 +56,13 @@ fn canary_waits_for_promotion_across_a_failover() {
         tenant.berth("service promote web")?;
         let events = tenant.events()?;
         ensure!(events.versions() == ["v2"; 4] && events.of("start").len() == 8);
-        Ok(())
+        tenant.site.start_server(leader.try_into()?, None)
     });
 }
 
 #[test]
 fn instance_keeps_its_capacity_ahead_of_a_queue() {
-    with_tenant(Site::private, async |tenant| {
+    with_tenant(Lease::exclusive, async |tenant| {
         let whole_node = json!({ "resources": { "cpu": NODE_CPU } });
         let changes =
             json!({ "replicas": 1, "update": { "overlap": false }, "restart": { "initial": "1s" } });
@@ -82,13 +85,14 @@ fn instance_keeps_its_capacity_ahead_of_a_queue() {
         let starts = tenant.events()?.of("start");
         ensure!(starts.len() == 3 && starts.iter().all(|start| start.node == starts[0].node));
         ensure!(started() == 2, "a queued task took the instance's capacity");
-        Ok(())
+        other.berth("run cancel queue")?;
+        check_output(&other.command("run wait queue").output()?, 20, &["cancelled"])
     });
 }
 
 #[test]
 fn outage_of_servers_and_agents_loses_no_request() {
-    with_tenant(Site::private, async |tenant| {
+    with_tenant(Lease::exclusive, async |tenant| {
         let site = &tenant.site;
         tenant.berth("operator stop-after 5s")?;
         tenant.deploy("v1", &json!({}))?;
@@ -117,13 +121,14 @@ fn outage_of_servers_and_agents_loses_no_request() {
         observe(size(7, 30), unchanged).await?;
         tenant.settle(3).await?;
         unchanged()?;
+        tenant.berth("operator stop-after 10m")?;
         load.finish().await
     });
 }
 
 #[test]
 fn partitioned_node_gets_no_traffic_and_its_instance_is_replaced() {
-    with_tenant(Site::private, async |tenant| {
+    with_tenant(Lease::exclusive, async |tenant| {
         let hosts = &tenant.site.hosts;
         tenant.deploy("v1", &json!({}))?;
         // Leave connections to the node in the pools of the other proxy.

@@ -12,13 +12,14 @@ use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
 use super::app::{self, Events};
-use super::site::{PUBLISHED_PORTS, SERVERS, Site, create_writable_dir};
+use super::lease::Lease;
+use super::site::{PUBLISHED_PORTS, SERVERS, create_writable_dir};
 use crate::cli::command_line::check_output;
 use crate::harness::waiting::{TIMEOUT, eventually};
 use crate::harness::{network, programs};
 
 pub(super) struct Tenant {
-    pub(super) site: Arc<Site>,
+    pub(super) site: Arc<Lease>,
     pub(super) name: String,
     /// A directory that the tenant's tasks can write to.
     pub(super) dir: PathBuf,
@@ -30,9 +31,9 @@ pub(super) struct Tenant {
     pub(super) timeout: Duration,
 }
 
-/// Runs a test in a new tenant of [`Site::shared`] or, if it would disturb other tests, of [`Site::private`].
+/// Runs a test in a new tenant of [`Lease::shared`] or [`Lease::exclusive`].
 pub(super) fn with_tenant(
-    site: fn() -> Result<Option<Arc<Site>>>,
+    site: fn() -> Result<Option<Arc<Lease>>>,
     test: impl AsyncFnOnce(&mut Tenant) -> Result<()> + Send,
 ) {
     if required("BERTH_TEST_SERVICE_TOOLS").is_none() {
@@ -44,7 +45,10 @@ pub(super) fn with_tenant(
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         let mut tenant = Tenant::create(&site)?;
         let result = runtime.block_on(test(&mut tenant));
-        result.inspect_err(|_| tenant.print_diagnosis())
+        result.inspect_err(|_| {
+            site.discard();
+            tenant.print_diagnosis();
+        })
     };
     // The thread never leaves the cluster's network namespace.
     if let Err(error) = thread::scope(|scope| scope.spawn(run).join()).expect("the test panicked") {
@@ -54,7 +58,7 @@ pub(super) fn with_tenant(
 
 /// Like [`with_tenant`], with the Docker executor.
 pub(super) fn with_containers(
-    site: fn() -> Result<Option<Arc<Site>>>,
+    site: fn() -> Result<Option<Arc<Lease>>>,
     test: impl AsyncFnOnce(&mut Tenant) -> Result<()> + Send,
 ) {
     let Some(image) = required("BERTH_TEST_DOCKER_IMAGE") else { return };
@@ -82,7 +86,7 @@ pub(super) fn stdout_of(command: &mut Command) -> Result<String> {
 }
 
 impl Tenant {
-    pub(super) fn create(site: &Arc<Site>) -> Result<Tenant> {
+    pub(super) fn create(site: &Arc<Lease>) -> Result<Tenant> {
         static NEXT_PORT: AtomicU16 = AtomicU16::new(PUBLISHED_PORTS.start);
         let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
         let name = format!("t{port}");
@@ -262,7 +266,7 @@ impl Tenant {
 
 impl Drop for Tenant {
     fn drop(&mut self) {
-        let _ = self.berth("service stop web --no-wait --timeout 2s");
+        let _ = self.berth("service stop web --wait-timeout 30s");
     }
 }
 

@@ -8,8 +8,8 @@ use serde_json::json;
 
 use super::app::{self, Event};
 use super::fixture::{stdout_of, with_tenant};
+use super::lease::Lease;
 use super::load::Load;
-use super::site::Site;
 use crate::cli::command_line::check_output;
 use crate::harness::network::CLIENT;
 use crate::harness::waiting::{eventually, observe};
@@ -19,7 +19,7 @@ use crate::size;
 
 #[test]
 fn crash_loop_notifies_once_and_retains_ten_attempts() {
-    with_tenant(Site::shared, async |tenant| {
+    with_tenant(Lease::shared, async |tenant| {
         let receiver = Receiver::start_on(CLIENT, 204).await?;
         add_channel(&tenant.site.path("channels.toml"), &receiver)?;
         let crashes = usize::try_from(size(15, 1000))?;
@@ -55,7 +55,7 @@ fn crash_loop_notifies_once_and_retains_ten_attempts() {
 
 #[test]
 fn cron_recycles_each_instance_once() {
-    with_tenant(Site::shared, async |tenant| {
+    with_tenant(Lease::shared, async |tenant| {
         tenant.deploy("v1", &json!({}))?;
         let second = (UNIX_EPOCH.elapsed()?.as_secs() + 3) % 60;
         tenant.deploy("v1", &json!({ "recycle": { "cron": format!("{second} * * * * *") } }))?;
@@ -74,7 +74,7 @@ fn cron_recycles_each_instance_once() {
 
 #[test]
 fn no_instance_is_stopped_while_all_fail_their_checks() {
-    with_tenant(Site::shared, async |tenant| {
+    with_tenant(Lease::shared, async |tenant| {
         tenant.deploy("v1", &json!({ "replicas": 5, "health": { "replace_after": "1s" } }))?;
         tenant.wait_for_port("a").await?;
         fs::write(tenant.dir.join("sick"), "")?;
@@ -94,7 +94,7 @@ fn no_instance_is_stopped_while_all_fail_their_checks() {
 
 #[test]
 fn missed_watchdog_deadline_replaces_one_instance() {
-    with_tenant(Site::shared, async |tenant| {
+    with_tenant(Lease::shared, async |tenant| {
         let mut spec = tenant.web("v1", &json!({}));
         spec["health"] = json!({ "notify": true, "watchdog": "4s", "replace_after": "1s" });
         check_output(&tenant.try_apply(&spec)?, 0, &[])?;
@@ -110,7 +110,7 @@ fn missed_watchdog_deadline_replaces_one_instance() {
 
 #[test]
 fn leaking_instance_is_recycled_before_it_runs_out_of_memory() {
-    with_tenant(Site::shared, async |tenant| {
+    with_tenant(Lease::shared, async |tenant| {
         tenant.deploy("leaks", &json!({ "replicas": 1, "recycle": { "memory": "16Mi" } }))?;
         let load = Load::start_with(tenant, "c", "/", 100).await?;
         for recycled in 1..=size(2, 5) {

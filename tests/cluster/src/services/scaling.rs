@@ -7,8 +7,8 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::fixture::with_tenant;
+use super::lease::Lease;
 use super::load::{CONNECTIONS, Load};
-use super::site::Site;
 use crate::cli::command_line::check_output;
 use crate::harness::programs;
 use crate::harness::waiting::{eventually, observe};
@@ -16,8 +16,9 @@ use crate::size;
 
 #[test]
 fn per_node_instance_does_not_keep_a_pool_from_shrinking() {
-    with_tenant(Site::private, async |tenant| {
+    with_tenant(Lease::exclusive, async |tenant| {
         let site = &tenant.site;
+        site.discard();
         let (script, berth) =
             (programs::repository().join("examples/providers/local.sh"), programs::program("berth"));
         let [machines, tools, work] = ["machines", "tools", "work"].map(|name| site.path(name));
@@ -57,7 +58,7 @@ fn per_node_instance_does_not_keep_a_pool_from_shrinking() {
 
 #[test]
 fn requests_wake_a_service_that_has_scaled_to_zero() {
-    with_tenant(Site::shared, async |tenant| {
+    with_tenant(Lease::shared, async |tenant| {
         let replicas = |idle| json!({ "replicas": { "min": 0, "max": 3, "target": { "connections": 100 }, "idle": idle } });
         tenant.deploy("v1", &replicas("1s"))?;
         tenant.settle(0).await?;
@@ -77,7 +78,7 @@ fn requests_wake_a_service_that_has_scaled_to_zero() {
 
 #[test]
 fn steady_load_keeps_the_replica_count_steady() {
-    with_tenant(Site::shared, async |tenant| {
+    with_tenant(Lease::shared, async |tenant| {
         let target = json!({ "connections": CONNECTIONS + 1 });
         tenant.deploy("v1", &json!({ "replicas": { "min": 1, "max": 9, "target": target } }))?;
         let load = Load::start_with(tenant, "a", "/slow", 0).await?;

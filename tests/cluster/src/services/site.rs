@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::Result;
 use tempfile::TempDir;
@@ -30,18 +30,8 @@ pub(super) struct Site {
 }
 
 impl Site {
-    /// Returns the cluster that other tests are using, or starts one. It stops when its last test ends.
-    pub(super) fn shared() -> Result<Option<Arc<Site>>> {
-        static SHARED: Mutex<Weak<Site>> = Mutex::new(Weak::new());
-        let mut shared = SHARED.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(site) = shared.upgrade() {
-            return Ok(Some(site));
-        }
-        Ok(Site::private()?.inspect(|site| *shared = Arc::downgrade(site)))
-    }
-
     /// Starts a cluster. Returns `None` if the test must be skipped.
-    pub(super) fn private() -> Result<Option<Arc<Site>>> {
+    pub(super) fn new() -> Result<Option<Site>> {
         let mut dir = tempfile::Builder::new().prefix("berth-test-").tempdir()?;
         fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
         dir.disable_cleanup(env::var_os("BERTH_TEST_KEEP").is_some());
@@ -51,7 +41,7 @@ impl Site {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let started = runtime.block_on(site.start());
         started.inspect_err(|_| site.print_logs())?;
-        Ok(Some(Arc::new(site)))
+        Ok(Some(site))
     }
 
     fn configure(&mut self) -> Result<()> {

@@ -5,20 +5,20 @@ use serde_json::json;
 
 use super::app;
 use super::fixture::{Tenant, with_containers, with_tenant};
+use super::lease::Lease;
 use super::load::Load;
-use super::site::Site;
 use crate::cli::command_line::check_output;
 use crate::harness::waiting::eventually;
 use crate::size;
 
 #[test]
 fn rolling_updates_of_processes_lose_no_request() {
-    with_tenant(Site::shared, async |tenant| update_under_load(tenant, size(2, 10)).await);
+    with_tenant(Lease::shared, async |tenant| update_under_load(tenant, size(2, 10)).await);
 }
 
 #[test]
 fn rolling_updates_of_containers_lose_no_request() {
-    with_containers(Site::shared, async |tenant| update_under_load(tenant, size(1, 10)).await);
+    with_containers(Lease::shared, async |tenant| update_under_load(tenant, size(1, 10)).await);
 }
 
 async fn update_under_load(tenant: &Tenant, updates: u64) -> Result<()> {
@@ -45,7 +45,7 @@ async fn update_under_load(tenant: &Tenant, updates: u64) -> Result<()> {
 
 #[test]
 fn bad_versions_are_reverted_without_stopping_an_old_instance() {
-    with_tenant(Site::shared, async |tenant| {
+    with_tenant(Lease::shared, async |tenant| {
         tenant.deploy("good", &json!({}))?;
         let before = tenant.events()?.live();
         let load = Load::start(tenant, "b").await?;
@@ -62,7 +62,7 @@ fn bad_versions_are_reverted_without_stopping_an_old_instance() {
 
 #[test]
 fn instances_keep_their_volumes_through_a_bad_update_and_its_fix() {
-    with_tenant(Site::shared, async |tenant| {
+    with_tenant(Lease::shared, async |tenant| {
         let spec = |version: &str| {
             let script = format!(
                 "umask 0; echo $0 {version} >> /data/starts; uniq /data/starts > $DIR/volume-$0; exec $APP $0 {version}"
