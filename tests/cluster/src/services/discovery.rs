@@ -127,7 +127,7 @@ fn concurrent_runs_reach_only_their_own_services_and_release_them() {
 
 #[test]
 fn running_tasks_learn_new_names_and_survive_a_crash_of_the_proxy() {
-    with_containers(Lease::exclusive, async |tenant| {
+    with_containers(Lease::disposable, async |tenant| {
         let site = Arc::clone(&tenant.site);
         let client = "umask 0; cd $DIR; echo >> started
             while sleep 0.2; do busybox timeout 5 busybox wget -qO- http://web-0/name >> $FILE; done";

@@ -31,7 +31,7 @@ pub(super) struct Tenant {
     pub(super) timeout: Duration,
 }
 
-/// Runs a test in a new tenant of [`Lease::shared`] or [`Lease::exclusive`].
+/// Runs a test in a new tenant of the cluster that `site` lends.
 pub(super) fn with_tenant(
     site: fn() -> Result<Option<Arc<Lease>>>,
     test: impl AsyncFnOnce(&mut Tenant) -> Result<()> + Send,
@@ -266,7 +266,9 @@ impl Tenant {
 
 impl Drop for Tenant {
     fn drop(&mut self) {
-        let _ = self.berth("service stop web --wait-timeout 30s");
+        if self.site.is_reusable() {
+            let _ = self.berth("service stop web --wait-timeout 30s");
+        }
     }
 }
 

@@ -36,6 +36,16 @@ impl Lease {
         Ok(site.map(|site| Arc::new(Lease { site, idle, is_reusable: true.into() })))
     }
 
+    /// Starts a cluster that no other test uses, before or after.
+    pub(super) fn disposable() -> Result<Option<Arc<Lease>>> {
+        let idle = idle();
+        Ok(Site::new()?.map(|site| Arc::new(Lease { site: Arc::new(site), idle, is_reusable: false.into() })))
+    }
+
+    pub(super) fn is_reusable(&self) -> bool {
+        self.is_reusable.load(Ordering::Relaxed)
+    }
+
     /// Stops the cluster when this lease ends.
     pub(super) fn discard(&self) {
         self.is_reusable.store(false, Ordering::Relaxed);
@@ -60,7 +70,7 @@ impl Deref for Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        if *self.is_reusable.get_mut() && !std::thread::panicking() {
+        if self.is_reusable() && !std::thread::panicking() {
             self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::clone(&self.site));
         }
     }
