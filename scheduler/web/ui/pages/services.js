@@ -25,7 +25,7 @@ const COLUMNS = [
   { name: "Ready", width: "9rem", cell: readiness },
   { name: "Version", width: "5.5rem", cell: ({ version }) => version },
   { name: "Updated", width: "7rem", cell: ({ update }) => html`<${Time} ms=${update.started_ms} />` },
-  { name: "Ports", cell: (service) => ports(service) || "–" },
+  { name: "Ports", width: "16rem", cell: (service) => ports(service) || "–" },
   { name: "Owner and labels", cell: ownership },
 ];
 
