@@ -99,6 +99,7 @@ fn service_task(name: &str, runs_for: Millis) -> TaskSpec {
         }),
         resources: [(CPU.to_owned(), 250)].into(),
         service: Some(Arc::new(service)),
+        on_disconnect: None,
         ..fixtures::test_task(name, &[])
     };
     task.runtime.stop_grace = Millis(500);
