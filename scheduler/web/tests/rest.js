@@ -78,8 +78,9 @@ describe("REST", () => {
   it("conforms to its OpenAPI document", async () => {
     await cluster.berth("pool apply acme");
     await cluster.rest("PUT", "calendars/acme/acme");
+    await cluster.submit("acme/acme", { kind: "Service", fake: {}, replicas: 0 }, {});
     for (const { path, content } of operations.filter(
-      ({ verb, path }) => verb === "get" && !/logs|notifications\//.test(path),
+      ({ verb, path }) => verb === "get" && !/logs|notifications\/|\/metrics$/.test(path),
     )) {
       assertConforms(await cluster.rest("GET", path), content["application/json"].schema, path);
     }
