@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
+use nix::sys::socket::{setsockopt, sockopt};
 use serde::{Deserialize, Serialize};
 use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
@@ -214,11 +215,29 @@ impl LocalTasks {
 async fn open(address: SocketAddr, source: Option<Ipv4Addr>) -> io::Result<TcpStream> {
     let socket = TcpSocket::new_v4()?;
     socket::configure(&SockRef::from(&socket))?;
-    // Tenants share virtual IP addresses, so one that uses up the ports of an address must not block the others.
     if let Some(source) = source
-        && let Err(error) = socket.bind((source, 0).into())
+        && let Err(error) = bind_address(&socket, source)
     {
         tracing::debug!(%source, %error, "cannot bind the caller's address; connecting from the host's");
     }
     timeout(CONNECT_TIMEOUT, socket.connect(address)).await?
+}
+
+/// Sets the source address, and leaves the port to `connect`. A port that `bind` chooses is denied to every other
+/// outgoing connection of the host until `TIME_WAIT` ends, so one busy tenant could use them all up.
+fn bind_address(socket: &TcpSocket, source: Ipv4Addr) -> io::Result<()> {
+    setsockopt(socket, sockopt::IpBindAddressNoPort, &true)?;
+    socket.bind((source, 0).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_source_address_reserves_no_port() {
+        let socket = TcpSocket::new_v4().unwrap();
+        bind_address(&socket, Ipv4Addr::LOCALHOST).unwrap();
+        assert_eq!(socket.local_addr().unwrap(), SocketAddr::from((Ipv4Addr::LOCALHOST, 0)));
+    }
 }
