@@ -78,8 +78,11 @@ struct Budget {
 impl Budget {
     /// Begins to replace an instance, unless it has to wait for its turn.
     fn begin(&mut self, old: &InstanceStatus, cause: ReplaceCause) -> Option<Action> {
+        // The members of a cluster may all fail their checks for a moment while one of them restarts.
+        let may_recover = old.phase == Phase::Unready && old.proven && !old.overdue && !old.may_overlap;
+        let is_broken = !old.is_ready() && !may_recover;
         // Neither disrupts anything, and a broken version must never block its fix.
-        let is_free = cause == ReplaceCause::NodeLost || (cause == ReplaceCause::Update && !old.is_ready());
+        let is_free = cause == ReplaceCause::NodeLost || (cause == ReplaceCause::Update && is_broken);
         let takes_budget = !is_free && !old.holds_budget;
         let interrupts = old.is_ready() && !old.may_overlap;
         if (takes_budget && self.in_use >= self.max_parallel)
@@ -102,8 +105,10 @@ impl Budget {
     /// Stops one of two overlapping instances, once it is clear which.
     fn conclude(&mut self, old: &InstanceStatus, new: &InstanceStatus) -> Option<Action> {
         let Some(cause) = old.due else {
-            // The cause is gone. If that is because the old instance was evicted, the new one has a head start.
-            return Some(stop(if old.phase == Phase::Waiting { old } else { new }, ReplaceCause::Withdrawn));
+            // The cause is gone. If that is because the old instance was evicted or crashed, the new one is ahead.
+            let is_viable = new.due.is_none() && matches!(new.phase, Phase::Starting | Phase::Ready);
+            let keeps_new = old.phase == Phase::Waiting || (old.phase == Phase::Backoff && is_viable);
+            return Some(stop(if keeps_new { old } else { new }, ReplaceCause::Withdrawn));
         };
         let is_lost = cause == ReplaceCause::NodeLost;
         if new.healthy || (is_lost && (new.is_ready() || new.lacks_quota)) {

@@ -62,6 +62,31 @@ fn failed_checks_stop_an_instance_only_if_a_new_one_does_better() {
 }
 
 #[test]
+fn a_successor_survives_the_crash_of_its_predecessor() {
+    let mut world = World::new(2, web("v1", 1));
+    world.drain(0, None);
+    world.run_for(1);
+    assert_eq!(world.phases(), [Phase::Ready; 2]);
+    let before = world.attempts();
+    world.cluster.end(before[0], EndReason::FailedExit(1));
+    world.run_for(60);
+    assert_eq!((world.attempts(), world.extremes), (vec![before[1]], (1, 2)));
+}
+
+#[test]
+fn briefly_failed_checks_do_not_let_an_update_stop_every_instance() {
+    let mut world = World::new(3, with_volume(web("v1", 3)));
+    let before = world.attempts();
+    world.is_backend_down = true;
+    world.apply(with_volume(web("v2", 3)));
+    before[1..].iter().for_each(|attempt| world.set_ready(*attempt, false));
+    world.run_for(59);
+    assert_eq!(world.labels(), ["v2", "v1", "v1"]);
+    world.run_for(2);
+    assert_eq!(world.labels(), ["v2"; 3]);
+}
+
+#[test]
 fn lost_instances_are_replaced_at_once() {
     let mut world = World::new(3, web("v1", 3));
     world.partition(0);
