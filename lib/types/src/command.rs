@@ -20,9 +20,11 @@ use crate::blob::Blob;
 use crate::encoding::Bytes;
 use crate::encoding::canonical::canonical;
 use crate::id::{
-    JournalId, NodeEpoch, NodeHandle, NotificationHandle, RequestId, RunId, TaskHandle, TokenHash,
+    AttemptHandle, JobHandle, JournalId, NodeEpoch, NodeHandle, NotificationHandle, RequestId, RunId,
+    SessionId, TaskHandle, TokenHash,
 };
 use crate::job_spec::{JobSpec, Values};
+use crate::kv::KvWrite;
 use crate::model::{AuditEvent, JobSource, JoinTerms, NodeFacts, PoolSpec, Role, TenantScope, UserIds};
 use crate::time::business::BusinessCalendar;
 use crate::time::{Millis, Timestamp};
@@ -194,6 +196,13 @@ pub enum Command {
     DecideServices(Vec<ServiceDecision>),
     /// Records the health of attempts. Those that are not live service tasks on the node are ignored.
     RecordHealth(HealthReport),
+    /// Changes the sessions or keys of the service of which this live attempt is an instance.
+    WriteKv {
+        attempt: AttemptHandle,
+        write: KvWrite,
+    },
+    /// Ends sessions that were not renewed in time. Those that exceed the entry's budget are left as they are.
+    ExpireSessions(Vec<(JobHandle, SessionId)>),
     /// Runs a job for past logical dates.
     Backfill(BackfillRequest),
     /// Rebuilds time windows of a dataset, and everything downstream of them.
@@ -370,6 +379,8 @@ canonical!(enum Command {
     241: DecideServices(decisions),
     242: RecordHealth(report),
     243: CordonNode { 1: node },
+    300: WriteKv { 1: attempt, 2: write },
+    301: ExpireSessions(sessions),
 });
 
 /// A request to create a token. It contains only the hash of the secret.

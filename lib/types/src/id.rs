@@ -84,6 +84,10 @@ handle!(
     /// A notification in the outbox.
     NotificationHandle(u64)
 );
+handle!(
+    /// A session, with which a service instance holds locks. It is the revision at which the session was created.
+    SessionId(u64)
+);
 
 /// The position of an entry in the replicated log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]

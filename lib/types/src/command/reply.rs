@@ -3,6 +3,7 @@
 use crate::command::event::StateEvent;
 use crate::encoding::canonical::canonical;
 use crate::id::{JobHandle, NodeEpoch, NodeHandle, NotificationHandle, RunId};
+use crate::kv::KvOutcome;
 use crate::model::CertificateSerial;
 use crate::time::Timestamp;
 
@@ -45,6 +46,8 @@ pub enum Reply {
     Enqueued { notification: NotificationHandle },
     /// A host has joined as a node, and its certificate must carry this serial.
     Joined { serial: CertificateSerial },
+    /// The outcome of a write to a service's sessions or keys.
+    Kv(KvOutcome),
 }
 
 canonical!(enum Reply {
@@ -59,6 +62,7 @@ canonical!(enum Reply {
     40: BatchStarted { 1: id },
     42: Emitted { 1: jobs, 2: duplicates },
     79: Joined { 1: serial },
+    300: Kv(outcome),
 });
 
 /// The reason a command was rejected. Each one maps to an error code that clients can act on.
@@ -164,6 +168,11 @@ pub enum Rejection {
     UnknownSemaphore(String),
     #[error("secret `{0}` not found")]
     UnknownSecret(String),
+    #[error(
+        "cannot use sessions or keys: the cluster was restored; retry once it has been resumed and the sessions \
+         from before the restore have expired"
+    )]
+    LocksSuspended,
 }
 
 canonical!(enum Rejection {
@@ -203,4 +212,5 @@ canonical!(enum Rejection {
     71: UnknownSecret(name),
     140: UnknownSemaphore(name),
     150: UnknownCalendar { 1: tenant, 2: name },
+    300: LocksSuspended,
 });

@@ -129,6 +129,8 @@ pub struct Counters {
     /// The ID of the latest batch. IDs start at 1.
     pub batch: u64,
     pub notification: u64,
+    /// The revision of the latest change to the sessions or keys of any service.
+    pub revision: u64,
     /// The offset of the next run's UID within the configured UID range.
     pub user: u32,
 }
@@ -146,6 +148,7 @@ canonical!(Counters {
     10: node,
     11: batch,
     30: notification,
+    40: revision,
     60: user,
 });
 
