@@ -185,7 +185,7 @@ canonical!(VirtualIp { 1: host });
 impl VirtualIp {
     /// All virtual IP addresses, in CIDR notation.
     pub const RANGE: &'static str = "198.19.0.0/16";
-    /// Where each node's proxy accepts redirected connections. No name has this address.
+    /// Where each node's proxy accepts redirected connections. Tasks know it as `berth`.
     pub const PROXY: VirtualIp = VirtualIp { host: 1 };
 
     pub fn address(self) -> Ipv4Addr {

@@ -34,6 +34,8 @@ pub enum EndReason {
     Preempted,
     /// The node was lost or rebooted while the attempt was running.
     NodeLost,
+    /// The node killed the holder of a service's leader lock, because its session was about to expire.
+    Fenced,
     /// The attempt could not start. The detail gives the cause.
     StartFailed(Detail),
     /// The process exited with code 0, but the postcondition named in the detail failed. Every task has the
@@ -64,6 +66,7 @@ canonical!(enum EndReason {
     15: Skipped(reason),
     140: Rejected(by),
     141: ChildFailed(run),
+    320: Fenced,
 });
 
 /// The reason a scheduled time or a task was skipped.
@@ -173,6 +176,7 @@ impl EndReason {
             | EndReason::TimedOut
             | EndReason::Preempted
             | EndReason::NodeLost
+            | EndReason::Fenced
             | EndReason::UpstreamFailed
             | EndReason::Skipped(_) => "",
         }
@@ -204,6 +208,7 @@ impl EndReason {
             EndReason::Cancelled(_) => "cancelled",
             EndReason::Preempted => "preempted",
             EndReason::NodeLost => "node_lost",
+            EndReason::Fenced => "fenced",
             EndReason::StartFailed(_) => "start_failed",
             EndReason::PostconditionFailed(_) => "postcondition_failed",
             EndReason::Rejected(_) => "rejected",
@@ -233,6 +238,7 @@ impl fmt::Display for EndReason {
             | EndReason::TimedOut
             | EndReason::Preempted
             | EndReason::NodeLost
+            | EndReason::Fenced
             | EndReason::PostconditionFailed(_)
             | EndReason::UpstreamFailed => f.write_str(self.as_str()),
         }

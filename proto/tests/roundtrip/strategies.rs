@@ -462,6 +462,7 @@ pub(crate) fn end_reason() -> impl Strategy<Value = EndReason> {
         any::<i32>().prop_map(EndReason::FailedSignal),
         Just(EndReason::OomKilled),
         Just(EndReason::DiskExceeded),
+        Just(EndReason::Fenced),
         name().prop_map(|by| EndReason::Rejected(by.into())),
         name().prop_map(|run| EndReason::ChildFailed(run.into())),
         Just(EndReason::TimedOut),

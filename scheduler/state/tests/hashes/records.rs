@@ -141,6 +141,7 @@ fn add_reasons(hashes: &mut Hashes) {
         EndReason::FailedSignal(9),
         EndReason::OomKilled,
         EndReason::DiskExceeded,
+        EndReason::Fenced,
         EndReason::TimedOut,
         EndReason::Cancelled("ann".into()),
         EndReason::Preempted,
