@@ -209,6 +209,7 @@ pub fn member_role(role: MemberRole) -> &'static str {
         MemberRole::Leader => "leader",
         MemberRole::Voter => "voter",
         MemberRole::Learner => "learner",
+        MemberRole::Standby => "standby",
     }
 }
 

@@ -237,7 +237,7 @@ impl<O> Driver<O> {
         self.expire_reads();
         self.expire_snapshots();
         if self.is_leader() {
-            self.promote_learners();
+            self.reconcile_suffrage();
             self.update_addresses();
             self.check_disk();
             self.update_peers();
@@ -311,7 +311,9 @@ impl<O> Driver<O> {
             term: self.term(),
             role: Role::from(self.raw.raft.state),
             leader: self.leader(),
-            leaderless: self.leader().is_none() && self.term() > self.raw.raft.raft_log.last_term(),
+            leaderless: self.membership.is_voter(self.member)
+                && self.leader().is_none()
+                && self.term() > self.raw.raft.raft_log.last_term(),
             leader_ready_term: self.leader_ready,
             transferring: self.raw.raft.lead_transferee.is_some(),
             applied: self.applied,

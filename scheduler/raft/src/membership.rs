@@ -1,6 +1,6 @@
 //! Cluster membership. Changes go through the log one at a time and are applied in log order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost::Message as _;
 use prost::bytes::Bytes;
@@ -17,8 +17,10 @@ pub type MemberId = u64;
 pub enum Suffrage {
     /// Counts toward the quorum for elections and commits.
     Voter,
-    /// Replicates the log but does not vote.
+    /// Is still joining: replicates the log, but has never caught up.
     Learner,
+    /// Has finished joining, and replicates the log without voting.
+    Nonvoter,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,7 +29,10 @@ pub struct Member {
     /// Peer address, as `host:port`.
     pub address: String,
     pub suffrage: Suffrage,
-    /// The incarnation (data directory ID) that the member had when it was promoted to voter. With it, even
+    /// Whether the member belongs to the standby site. The leader changes `suffrage` until exactly the other members
+    /// vote (`docs/adr/0126`).
+    pub standby: bool,
+    /// The incarnation (data directory ID) that the member had when its suffrage last changed. With it, even
     /// peers that have never connected to the member can detect that its data directory was replaced. 0 for
     /// learners, and for initial members, which have exchanged identities directly.
     pub incarnation: u64,
@@ -49,9 +54,14 @@ pub enum Change {
         id: MemberId,
         /// Peer address, as `host:port`.
         address: String,
+        standby: bool,
     },
-    /// Promotes a learner to voter.
+    /// Makes a member a voter.
     Promote { id: MemberId, incarnation: u64 },
+    /// Makes a voter or a learner a nonvoter.
+    Demote { id: MemberId, incarnation: u64 },
+    /// Makes all members standbys except for these. No member's suffrage changes yet.
+    SwitchOver { to: BTreeSet<MemberId> },
     /// Removes a member permanently.
     Remove { id: MemberId },
     /// Records a member's new peer address.
@@ -67,7 +77,9 @@ impl Membership {
     pub fn initial(members: impl IntoIterator<Item = (MemberId, String)>) -> Self {
         let members: BTreeMap<_, _> = members
             .into_iter()
-            .map(|(id, address)| (id, Member { id, address, suffrage: Suffrage::Voter, incarnation: 0 }))
+            .map(|(id, address)| {
+                (id, Member { id, address, suffrage: Suffrage::Voter, standby: false, incarnation: 0 })
+            })
             .collect();
         let next_id = members.keys().next_back().map_or(1, |last| last + 1);
         Self { members, next_id }
@@ -94,9 +106,27 @@ impl Membership {
         self.members().filter(|member| member.suffrage == Suffrage::Voter).map(|member| member.id)
     }
 
-    /// The IDs of the learners, in order.
-    pub fn learners(&self) -> impl Iterator<Item = MemberId> + '_ {
-        self.members().filter(|member| member.suffrage == Suffrage::Learner).map(|member| member.id)
+    pub fn is_voter(&self, id: MemberId) -> bool {
+        self.get(id).is_some_and(|member| member.suffrage == Suffrage::Voter)
+    }
+
+    /// The IDs of the members of the standby site, in order.
+    pub fn standbys(&self) -> impl Iterator<Item = MemberId> + '_ {
+        self.members().filter(|member| member.standby).map(|member| member.id)
+    }
+
+    /// The IDs of the members of the active site, which vote or will do so, in order.
+    pub fn active(&self) -> impl Iterator<Item = MemberId> + '_ {
+        self.members().filter(|member| !member.standby).map(|member| member.id)
+    }
+
+    pub fn is_standby(&self, id: MemberId) -> bool {
+        self.get(id).is_some_and(|member| member.standby)
+    }
+
+    /// Returns `true` while a member of the standby site still votes.
+    pub fn is_switching_over(&self) -> bool {
+        self.voters().any(|voter| self.is_standby(voter))
     }
 
     pub fn next_id(&self) -> MemberId {
@@ -111,37 +141,56 @@ impl Membership {
     /// Applies the change if it is valid, and returns whether it was. The result is the same on all members.
     pub fn apply(&mut self, change: &Change) -> bool {
         match change {
-            Change::AddLearner { id, address } => {
+            Change::AddLearner { id, address, standby } => {
                 if *id != self.next_id {
                     return false;
                 }
-                let member =
-                    Member { id: *id, address: address.clone(), suffrage: Suffrage::Learner, incarnation: 0 };
+                let member = Member {
+                    id: *id,
+                    address: address.clone(),
+                    suffrage: Suffrage::Learner,
+                    standby: *standby,
+                    incarnation: 0,
+                };
                 self.members.insert(*id, member);
                 self.next_id += 1;
                 true
             }
-            Change::Promote { id, incarnation } => match self.members.get_mut(id) {
-                Some(member) if member.suffrage == Suffrage::Learner => {
-                    member.suffrage = Suffrage::Voter;
-                    member.incarnation = *incarnation;
-                    true
-                }
-                Some(_) | None => false,
-            },
-            Change::Remove { id } => {
-                let last_voter = self.voters().all(|voter| voter == *id);
-                !last_voter && self.members.remove(id).is_some()
+            Change::Promote { id, incarnation } => self.set_suffrage(*id, Suffrage::Voter, *incarnation),
+            Change::Demote { id, incarnation } => {
+                !self.is_last_voter(*id) && self.set_suffrage(*id, Suffrage::Nonvoter, *incarnation)
             }
+            Change::SwitchOver { to } => {
+                let is_valid = !to.is_empty() && to.iter().all(|id| self.members.contains_key(id));
+                if is_valid {
+                    self.members.values_mut().for_each(|member| member.standby = !to.contains(&member.id));
+                }
+                is_valid
+            }
+            Change::Remove { id } => !self.is_last_voter(*id) && self.members.remove(id).is_some(),
             Change::Move { id, address } => {
                 self.members.get_mut(id).map(|member| member.address.clone_from(address)).is_some()
             }
         }
     }
 
+    fn is_last_voter(&self, id: MemberId) -> bool {
+        self.voters().all(|voter| voter == id)
+    }
+
+    fn set_suffrage(&mut self, id: MemberId, suffrage: Suffrage, incarnation: u64) -> bool {
+        let Some(member) = self.members.get_mut(&id).filter(|member| member.suffrage != suffrage) else {
+            return false;
+        };
+        (member.suffrage, member.incarnation) = (suffrage, incarnation);
+        true
+    }
+
     /// Converts to the raft-rs representation.
     pub fn conf_state(&self) -> ConfState {
-        ConfState::from((self.voters().collect::<Vec<_>>(), self.learners().collect::<Vec<_>>()))
+        let (voters, others): (Vec<MemberId>, Vec<MemberId>) =
+            self.members.keys().copied().partition(|id| self.is_voter(*id));
+        ConfState::from((voters, others))
     }
 
     /// Converts to the wire and storage format.
@@ -157,9 +206,14 @@ impl Membership {
             if member.id == 0 || member.id >= proto.next_id {
                 return Err(InvalidMembershipError);
             }
-            let suffrage = if member.learner { Suffrage::Learner } else { Suffrage::Voter };
+            let suffrage = match (member.learner, member.nonvoter) {
+                (false, false) => Suffrage::Voter,
+                (true, false) => Suffrage::Learner,
+                (false, true) => Suffrage::Nonvoter,
+                (true, true) => return Err(InvalidMembershipError),
+            };
             let (id, address, incarnation) = (member.id, member.address.clone(), member.incarnation);
-            members.insert(id, Member { id, address, suffrage, incarnation });
+            members.insert(id, Member { id, address, suffrage, standby: member.standby, incarnation });
         }
         Ok(Self { members, next_id: proto.next_id })
     }
@@ -170,11 +224,16 @@ impl Change {
     pub(crate) fn to_conf_change(&self) -> ConfChange {
         let mut change = ConfChange::default();
         match self {
-            Self::AddLearner { id, address } => {
+            Self::AddLearner { id, address, standby } => {
                 change.set_change_type(ConfChangeType::AddLearnerNode);
                 change.node_id = *id;
-                let member =
-                    Member { id: *id, address: address.clone(), suffrage: Suffrage::Learner, incarnation: 0 };
+                let member = Member {
+                    id: *id,
+                    address: address.clone(),
+                    suffrage: Suffrage::Learner,
+                    standby: *standby,
+                    incarnation: 0,
+                };
                 change.set_context(Bytes::from(member_to_proto(&member).encode_to_vec()));
             }
             Self::Promote { id, incarnation } => {
@@ -183,11 +242,23 @@ impl Change {
                 let member = peer::Member { id: *id, incarnation: *incarnation, ..peer::Member::default() };
                 change.set_context(Bytes::from(member.encode_to_vec()));
             }
+            Self::Demote { id, incarnation } => {
+                change.set_change_type(ConfChangeType::AddLearnerNode);
+                change.node_id = *id;
+                let member =
+                    peer::Member { nonvoter: true, incarnation: *incarnation, ..peer::Member::default() };
+                change.set_context(Bytes::from(member.encode_to_vec()));
+            }
             Self::Remove { id } => {
                 change.set_change_type(ConfChangeType::RemoveNode);
                 change.node_id = *id;
             }
-            // raft-rs knows no addresses, and ignores a change that has no node ID.
+            // raft-rs knows no sites or addresses, and ignores a change that has no node ID.
+            Self::SwitchOver { to } => {
+                change.set_change_type(ConfChangeType::RemoveNode);
+                let context = peer::SwitchOver { to: to.iter().copied().collect() };
+                change.set_context(Bytes::from(context.encode_to_vec()));
+            }
             Self::Move { id, address } => {
                 change.set_change_type(ConfChangeType::AddNode);
                 let member = peer::Member { id: *id, address: address.clone(), ..peer::Member::default() };
@@ -204,7 +275,11 @@ impl Change {
         match change.get_change_type() {
             ConfChangeType::AddLearnerNode => {
                 let member = peer::Member::decode(change.context.as_ref()).ok()?;
-                Some(Self::AddLearner { id, address: member.address })
+                Some(if member.nonvoter {
+                    Self::Demote { id, incarnation: member.incarnation }
+                } else {
+                    Self::AddLearner { id, address: member.address, standby: member.standby }
+                })
             }
             ConfChangeType::AddNode => {
                 let member = peer::Member::decode(change.context.as_ref()).ok()?;
@@ -212,6 +287,10 @@ impl Change {
                     raft::INVALID_ID => Self::Move { id: member.id, address: member.address },
                     id => Self::Promote { id, incarnation: member.incarnation },
                 })
+            }
+            ConfChangeType::RemoveNode if id == raft::INVALID_ID => {
+                let context = peer::SwitchOver::decode(change.context.as_ref()).ok()?;
+                Some(Self::SwitchOver { to: context.to.into_iter().collect() })
             }
             ConfChangeType::RemoveNode => Some(Self::Remove { id }),
         }
@@ -223,6 +302,8 @@ fn member_to_proto(member: &Member) -> peer::Member {
         id: member.id,
         address: member.address.clone(),
         learner: member.suffrage == Suffrage::Learner,
+        nonvoter: member.suffrage == Suffrage::Nonvoter,
+        standby: member.standby,
         incarnation: member.incarnation,
     }
 }
@@ -238,28 +319,31 @@ mod tests {
     #[test]
     fn never_reuses_ids() {
         let mut members = three();
-        assert!(members.apply(&Change::AddLearner { id: 4, address: "a:1".into() }));
+        assert!(members.apply(&Change::AddLearner { id: 4, address: "a:1".into(), standby: false }));
         assert!(members.apply(&Change::Remove { id: 4 }));
-        assert!(!members.apply(&Change::AddLearner { id: 4, address: "a:1".into() }));
-        assert!(members.apply(&Change::AddLearner { id: 5, address: "a:1".into() }));
+        assert!(!members.apply(&Change::AddLearner { id: 4, address: "a:1".into(), standby: false }));
+        assert!(members.apply(&Change::AddLearner { id: 5, address: "a:1".into(), standby: false }));
         assert!(members.was_removed(4));
     }
 
     #[test]
     fn cannot_remove_last_voter() {
         let mut members = Membership::initial([(1, "a:1".to_owned())]);
-        assert!(members.apply(&Change::AddLearner { id: 2, address: "b:1".into() }));
+        assert!(members.apply(&Change::AddLearner { id: 2, address: "b:1".into(), standby: false }));
         assert!(!members.apply(&Change::Remove { id: 1 }));
         assert!(members.apply(&Change::Promote { id: 2, incarnation: 7 }));
         assert!(members.apply(&Change::Remove { id: 1 }));
         assert!(!members.apply(&Change::Remove { id: 2 }));
+        assert!(!members.apply(&Change::Demote { id: 2, incarnation: 7 }));
     }
 
     #[test]
     fn membership_round_trips() {
         let mut members = three();
-        members.apply(&Change::AddLearner { id: 4, address: "a:1".into() });
+        members.apply(&Change::AddLearner { id: 4, address: "a:1".into(), standby: false });
         members.apply(&Change::Promote { id: 4, incarnation: 7 });
+        assert!(members.apply(&Change::SwitchOver { to: [4].into() }));
+        assert!(members.apply(&Change::Demote { id: 1, incarnation: 8 }));
         assert_eq!(Membership::from_proto(&members.to_proto()), Ok(members));
     }
 }

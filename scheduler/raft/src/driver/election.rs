@@ -275,7 +275,7 @@ impl<O> Driver<O> {
         self.out.responses.push(Response::Transfer { request, result });
     }
 
-    fn transfer(&mut self, to: Option<MemberId>) -> Result<MemberId, TransferError> {
+    pub(super) fn transfer(&mut self, to: Option<MemberId>) -> Result<MemberId, TransferError> {
         if !self.is_leader() {
             return Err(TransferError::NotLeader { leader: self.leader() });
         }

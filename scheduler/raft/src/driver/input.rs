@@ -1,5 +1,7 @@
 //! Inputs to the Raft driver.
 
+use std::collections::BTreeSet;
+
 use prost::bytes::Bytes;
 use raft::eraftpb::Message;
 
@@ -117,8 +119,11 @@ pub enum ChangeRequest {
         /// Peer address, as `host:port`.
         address: String,
     },
-    /// Promotes a learner to voter.
-    Promote { id: MemberId },
+    /// Adds a learner to the standby site. It does not vote until a switchover.
+    AddStandby { address: String },
+    /// Starts a switchover, after which exactly these members vote and all others are standbys. This and any later
+    /// leader carry it out without further requests.
+    SwitchOver { to: BTreeSet<MemberId> },
     /// Removes a member permanently.
     Remove { id: MemberId },
 }

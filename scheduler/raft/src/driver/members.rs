@@ -25,8 +25,10 @@ pub(super) struct Members {
     addresses: BTreeMap<MemberId, String>,
     /// The address that this member advertises.
     advertised: Option<String>,
-    /// The tick since which each learner has been caught up.
+    /// The tick since which each member that is waiting for its suffrage to change has been caught up.
     caught_up_since: BTreeMap<MemberId, u64>,
+    /// The last tick at which a membership change or a leadership transfer was in progress.
+    last_step: u64,
     /// Incarnations (data directory IDs) of the peers that have completed a handshake since this process
     /// started.
     incarnations: BTreeMap<MemberId, u64>,
@@ -106,13 +108,16 @@ impl<O> Driver<O> {
             return None;
         }
         match change {
-            ChangeRequest::Add { address } => {
+            ChangeRequest::Add { address } | ChangeRequest::AddStandby { address } => {
+                let standby = matches!(change, ChangeRequest::AddStandby { .. });
                 let mut members = self.membership.members();
                 let same = members.find(|member| member.address == *address)?;
-                (same.suffrage == Suffrage::Learner).then_some(same.id)
+                (same.suffrage == Suffrage::Learner && same.standby == standby).then_some(same.id)
             }
             ChangeRequest::Remove { id } => Some(*id).filter(|id| self.membership.was_removed(*id)),
-            ChangeRequest::Promote { .. } => None,
+            ChangeRequest::SwitchOver { to } => {
+                self.membership.active().eq(to.iter().copied()).then_some(self.member)
+            }
         }
     }
 
@@ -130,30 +135,33 @@ impl<O> Driver<O> {
     fn check_change(&self, change: &ChangeRequest) -> Result<Change, ChangeError> {
         self.check_can_change()?;
         match change {
-            ChangeRequest::Add { address } => {
+            ChangeRequest::Add { address } | ChangeRequest::AddStandby { address } => {
+                let standby = matches!(change, ChangeRequest::AddStandby { .. });
                 if let Some(existing) = self.membership.members().find(|member| member.address == *address) {
                     return Err(ChangeError::AddressTaken { id: existing.id });
                 }
-                Ok(Change::AddLearner { id: self.membership.next_id(), address: address.clone() })
+                Ok(Change::AddLearner { id: self.membership.next_id(), address: address.clone(), standby })
             }
-            ChangeRequest::Promote { id } => {
-                let id = *id;
-                let member = self.membership.get(id).ok_or(ChangeError::NoSuchMember { id })?;
-                if member.suffrage == Suffrage::Voter {
-                    return Err(ChangeError::AlreadyVoter { id });
+            ChangeRequest::SwitchOver { to } => {
+                if to.is_empty() {
+                    return Err(ChangeError::NoActiveMember);
                 }
-                if !self.is_caught_up(id) {
-                    return Err(ChangeError::NotCaughtUp { id });
+                for &id in to {
+                    self.membership.get(id).ok_or(ChangeError::NoSuchMember { id })?;
+                    if !self.is_caught_up(id) {
+                        return Err(ChangeError::NotCaughtUp { id });
+                    }
                 }
-                // A caught-up peer has completed a handshake, so its incarnation is known.
-                let incarnation = self.members.incarnations.get(&id).copied().unwrap_or(0);
-                Ok(Change::Promote { id, incarnation })
+                Ok(Change::SwitchOver { to: to.clone() })
             }
             ChangeRequest::Remove { id } => {
                 let id = *id;
                 self.membership.get(id).ok_or(ChangeError::NoSuchMember { id })?;
                 if id == self.member {
                     return Err(ChangeError::IsLeader { id });
+                }
+                if self.membership.active().eq([id]) {
+                    return Err(ChangeError::NoActiveMember);
                 }
                 if !self.would_have_quorum_without(id) {
                     return Err(ChangeError::NoLiveQuorum { id });
@@ -195,14 +203,21 @@ impl<O> Driver<O> {
                 "raft-rs and the log disagree on the membership: {conf_state:?}, {expected:?}"
             );
             self.membership = Arc::new(membership);
+            // A member can win an election while its demotion is in the log, and raft-rs would let it keep leading.
+            if self.is_leader() && matches!(change, Change::Demote { id, .. } if *id == self.member) {
+                let term = self.term();
+                self.with_raw(|raw| raw.raft.become_follower(term, raft::INVALID_ID));
+            }
         }
         let Some(pending) = self.members.pending.take_if(|pending| pending.entry == entry) else { return };
         let Some(request) = pending.request else { return };
         let id = match change {
             Change::AddLearner { id, .. }
             | Change::Promote { id, .. }
+            | Change::Demote { id, .. }
             | Change::Remove { id }
             | Change::Move { id, .. } => *id,
+            Change::SwitchOver { .. } => self.member,
         };
         let result = if accepted {
             Ok(ChangeResult { id, membership: Arc::clone(&self.membership) })
@@ -225,24 +240,59 @@ impl<O> Driver<O> {
         }
     }
 
-    /// Promotes learners that have been caught up for two election timeouts.
-    pub(super) fn promote_learners(&mut self) {
-        let wait = u64::from(self.settings.election_ticks) * 2;
-        let learners: Vec<MemberId> = self.membership.learners().collect();
-        for id in learners {
-            if !self.is_caught_up(id) {
-                self.members.caught_up_since.remove(&id);
-                continue;
-            }
-            let since = *self.members.caught_up_since.entry(id).or_insert(self.tick);
-            if self.tick - since < wait {
-                continue;
-            }
-            if let Ok(change) = self.check_change(&ChangeRequest::Promote { id }) {
-                // If raft-rs rejects the change, the next tick retries.
-                let _ = self.propose_change(None, &change);
-            }
+    /// Takes the next step toward a membership in which exactly the members of the active site vote.
+    pub(super) fn reconcile_suffrage(&mut self) {
+        let ready = self.ready_member();
+        if self.check_can_change().is_err() || self.raw.raft.lead_transferee.is_some() {
+            self.members.last_step = self.tick;
+            return;
         }
+        let Some(id) = ready.or_else(|| self.voter_to_demote()) else { return };
+        if id == self.member {
+            // A successor cannot campaign until it has applied the last change. The pause also lets proposals
+            // through between transfers that fail.
+            if self.tick - self.members.last_step >= self.election_timeout() {
+                let _ = self.transfer(None);
+            }
+            return;
+        }
+        // A peer that has responded has completed a handshake, so its incarnation is known.
+        let recorded = self.membership.get(id).map_or(0, |member| member.incarnation);
+        let incarnation = self.members.incarnations.get(&id).copied().unwrap_or(recorded);
+        let change = if self.membership.is_standby(id) {
+            Change::Demote { id, incarnation }
+        } else {
+            Change::Promote { id, incarnation }
+        };
+        // If raft-rs rejects the change, the next tick retries.
+        let _ = self.propose_change(None, &change);
+    }
+
+    /// Returns a member that is waiting to finish joining or to vote, and has been caught up for two election
+    /// timeouts.
+    fn ready_member(&mut self) -> Option<MemberId> {
+        let waiting = self.membership.members().filter(|member| match member.suffrage {
+            Suffrage::Learner => true,
+            Suffrage::Nonvoter => !member.standby,
+            Suffrage::Voter => false,
+        });
+        let caught_up = waiting.map(|member| member.id).filter(|id| self.is_caught_up(*id));
+        let since = |id| self.members.caught_up_since.get(&id).copied().unwrap_or(self.tick);
+        self.members.caught_up_since = caught_up.map(|id| (id, since(id))).collect();
+        let wait = u64::from(self.settings.election_ticks) * 2;
+        self.members.caught_up_since.iter().find(|(_, since)| self.tick - **since >= wait).map(|(id, _)| *id)
+    }
+
+    /// Returns the next standby to lose its vote, if the active site can form a quorum alone. Dead ones go first,
+    /// which keeps a live quorum at every step, and the leader goes last.
+    fn voter_to_demote(&self) -> Option<MemberId> {
+        let membership = &self.membership;
+        let voting = membership.active().filter(|id| membership.is_voter(*id) && self.is_live(*id)).count();
+        if voting <= membership.active().count() / 2 || !self.members.caught_up_since.is_empty() {
+            return None;
+        }
+        let standbys = membership.voters().filter(|id| membership.is_standby(*id));
+        standbys.min_by_key(|id| (*id == self.member, self.is_live(*id)))
     }
 
     /// Proposes the address of a member that responds at a different one than the log records.

@@ -85,7 +85,7 @@ pub enum Response<O> {
 /// A completed membership change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangeResult {
-    /// The member that was added, promoted or removed.
+    /// The member that was added or removed, or else the leader.
     pub id: MemberId,
     /// The membership after the change.
     pub membership: Arc<Membership>,
@@ -144,10 +144,10 @@ pub enum ChangeError {
     InProgress,
     #[error("member {id} not found")]
     NoSuchMember { id: MemberId },
-    #[error("member {id} is already a voter")]
-    AlreadyVoter { id: MemberId },
-    /// The learner lags too far behind to be a useful voter.
-    #[error("member {id} has not caught up")]
+    #[error("at least one member must remain at the active site")]
+    NoActiveMember,
+    /// The member lags too far behind to be a useful voter.
+    #[error("member {id} does not respond or has not caught up")]
     NotCaughtUp { id: MemberId },
     #[error("address is already in use by member {id}")]
     AddressTaken {

@@ -11,7 +11,7 @@ use crate::membership::{MemberId, Membership};
 /// The role of a member in its term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
-    /// A voter or a learner.
+    /// Of any suffrage.
     Follower,
     /// A candidate or a pre-candidate.
     Candidate,
@@ -35,7 +35,7 @@ pub struct Status {
     pub role: Role,
     /// The last known leader.
     pub leader: Option<MemberId>,
-    /// Whether this member knows no leader and has no log entry from its current term, so it has not helped
+    /// Whether this is a voter that knows no leader and has no log entry from its current term, so it has not helped
     /// any current leader commit. If a majority of voters report this, even at different times, the cluster
     /// has no leader.
     pub leaderless: bool,
