@@ -349,6 +349,7 @@ pub(crate) fn layouts() -> Vec<Layout> {
         service::UpdateFields::LAYOUT,
         service::RecycleFields::LAYOUT,
         service::MetricsFields::LAYOUT,
+        service::LeaderFields::LAYOUT,
         service::ReplicasFields::LAYOUT,
         service::TargetFields::LAYOUT,
         service::ScaleWindowFields::LAYOUT,

@@ -66,8 +66,8 @@ pub use schedule::{
 };
 pub use security::{CAPABILITIES, Permission, SECURITY_ITEMS_MAX, SecurityOptions};
 pub use service::{
-    Autoscaling, Cron, Health, HealthCheck, MetricsEndpoint, Protocol, REPLICAS_MAX, Recycle, Replicas,
-    Restart, SCALE_WINDOWS_MAX, ScaleTarget, ScaleWindow, ServicePort, ServiceSpec, ServiceTask,
+    Autoscaling, Cron, Health, HealthCheck, Leader, MetricsEndpoint, Protocol, REPLICAS_MAX, Recycle,
+    Replicas, Restart, SCALE_WINDOWS_MAX, ScaleTarget, ScaleWindow, ServicePort, ServiceSpec, ServiceTask,
     UpdatePolicy,
 };
 pub use sql::Sql;

@@ -59,8 +59,8 @@ pub use run::{
 };
 pub use semaphore::Semaphore;
 pub use service::{
-    AttemptHealth, HealthStatus, Release, ReplaceCause, Rollout, RolloutFailure, RolloutState, Service,
-    ServiceInstance,
+    AttemptHealth, HealthStatus, Leadership, Release, ReplaceCause, Rollout, RolloutFailure, RolloutState,
+    Service, ServiceInstance,
 };
 pub use step::{MISSING_ON_MAX, Step, StepState, StepTimes};
 pub use task::{

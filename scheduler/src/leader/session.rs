@@ -145,6 +145,7 @@ pub(super) fn node_of(event: &StateEvent) -> Option<NodeHandle> {
         | StateEvent::StepUpdated(_)
         | StateEvent::SemaphoreChanged
         | StateEvent::ServiceChanged(_)
+        | StateEvent::LeaderChanged { .. }
         | StateEvent::HealthChanged { .. }
         | StateEvent::StepOpened(_)
         | StateEvent::StepEnded(_)

@@ -8,6 +8,7 @@ use berth_logstore::catalog::{Catalog, LogSegment};
 use berth_logstore::chunk::{FRAGMENT_BYTES_MAX, Fragment, Kind, Source};
 use berth_logstore::segment::RetentionGroup;
 use berth_state::State;
+use berth_types::assignment::InstanceName;
 use berth_types::command::event::StateEvent;
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle};
 use berth_types::job_spec::Count;
@@ -150,6 +151,11 @@ fn from_event(state: &State, event: StateEvent, vault: Option<&Vault>) -> Option
             };
             let text = format!("schedule skipped {}: {}", logical_date.rfc3339(), reason.as_str());
             HistoryLine::of_job(state, job)?.with_text(Kind::Event, text)
+        }
+        StateEvent::LeaderChanged { job, index } => {
+            let line = HistoryLine::of_job(state, job)?;
+            let leader = index.map(|index| InstanceName::format(&line.source.job, index));
+            line.with_text(Kind::Event, format!("leader changed: {}", leader.as_deref().unwrap_or("none")))
         }
         StateEvent::NodeRegistered { node, .. } => {
             HistoryLine::of_node(state, node)?.with_text(Kind::Event, "node registered")

@@ -13,3 +13,4 @@ update: { canary: 1 }
 recycle: { age: 24h, memory: 200Mi, cron: "0 3 * * *", timezone: Europe/Berlin }
 metrics: { port: admin }
 volumes: ["web-${instance.index}:/data"]
+leader: { lock: web/leader, publish: { http: 8444 }, publish_replicas: { http: 8445 } }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use berth_calendar::{CompiledSchedule, Part, warnings};
 use berth_types::job_spec::{
-    Autoscaling, Cron, Health, HealthCheck, JobSpec, MetricsEndpoint, Network, PATTERN_BYTES_MAX, Recycle,
-    Restart, SCALE_WINDOWS_MAX, ScaleTarget, ScaleWindow, ScheduleOwner, ServicePort, ServiceSpec,
+    Autoscaling, Cron, Health, HealthCheck, JobSpec, Leader, MetricsEndpoint, Network, PATTERN_BYTES_MAX,
+    Recycle, Restart, SCALE_WINDOWS_MAX, ScaleTarget, ScaleWindow, ScheduleOwner, ServicePort, ServiceSpec,
     ServiceTask, TaskRole, UpdatePolicy,
 };
 
@@ -15,7 +15,7 @@ use crate::code::{Code, Severity};
 use crate::diagnostic::Diagnostic;
 use crate::fields::JobFields;
 use crate::fields::service::{
-    HealthFields, ProcessFields, ReplicasFields, ServiceFields, TargetFields, document_layout,
+    HealthFields, LeaderFields, ProcessFields, ReplicasFields, ServiceFields, TargetFields, document_layout,
 };
 use crate::reader::object::Object;
 use crate::reader::{Reader, Slot, Spanned};
@@ -106,8 +106,13 @@ impl Services {
                 overlap: update.overlap.value().map_or(default.overlap, |flag| flag.0),
                 auto_revert: update.auto_revert.value().map_or(default.auto_revert, |flag| flag.0),
             };
-            job.service =
-                Some(Arc::new(ServiceSpec { replicas: fields.replicas.value()?.0.clone(), update, recycle }));
+            let leader = fields.leader.value().and_then(leader);
+            job.service = Some(Arc::new(ServiceSpec {
+                replicas: fields.replicas.value()?.0.clone(),
+                update,
+                recycle,
+                leader,
+            }));
         }
         for task in &mut job.tasks {
             task.service = self.tasks.remove(&task.name).map(Arc::new);
@@ -115,6 +120,14 @@ impl Services {
         }
         Some(job)
     }
+}
+
+fn leader(fields: &LeaderFields) -> Option<Leader> {
+    Some(Leader {
+        lock: fields.lock.value()?.0.clone(),
+        publish: fields.publish.value().map(|ports| ports.0.clone()).unwrap_or_default(),
+        publish_replicas: fields.publish_replicas.value().map(|ports| ports.0.clone()).unwrap_or_default(),
+    })
 }
 
 fn service_task(fields: &ProcessFields, reader: &mut Reader<'_>) -> Option<ServiceTask> {

@@ -7,7 +7,7 @@ use super::{JobFields, TaskFields, Timeout};
 use crate::reader::Spanned;
 use crate::reader::object::{Field, Layout, Object, object};
 use crate::shape::amount::{Amount, Memory};
-use crate::shape::service::{CpuPercent, PortMap, ReplicasShape};
+use crate::shape::service::{CpuPercent, PortMap, PublishedPorts, ReplicasShape};
 use crate::shape::text::{Flag, FreeText, Name, ProtocolWord};
 use crate::shape::value::Literal;
 use crate::shape::{Shape, integer, millis};
@@ -129,6 +129,9 @@ object! {
         optional recycle: RecycleFields = "{}", aka "recycling";
         /// The application's own Prometheus endpoint, to include in each instance's metrics.
         optional metrics: MetricsFields, aka "prometheus";
+        /// Makes the instance that holds a lock the leader. `NAME-leader` leads to it, and `NAME-replicas` to the other
+        /// ready instances. The leader is replaced last.
+        optional leader: LeaderFields, aka "primary", aka "election";
     }
 }
 
@@ -233,6 +236,18 @@ object! {
         optional port: Name;
         /// Path of the endpoint.
         optional path: FreeText = "/metrics";
+    }
+}
+
+object! {
+    /// The leader of a service.
+    LeaderFields, "leader" {
+        /// Key that the instances lock through `berth:8500`, such as `service/db/leader`.
+        required lock: FreeText, aka "key";
+        /// Published ports that lead to the leader, by port name: `{ pg: 5432 }`.
+        optional publish: PublishedPorts;
+        /// Published ports that lead to the other ready instances, by port name: `{ pg: 5433 }`.
+        optional publish_replicas: PublishedPorts, aka "replicas";
     }
 }
 

@@ -1,5 +1,7 @@
 //! Values of a service: its ports, its replicas, and the list of a job's run-scoped services.
 
+use std::collections::BTreeMap;
+
 use berth_types::job_spec::{PORTS_MAX, Protocol, RUN_SERVICES_MAX, Replicas, ServicePort};
 use serde_json::{Value, json};
 
@@ -93,6 +95,25 @@ impl Shape for PortMap {
     fn schema() -> Value {
         let port = json!({ "oneOf": [<integer!(PORT)>::schema(), PortFields::schema()] });
         json!({ "type": "object", "additionalProperties": port, "maxProperties": PORTS_MAX })
+    }
+}
+
+/// Published ports, by the names of the service's ports.
+#[derive(Debug)]
+pub(crate) struct PublishedPorts(pub(crate) BTreeMap<String, u16>);
+
+impl Shape for PublishedPorts {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let ports =
+            reader.entries(node, "a map of port names to ports", "use { pg: 5432 }", |entry, reader| {
+                let port: u16 = <integer!(PORT)>::read(&entry.value, reader)?.narrow()?;
+                Some((entry.key.clone(), port))
+            })?;
+        Some(PublishedPorts(ports.into_iter().map(|(_, entry)| entry.value).collect()))
+    }
+
+    fn schema() -> Value {
+        json!({ "type": "object", "additionalProperties": <integer!(PORT)>::schema(), "maxProperties": PORTS_MAX })
     }
 }
 

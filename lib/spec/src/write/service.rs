@@ -1,8 +1,8 @@
 //! Serializes the fields of services, as (spec key, YAML value) pairs.
 
 use berth_types::job_spec::{
-    Autoscaling, Cron, Health, HealthCheck, JobSpec, MetricsEndpoint, Replicas, ScaleTarget, ScaleWindow,
-    ServicePort, ServiceSpec, ServiceTask, TaskSpec, UpdatePolicy,
+    Autoscaling, Cron, Health, HealthCheck, JobSpec, Leader, MetricsEndpoint, Replicas, ScaleTarget,
+    ScaleWindow, ServicePort, ServiceSpec, ServiceTask, TaskSpec, UpdatePolicy,
 };
 
 use super::{bytes, list, literals, map, milli, task_fields};
@@ -10,7 +10,9 @@ use crate::diagnostic::wording::double_quote;
 
 /// Returns the top-level fields of a `kind: Service` that a job does not have.
 pub(super) fn document_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, String)> {
-    let Some(ServiceSpec { replicas, update, recycle }) = job.service.as_deref() else { return Vec::new() };
+    let Some(ServiceSpec { replicas, update, recycle, leader }) = job.service.as_deref() else {
+        return Vec::new();
+    };
     let replicas = match replicas {
         Replicas::Fixed(count) => count.to_string(),
         Replicas::PerNode => "per_node".to_owned(),
@@ -33,7 +35,17 @@ pub(super) fn document_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static s
     if recycle.iter().any(Option::is_some) {
         fields.push(("recycle", map(recycle.into_iter().flatten())));
     }
+    fields.extend(leader.as_ref().map(|leader| ("leader", leader_fields(leader))));
     fields
+}
+
+fn leader_fields(Leader { lock, publish, publish_replicas }: &Leader) -> String {
+    let mut fields = vec![format!("lock: {}", double_quote(lock))];
+    for (field, ports) in [("publish", publish), ("publish_replicas", publish_replicas)] {
+        let entries = ports.iter().map(|(name, port)| format!("{}: {port}", double_quote(name)));
+        fields.extend((!ports.is_empty()).then(|| format!("{field}: {}", map(entries))));
+    }
+    map(fields)
 }
 
 /// Returns the fields that a service's task has in addition to those of other tasks.

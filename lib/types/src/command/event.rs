@@ -84,6 +84,11 @@ pub enum StateEvent {
     PoolApplied,
     /// A service's replica count, update or pending restarts changed.
     ServiceChanged(JobHandle),
+    /// The instance with this index became the leader of a service, or the service lost its leader.
+    LeaderChanged {
+        job: JobHandle,
+        index: Option<u32>,
+    },
     /// The health of a service task's attempt changed.
     HealthChanged {
         attempt: AttemptHandle,

@@ -3,6 +3,8 @@
 //! [`ServiceTask`] describes one process, and applies both to the instances of a `kind: Service` and to a job's
 //! run-scoped `services`. [`ServiceSpec`] describes the set of instances of a `kind: Service`.
 
+use std::collections::BTreeMap;
+
 use super::{JobKind, JobSpec, Pattern, Recurrence, Retry, TaskSpec};
 use crate::encoding::canonical::canonical;
 use crate::time::Millis;
@@ -174,9 +176,10 @@ pub struct ServiceSpec {
     pub replicas: Replicas,
     pub update: UpdatePolicy,
     pub recycle: Recycle,
+    pub leader: Option<Leader>,
 }
 
-canonical!(ServiceSpec { 1: replicas, 2: update, 3: recycle });
+canonical!(ServiceSpec { 1: replicas, 2: update, 3: recycle, 4: leader });
 
 impl ServiceSpec {
     /// Returns every cron expression, with the field that holds it.
@@ -184,6 +187,26 @@ impl ServiceSpec {
         let windows = self.replicas.autoscaling().into_iter().flat_map(|scaling| &scaling.schedule);
         let windows = windows.map(|window| ("replicas.schedule", &window.cron));
         windows.chain(self.recycle.cron.iter().map(|cron| ("recycle.cron", cron)))
+    }
+}
+
+/// The lock whose holder is the leader of a service (`docs/adr/0125`).
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Leader {
+    /// A key in the service's key space.
+    pub lock: String,
+    /// The published ports that lead to the leader, by their names in [`ServiceTask::ports`].
+    pub publish: BTreeMap<String, u16>,
+    /// Like `publish`, for the other ready instances.
+    pub publish_replicas: BTreeMap<String, u16>,
+}
+
+canonical!(Leader { 1: lock, 2: publish, 3: publish_replicas });
+
+impl Leader {
+    /// Returns the host names of a service's leader and of its other ready instances.
+    pub fn host_names(service: &str) -> [String; 2] {
+        [format!("{service}-leader"), format!("{service}-replicas")]
     }
 }
 
@@ -330,6 +353,22 @@ impl JobSpec {
     /// Returns the task that each instance runs, if this is a `kind: Service`.
     pub fn instance_task(&self) -> Option<&TaskSpec> {
         self.service.as_ref().and(self.tasks.first())
+    }
+
+    pub fn leader(&self) -> Option<&Leader> {
+        self.service.as_ref()?.leader.as_ref()
+    }
+
+    /// Returns every port that a `kind: Service` publishes, with the field that holds it.
+    pub fn published_ports(&self) -> impl Iterator<Item = (&'static str, u16)> {
+        let process = self.instance_task().and_then(|task| task.service.as_ref());
+        let ports = process.into_iter().flat_map(|process| &process.ports);
+        let maps = self.leader().into_iter().flat_map(|leader| {
+            [("leader.publish", &leader.publish), ("leader.publish_replicas", &leader.publish_replicas)]
+        });
+        ports
+            .filter_map(|port| Some(("ports", port.publish?)))
+            .chain(maps.flat_map(|(field, map)| map.values().map(move |port| (field, *port))))
     }
 
     /// Returns true if this is a job with run-scoped services.

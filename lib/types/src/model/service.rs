@@ -3,7 +3,7 @@
 use std::fmt;
 
 use crate::encoding::canonical::canonical;
-use crate::id::{NodeHandle, RunId, SpecHandle};
+use crate::id::{AttemptHandle, NodeHandle, RunId, SpecHandle};
 use crate::time::Timestamp;
 
 /// What a service has in addition to its [`super::Job`].
@@ -26,6 +26,7 @@ pub struct Service {
     pub crash_looping: bool,
     /// When the service's timer is due.
     pub due: Option<Timestamp>,
+    pub leadership: Leadership,
 }
 
 canonical!(Service {
@@ -38,7 +39,21 @@ canonical!(Service {
     7: recycled,
     8: crash_looping,
     9: due,
+    10: leadership,
 });
+
+/// Who holds the lock that a service's `leader` names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Leadership {
+    pub holder: Option<AttemptHandle>,
+    /// When `holder` last changed, or zero. It increases with every change, so proxies use it as the leader's term.
+    /// A counter would start over after a restore.
+    pub since: Timestamp,
+    /// The number of times that an attempt has become the leader.
+    pub elections: u64,
+}
+
+canonical!(Leadership { 1: holder, 2: since, 3: elections });
 
 /// A version of a service, with its spec.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,9 +1,10 @@
 //! Conversions of the service options of jobs and tasks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_types::job_spec::{
-    Autoscaling, Cron, Health, HealthCheck, MetricsEndpoint, Protocol, Recycle, Replicas, Restart,
+    Autoscaling, Cron, Health, HealthCheck, Leader, MetricsEndpoint, Protocol, Recycle, Replicas, Restart,
     ScaleTarget, ScaleWindow, ServicePort, ServiceSpec, ServiceTask, UpdatePolicy,
 };
 use berth_types::time::Millis;
@@ -36,10 +37,11 @@ pub(super) fn from_proto(spec: v1::ServiceSpec) -> Result<Arc<ServiceSpec>, Erro
             age: spec.recycle_age_ms.map(Millis),
             cron: spec.recycle_cron.map(cron_from_proto),
         },
+        leader: spec.leader.map(leader_from_proto).transpose()?,
     }))
 }
 
-pub(super) fn to_proto(ServiceSpec { replicas, update, recycle }: &ServiceSpec) -> v1::ServiceSpec {
+pub(super) fn to_proto(ServiceSpec { replicas, update, recycle, leader }: &ServiceSpec) -> v1::ServiceSpec {
     let UpdatePolicy { max_parallel, min_healthy: Millis(min_healthy_ms), canary, overlap, auto_revert } =
         *update;
     v1::ServiceSpec {
@@ -51,6 +53,27 @@ pub(super) fn to_proto(ServiceSpec { replicas, update, recycle }: &ServiceSpec) 
         update: Some(v1::UpdatePolicy { max_parallel, min_healthy_ms, canary, overlap, auto_revert }),
         recycle_age_ms: recycle.age.map(|age| age.0),
         recycle_cron: recycle.cron.clone().map(cron_to_proto),
+        leader: leader.clone().map(leader_to_proto),
+    }
+}
+
+fn leader_from_proto(leader: v1::ServiceLeader) -> Result<Leader, Error> {
+    let ports = |ports: BTreeMap<String, u32>, field: &str| -> Result<BTreeMap<String, u16>, Error> {
+        ports.into_iter().map(|(name, port)| Ok((name, narrow(port, u16::MAX.into(), field)?))).collect()
+    };
+    Ok(Leader {
+        lock: leader.lock,
+        publish: ports(leader.publish, "leader.publish")?,
+        publish_replicas: ports(leader.publish_replicas, "leader.publish_replicas")?,
+    })
+}
+
+fn leader_to_proto(Leader { lock, publish, publish_replicas }: Leader) -> v1::ServiceLeader {
+    let ports = |ports: BTreeMap<String, u16>| ports.into_iter().map(|(name, port)| (name, u32::from(port)));
+    v1::ServiceLeader {
+        lock,
+        publish: ports(publish).collect(),
+        publish_replicas: ports(publish_replicas).collect(),
     }
 }
 

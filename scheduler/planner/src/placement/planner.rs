@@ -87,6 +87,7 @@ impl Planner {
                 | StateEvent::StepUpdated(_)
                 | StateEvent::SemaphoreChanged
                 | StateEvent::ServiceChanged(_)
+                | StateEvent::LeaderChanged { .. }
                 | StateEvent::HealthChanged { .. }
                 | StateEvent::TenantApplied(_)
                 | StateEvent::JobApplied { .. }

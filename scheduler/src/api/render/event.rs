@@ -45,6 +45,7 @@ pub(in crate::api) fn run_event(
         | StateEvent::PoolApplied
         | StateEvent::SemaphoreChanged
         | StateEvent::ServiceChanged(_)
+        | StateEvent::LeaderChanged { .. }
         | StateEvent::HealthChanged { .. }
         | StateEvent::VolumeRemoved(_) => return None,
     };

@@ -3,8 +3,8 @@
 use berth_types::command::{Command, HealthReport, ServiceAction, ServiceDecision};
 use berth_types::id::{AttemptHandle, JobHandle, NodeEpoch, NodeHandle, RunId, SpecHandle};
 use berth_types::model::{
-    AttemptHealth, HealthStatus, Release, ReplaceCause, Rollout, RolloutFailure, RolloutState, RunCause,
-    Service, ServiceInstance, Timer, WorkItem,
+    AttemptHealth, HealthStatus, Leadership, Release, ReplaceCause, Rollout, RolloutFailure, RolloutState,
+    RunCause, Service, ServiceInstance, Timer, WorkItem,
 };
 use berth_types::time::Timestamp;
 
@@ -23,6 +23,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         recycled: Timestamp(8),
         crash_looping: true,
         due: Some(Timestamp(9)),
+        leadership: Leadership { holder: Some(attempt), since: at, elections: 2 },
     };
     hashes.add("service-record", &service);
     let restart = Some(ReplaceCause::Schedule);

@@ -230,6 +230,7 @@ impl History {
             | StateEvent::StepUpdated(_)
             | StateEvent::SemaphoreChanged
             | StateEvent::ServiceChanged(_)
+            | StateEvent::LeaderChanged { .. }
             | StateEvent::HealthChanged { .. }
             | StateEvent::RunEnded { .. }
             | StateEvent::StepOpened(_)

@@ -55,6 +55,7 @@ fn every_option_is_printed_and_compared() {
         "restart: { initial: 2s, max: 1m }",
         "recycle: { age: 24h, memory: 200Mi, cron: '0 3 * * *' }",
         "metrics: { port: api }",
+        "leader: { lock: a/b, publish: { http: 1, api: 2 }, publish_replicas: { api: 3 } }",
         "env: { ID: '${instance.index}' }",
         "files: { conf: \"a:\\n      b: 1\\n\\nc: 2\\n\" }",
     ] {
@@ -93,6 +94,11 @@ fn options_that_cannot_work_in_a_service_are_rejected_at_their_line() {
         ("ports: { a: 1 }\nnetwork: none", "cannot be reached"),
         ("recycle: { memory: 1Gi }", "below the memory limit"),
         ("recycle: { cron: '61 * * * *' }", "61"),
+        ("leader: { lock: '' }", "key"),
+        ("leader: { lock: l }\nnetwork: host", "an address of its own"),
+        ("leader: { lock: l, publish: { b: 2 } }\nports: { a: 1 }", "no port is named `b`"),
+        ("leader: { lock: l, publish_replicas: { a: 2 } }\nports: { a: { port: 1, publish: 2 } }", "2 twice"),
+        ("ports: { a: { port: 1, publish: 1 } }\nnetwork: host", "itself opens"),
         ("on_disconnect: replace", "keeps running"),
         ("notify: { channel: ops, on: [late] }", "never sends"),
     ] {

@@ -7,7 +7,7 @@ use super::{
 };
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{
-    Autoscaling, Count, Health, HealthCheck, JobSpec, MetricsEndpoint, Network, NotificationTrigger,
+    Autoscaling, Count, Health, HealthCheck, JobSpec, Leader, MetricsEndpoint, Network, NotificationTrigger,
     OnDisconnect, PATTERN_BYTES_MAX, PORTS_MAX, Predicate, ProgramSpec, RUN_SERVICES_MAX, Replicas, Retry,
     RunServices, SCALE_WINDOWS_MAX, ScaleTarget, ServicePort, ServiceSpec, ServiceTask, TEXT_BYTES_MAX,
     TaskRole, TaskSpec, Tenancy, Trigger, UpdatePolicy, VolumeMount, limits,
@@ -106,15 +106,13 @@ fn check_host_name(name: &str) -> Checked {
 
 fn check_ports(task: &TaskSpec, ports: &[ServicePort]) -> Checked {
     at_most("ports", ports.len(), PORTS_MAX)?;
-    for ServicePort { name, port, protocol: _, publish } in ports {
+    for ServicePort { name, port, protocol: _, publish: _ } in ports {
         valid_name("ports", name, NameKind::Object)?;
         in_range(format_args!("ports.{name}"), Some(*port), limits::PORT)?;
-        in_range(format_args!("ports.{name}.publish"), *publish, limits::PORT)?;
     }
     let variables: Vec<String> = ports.iter().map(ServicePort::env_name).collect();
     distinct("ports", &variables)?;
     distinct("ports", ports.iter().map(|port| port.port))?;
-    distinct("ports", ports.iter().filter_map(|port| port.publish))?;
     ensure(
         "docker.ports",
         task.container.ports.is_empty(),
@@ -122,16 +120,7 @@ fn check_ports(task: &TaskSpec, ports: &[ServicePort]) -> Checked {
     )?;
     match task.runtime.network {
         Some(Network::None) => ensure("ports", ports.is_empty(), "cannot be reached with `network: none`"),
-        Some(Network::Host) => {
-            ensure("distinct", task.one_per_node, "must be `node` with `network: host`")?;
-            let taken = ports.iter().find(|own| ports.iter().any(|other| other.publish == Some(own.port)));
-            no_error(
-                "ports",
-                taken.map(|own| {
-                    format!("cannot publish {}, which the service itself opens on the node", own.port)
-                }),
-            )
-        }
+        Some(Network::Host) => ensure("distinct", task.one_per_node, "must be `node` with `network: host`"),
         Some(Network::Outbound) | None => Ok(()),
     }
 }
@@ -196,7 +185,7 @@ fn check_path(field: &str, path: &str) -> Checked {
 }
 
 fn check_service(job: &JobSpec, service: &ServiceSpec) -> Checked {
-    let ServiceSpec { replicas, update, recycle } = service;
+    let ServiceSpec { replicas, update, recycle, leader } = service;
     let (task, process) = match &job.tasks[..] {
         [task @ TaskSpec { service: Some(process), .. }] if task.name == job.name => (task, process),
         _ => {
@@ -217,10 +206,42 @@ fn check_service(job: &JobSpec, service: &ServiceSpec) -> Checked {
     }
     no_error("volumes", task.replicas_error(replicas.max()))?;
     check_update(update, task, replicas)?;
+    leader.iter().try_for_each(|leader| check_leader(leader, task, process))?;
+    check_published_ports(job, task, process)?;
     duration("recycle.age", recycle.age, limits::INTERVAL)?;
     service.crons().try_for_each(|(field, cron)| {
         at_most(field, cron.expression.len(), PATTERN_BYTES_MAX)?;
         at_most(field, cron.timezone.len(), ZONE_BYTES_MAX)
+    })
+}
+
+fn check_leader(leader: &Leader, task: &TaskSpec, process: &ServiceTask) -> Checked {
+    let Leader { lock, publish, publish_replicas } = leader;
+    ensure("leader.lock", !lock.is_empty(), "must name a key")?;
+    let too_long = Leader::host_names(&task.name).into_iter().find(|name| name.len() > NAME_MAX);
+    no_error(
+        "leader",
+        too_long.map(|name| format!("the host name `{name}` exceeds {NAME_MAX} characters; shorten `name`")),
+    )?;
+    ensure(
+        "leader",
+        matches!(task.runtime.network, Some(Network::Outbound) | None),
+        "an instance needs an address of its own to acquire a lock; remove `network`",
+    )?;
+    publish.keys().try_for_each(|name| check_port_name("leader.publish", process, name))?;
+    publish_replicas.keys().try_for_each(|name| check_port_name("leader.publish_replicas", process, name))
+}
+
+fn check_published_ports(job: &JobSpec, task: &TaskSpec, process: &ServiceTask) -> Checked {
+    let mut seen = BTreeSet::new();
+    job.published_ports().try_for_each(|(field, port)| {
+        in_range(field, Some(port), limits::PORT)?;
+        ensure(field, seen.insert(port), format_args!("cannot publish {port} twice; choose another port"))?;
+        ensure(
+            field,
+            task.runtime.network != Some(Network::Host) || process.ports.iter().all(|own| own.port != port),
+            format_args!("cannot publish {port}, which the service itself opens on the node"),
+        )
     })
 }
 

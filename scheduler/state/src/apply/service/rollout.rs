@@ -14,7 +14,9 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::JobHandle;
 use berth_types::job_spec::{JobSpec, Replicas, ServiceSpec, UpdatePolicy};
-use berth_types::model::{NotificationEvent, Rollout, RolloutFailure, RolloutState, RunState, Service};
+use berth_types::model::{
+    Leadership, NotificationEvent, Rollout, RolloutFailure, RolloutState, RunState, Service,
+};
 
 use crate::apply::Change;
 use crate::services::{InstanceStatus, Survey, has_same_task};
@@ -55,6 +57,7 @@ impl Change<'_> {
                 recycled: now,
                 crash_looping: false,
                 due: None,
+                leadership: Leadership::default(),
             };
             self.state.tables.services.insert(job, service);
             self.state.index.charge_service(&self.state.tables, job);
