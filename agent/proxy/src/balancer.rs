@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 use tokio_util::either::Either;
+use tokio_util::sync::CancellationToken;
 
 use crate::frontend::Caller;
 use crate::http::pool::Pool;
@@ -36,25 +37,39 @@ pub(crate) struct Upstream {
 
 /// Must be kept for as long as its connection.
 #[derive(Debug)]
-pub(crate) enum Lease {
+pub(crate) struct Lease {
+    path: Path,
+    /// For a connection to a leader, cancelled when its term is over.
+    deposed: Option<CancellationToken>,
+}
+
+#[derive(Debug)]
+enum Path {
     Local { _hold: Option<Hold> },
     Remote { link: Arc<Link>, generation: u64 },
 }
 
 impl Lease {
-    /// Completes when the connection must be given up, because its node has been unreachable for too long.
+    /// Completes when the connection must be given up, because its node has been unreachable for too long or its
+    /// instance is no longer the leader.
     pub(crate) async fn lost(&self) {
-        match self {
-            Lease::Local { .. } => std::future::pending().await,
-            Lease::Remote { link, .. } => link.lost().await,
+        let unreachable = async {
+            match &self.path {
+                Path::Local { .. } => std::future::pending().await,
+                Path::Remote { link, .. } => link.lost().await,
+            }
+        };
+        match &self.deposed {
+            Some(deposed) => deposed.run_until_cancelled(unreachable).await.unwrap_or(()),
+            None => unreachable.await,
         }
     }
 
     /// Returns `false` if the connection may lead to a proxy that has been replaced, which no drain would wait for.
     pub(crate) fn is_current(&self) -> bool {
-        match self {
-            Lease::Local { .. } => true,
-            Lease::Remote { link, generation } => link.generation() == *generation,
+        match &self.path {
+            Path::Local { .. } => true,
+            Path::Remote { link, generation } => link.generation() == *generation,
         }
     }
 }
@@ -66,16 +81,17 @@ impl Location {
         target: &Target,
         source: Option<Ipv4Addr>,
     ) -> io::Result<Upstream> {
-        match self {
+        let (stream, path) = match self {
             Location::Local => {
                 let (stream, hold) = proxy.tasks.connect(target, source).await.map_err(io::Error::other)?;
-                Ok(Upstream { stream: Either::Left(stream), lease: Lease::Local { _hold: hold } })
+                (Either::Left(stream), Path::Local { _hold: hold })
             }
             Location::Remote(link) => {
-                let lease = Lease::Remote { link: Arc::clone(link), generation: link.generation() };
-                Ok(Upstream { stream: link.open_tunnel(proxy, target, source).await?, lease })
+                let path = Path::Remote { link: Arc::clone(link), generation: link.generation() };
+                (link.open_tunnel(proxy, target, source).await?, path)
             }
-        }
+        };
+        Ok(Upstream { stream, lease: Lease { path, deposed: None } })
     }
 }
 
@@ -85,12 +101,20 @@ pub(crate) struct Backend {
     target: Target,
     location: Location,
     retry_at: Mutex<Instant>,
+    /// See [`Lease::deposed`].
+    deposed: Option<CancellationToken>,
     pub(crate) pool: Pool,
 }
 
 impl Backend {
     pub(crate) fn new(target: Target, location: Location) -> Backend {
-        Backend { target, location, retry_at: Mutex::new(Instant::now()), pool: Pool::default() }
+        let deposed = target.term.as_ref().map(|_| CancellationToken::new());
+        Backend { target, location, retry_at: Mutex::new(Instant::now()), deposed, pool: Pool::default() }
+    }
+
+    /// Closes the connections to the backend, if they were opened to a leader.
+    pub(crate) fn depose(&self) {
+        self.deposed.iter().for_each(CancellationToken::cancel);
     }
 
     /// Returns `false` if the instance is known to be draining or unreachable.
@@ -108,12 +132,18 @@ impl Backend {
             return None;
         }
         // Boxed, so that the many requests that reuse a connection have a small future.
-        let connected = Box::pin(self.location.connect(proxy, &self.target, source)).await;
+        let connecting = Box::pin(self.location.connect(proxy, &self.target, source));
+        let connected = match &self.deposed {
+            Some(deposed) => deposed.run_until_cancelled(connecting).await?,
+            None => connecting.await,
+        };
         if let Err(error) = &connected {
             tracing::debug!(attempt = self.target.attempt.0, %error, "cannot connect to an instance");
             self.back_off(started.elapsed());
         }
-        connected.ok()
+        let mut upstream = connected.ok()?;
+        upstream.lease.deposed.clone_from(&self.deposed);
+        Some(upstream)
     }
 
     /// Suspends new connections, for longer if the failure `wasted` a caller's time.

@@ -30,6 +30,15 @@ pub(crate) struct Target {
     pub(crate) run: Option<u64>,
     pub(crate) attempt: AttemptId,
     pub(crate) port: TargetPort,
+    /// Set if the caller wants the task only as its service's leader.
+    pub(crate) term: Option<Term>,
+}
+
+/// See [`crate::Service::term`].
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Term {
+    pub(crate) service: String,
+    pub(crate) number: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -47,6 +56,8 @@ pub(crate) enum Refusal {
     Unknown,
     #[error("the task is draining")]
     Draining,
+    #[error("the task is no longer the leader")]
+    Deposed,
     #[error("the tenant has too many connections on the node")]
     Limit,
     #[error("cannot connect to the task: {0}")]

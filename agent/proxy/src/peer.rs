@@ -73,16 +73,6 @@ impl Remote {
         }
     }
 
-    async fn revoked(&self, proxy: &Proxy) {
-        loop {
-            let changed = proxy.routes_changed.notified();
-            if self.check(proxy).is_err() {
-                return;
-            }
-            changed.await;
-        }
-    }
-
     fn may_call(&self, proxy: &Proxy, target: &Target) -> bool {
         let routes = proxy.routes.load();
         let Some(peer) = routes.table.peers.get(&self.node) else { return false };
@@ -148,13 +138,19 @@ async fn serve_tunnel(
         if !remote.may_call(proxy, target) {
             return Err(Refusal::Unknown);
         }
+        // The caller's table may be stale.
+        if proxy.routes.load().is_deposed(target) {
+            return Err(Refusal::Deposed);
+        }
         let permit = proxy.limits.admit(&target.tenant, Origin::Peer).ok_or(Refusal::Limit)?;
         Ok((permit, proxy.tasks.connect(target, source).await?))
     }
     .await;
     frame::write(&mut stream, &opened.as_ref().map(|_| ())).await?;
     if let Ok((_permit, (task, _hold))) = opened {
-        socket::relay(stream, Either::Left(task), remote.revoked(proxy)).await;
+        let revoked =
+            proxy.wait_for_routes(|routes| remote.check(proxy).is_err() || routes.is_deposed(target));
+        socket::relay(stream, Either::Left(task), revoked).await;
     }
     Ok(())
 }

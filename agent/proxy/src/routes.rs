@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use crate::balancer::{Backend, Location};
 use crate::control::ServiceCounters;
 use crate::limits::Gauge;
-use crate::local::{Target, TargetPort};
+use crate::local::{Target, TargetPort, Term};
 use crate::peer::link::Link;
 use crate::table::{AttemptId, Endpoint, Port, Protocol, Service, Table};
 
@@ -73,6 +73,7 @@ pub(crate) struct Routes {
     routes: HashMap<Destination, Arc<Route>>,
     instances: HashMap<(Scope, Ipv4Addr), (AttemptId, Location)>,
     traffic: HashMap<ServiceId, Arc<Traffic>>,
+    terms: HashMap<ServiceId, u64>,
     backends: HashMap<Target, Arc<Backend>>,
     links: HashMap<String, Arc<Link>>,
 }
@@ -92,6 +93,12 @@ impl Routes {
         Routes { table, ..builder.next }
     }
 
+    /// Closes the connections from this node to the leaders that `next` no longer has.
+    pub(crate) fn depose_leaders(&self, next: &Routes) {
+        let removed = self.backends.iter().filter(|(target, _)| !next.backends.contains_key(*target));
+        removed.for_each(|(_, backend)| backend.depose());
+    }
+
     pub(crate) fn route(&self, destination: &Destination) -> Option<Arc<Route>> {
         self.routes.get(destination).cloned()
     }
@@ -99,7 +106,20 @@ impl Routes {
     pub(crate) fn instance(&self, scope: Scope, address: SocketAddrV4) -> Option<(Target, Location)> {
         let (attempt, location) = self.instances.get(&(scope.clone(), *address.ip()))?.clone();
         let Scope { tenant, run } = scope;
-        Some((Target { tenant, run, attempt, port: TargetPort::Direct(address.port()) }, location))
+        Some((
+            Target { tenant, run, attempt, port: TargetPort::Direct(address.port()), term: None },
+            location,
+        ))
+    }
+
+    /// Returns true if the target was found as a leader, and a later term has begun. An earlier term only means that
+    /// these routes are stale.
+    pub(crate) fn is_deposed(&self, target: &Target) -> bool {
+        target.term.as_ref().is_some_and(|term| {
+            let scope = Scope { tenant: target.tenant.clone(), run: target.run };
+            let latest = self.terms.get(&ServiceId { scope, name: term.service.clone() });
+            latest.is_some_and(|latest| *latest > term.number)
+        })
     }
 
     pub(crate) fn published_ports(&self) -> BTreeSet<u16> {
@@ -137,7 +157,7 @@ impl Builder<'_> {
     fn add_service(&mut self, service: &Service) {
         let scope = Scope { tenant: service.tenant.clone(), run: service.run };
         let id = ServiceId { scope: scope.clone(), name: service.name.clone() };
-        let traffic = self.previous.traffic.get(&id).cloned();
+        let traffic = self.next.traffic.get(&id).or(self.previous.traffic.get(&id)).cloned();
         let traffic =
             traffic.unwrap_or_else(|| Arc::new(Traffic { service: id.clone(), ..Traffic::default() }));
         for port in &service.ports {
@@ -147,11 +167,11 @@ impl Builder<'_> {
             let route = Arc::new(Route {
                 protocol: port.protocol,
                 traffic: Arc::clone(&traffic),
-                ready: service.ready.iter().map(|endpoint| self.backend(&scope, port, endpoint)).collect(),
+                ready: service.ready.iter().map(|endpoint| self.backend(service, port, endpoint)).collect(),
                 fallback: service
                     .fallback
                     .iter()
-                    .map(|endpoint| self.backend(&scope, port, endpoint))
+                    .map(|endpoint| self.backend(service, port, endpoint))
                     .collect(),
                 turn: AtomicUsize::new(turn),
             });
@@ -160,15 +180,20 @@ impl Builder<'_> {
             }
             self.next.routes.insert(destination, route);
         }
+        self.next.terms.extend(service.term.map(|term| (id.clone(), term)));
         self.next.traffic.insert(id, traffic);
     }
 
-    fn backend(&mut self, scope: &Scope, port: &Port, endpoint: &Endpoint) -> Arc<Backend> {
-        let Scope { tenant, run } = scope.clone();
-        let target =
-            Target { tenant, run, attempt: endpoint.attempt, port: TargetPort::Balanced(port.name.clone()) };
+    fn backend(&mut self, service: &Service, port: &Port, endpoint: &Endpoint) -> Arc<Backend> {
+        let target = Target {
+            tenant: service.tenant.clone(),
+            run: service.run,
+            attempt: endpoint.attempt,
+            port: TargetPort::Balanced(port.name.clone()),
+            term: service.term.map(|number| Term { service: service.name.clone(), number }),
+        };
         let location = self.locate(endpoint);
-        let backend = self.previous.backends.get(&target).cloned();
+        let backend = self.next.backends.get(&target).or(self.previous.backends.get(&target)).cloned();
         let backend = backend.unwrap_or_else(|| Arc::new(Backend::new(target.clone(), location)));
         self.next.backends.insert(target, Arc::clone(&backend));
         backend

@@ -77,6 +77,27 @@ impl Proxy {
     pub(crate) fn spawn_connection(&self, work: impl Future<Output = ()> + Send + 'static) {
         self.spawn(self.connections.track_future(work));
     }
+
+    fn set_table(&self, table: Table) {
+        let previous = self.routes.load_full();
+        if previous.table != table {
+            let next = Arc::new(Routes::new(table, &self.config.node, &previous));
+            self.routes.store(Arc::clone(&next));
+            previous.depose_leaders(&next);
+            self.routes_changed.notify_waiters();
+        }
+    }
+
+    /// Completes when the routes meet a condition.
+    pub(crate) async fn wait_for_routes(&self, condition: impl Fn(&Routes) -> bool) {
+        loop {
+            let changed = self.routes_changed.notified();
+            if condition(&self.routes.load()) {
+                return;
+            }
+            changed.await;
+        }
+    }
 }
 
 /// A running proxy. Dropping it closes all of its connections.
@@ -213,12 +234,8 @@ impl Server {
     }
 
     fn set_table(&mut self, table: Table) {
-        let previous = self.proxy.routes.load_full();
-        if previous.table != table {
-            self.proxy.routes.store(Arc::new(Routes::new(table, &self.proxy.config.node, &previous)));
-            self.proxy.routes_changed.notify_waiters();
-            self.listeners.update_published();
-        }
+        self.proxy.set_table(table);
+        self.listeners.update_published();
     }
 
     fn status(&self) -> Status {

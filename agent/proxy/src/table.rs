@@ -30,12 +30,13 @@ pub struct Peer {
     pub tenants: Option<BTreeSet<String>>,
 }
 
-/// A load-balanced name, such as `web`.
+/// A load-balanced name, such as `web` or `web-leader`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Service {
     pub tenant: String,
     /// If set, only the tasks of this run can connect.
     pub run: Option<u64>,
+    /// The service's own name. Entries with the same one share their counters.
     pub name: String,
     pub virtual_ip: Ipv4Addr,
     pub ports: Vec<Port>,
@@ -43,6 +44,9 @@ pub struct Service {
     pub ready: Vec<Endpoint>,
     /// The instances that were ready earlier. They get traffic only if no ready one takes it.
     pub fallback: Vec<Endpoint>,
+    /// Set if the address leads to the service's leader. It increases when the leader changes, which closes the
+    /// connections of earlier terms.
+    pub term: Option<u64>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

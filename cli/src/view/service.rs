@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use berth_client::api::{ServiceInstanceView, ServiceUpdateView, ServiceView};
+use berth_client::api::{ServiceInstanceView, ServiceLeaderView, ServiceUpdateView, ServiceView};
 use berth_spec::escape;
 
 use crate::output::labels::short_id;
@@ -38,6 +38,7 @@ pub(crate) fn show(service: &ServiceView, now_ms: u64) -> String {
         ("owner", service.owner.clone()),
         ("labels", labels.join(", ")),
         ("status", format!("{}, {} of {} ready", service.status, service.ready, service.desired)),
+        ("leader", service.leader.iter().map(|view| leader(view, now_ms)).collect()),
         ("version", service.version.to_string()),
         ("update", service.update.iter().filter(|latest| latest.state != "done").map(update).collect()),
         ("next", next_step(service).unwrap_or_default()),
@@ -80,7 +81,19 @@ pub(crate) fn summary(service: &ServiceView) -> String {
 /// Formats a line such as `acme/web: healthy, version 2, 3 of 3 ready`.
 pub(crate) fn status(service: &ServiceView) -> String {
     let ServiceView { tenant, name, status, version, ready, desired, .. } = service;
-    format!("{tenant}/{name}: {status}, version {version}, {ready} of {desired} ready")
+    let leader = match service.leader.as_ref().map(|leader| leader.instance.as_str()) {
+        None => String::new(),
+        Some("") => ", no leader".to_owned(),
+        Some(instance) => format!(", leader {instance}"),
+    };
+    format!("{tenant}/{name}: {status}, version {version}, {ready} of {desired} ready{leader}")
+}
+
+/// Formats a line such as `db-1 (lock service/db/leader, changed 5m ago)`.
+fn leader(ServiceLeaderView { lock, instance, since_ms, .. }: &ServiceLeaderView, now_ms: u64) -> String {
+    let holder = if instance.is_empty() { "none" } else { instance.as_str() };
+    let changed = since_ms.map(|since| format!(", changed {}", units::relative(now_ms, since)));
+    format!("{holder} (lock {lock}{})", changed.unwrap_or_default())
 }
 
 pub(crate) fn update(update: &ServiceUpdateView) -> String {
@@ -130,13 +143,21 @@ fn explanation(instance: &ServiceInstanceView) -> String {
     match state.as_str() {
         _ if !message.is_empty() || replaced.is_empty() => message.clone(),
         "draining" | "ended" => format!("stopped by {replaced}"),
+        _ if instance.leader => format!("awaiting replacement ({replaced}); the leader goes last"),
         _ => format!("awaiting replacement ({replaced})"),
     }
 }
 
 fn ports(service: &ServiceView) -> String {
     let ports = service.ports.iter().map(|port| {
-        let published = port.publish.map(|number| format!(" (published on {number})")).unwrap_or_default();
+        let published =
+            [("", port.publish), ("leader ", port.publish_leader), ("replicas ", port.publish_replicas)];
+        let published: Vec<String> = published
+            .into_iter()
+            .filter_map(|(role, number)| Some(format!("{role}published on {}", number?)))
+            .collect();
+        let published =
+            if published.is_empty() { String::new() } else { format!(" ({})", published.join(", ")) };
         format!("{} {}{published}", port.name, port.port)
     });
     ports.collect::<Vec<_>>().join(", ")

@@ -2,7 +2,8 @@
 //!
 //! The lower half of the address range belongs to a tenant's services, and is allocated in blocks. The upper half
 //! belongs to each run with services, and is divided among its steps according to its spec. In both halves, a name
-//! such as `web` has the first address, followed by `web-0`, `web-1` and so on.
+//! such as `web` has the first address, followed by `web-0`, `web-1` and so on. A service has two more in between,
+//! for `web-leader` and `web-replicas` (ADR 125).
 
 use std::collections::BTreeSet;
 
@@ -10,8 +11,8 @@ use berth_types::assignment::{Discovery, InstanceName, VirtualIp};
 use berth_types::command::reply::Rejection;
 use berth_types::encoding::hash;
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunId, TenantHandle};
-use berth_types::job_spec::{Count, JobSpec, REPLICAS_MAX, ServicePort, TaskSpec};
-use berth_types::model::{AttemptState, NodeState, Run, Step};
+use berth_types::job_spec::{Count, JobSpec, Leader, REPLICAS_MAX, ServicePort, TaskSpec};
+use berth_types::model::{AttemptState, Leadership, NodeState, Run, Step};
 
 use crate::State;
 
@@ -20,6 +21,10 @@ const HALF: u16 = 1 << 15;
 const BLOCK_SIZE: u16 = 16;
 /// Block 0 contains [`VirtualIp::PROXY`], and is never allocated.
 const BLOCKS: u16 = HALF / BLOCK_SIZE;
+/// Positions among a service's addresses. They do not depend on its spec, so that no update moves an address.
+const LEADER: u32 = 1;
+const REPLICAS: u32 = 2;
+const FIRST_INSTANCE: u32 = 3;
 
 /// A service, or a step of a run with services.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -34,6 +39,16 @@ pub struct Route<'a> {
     /// The address of each index, whether or not it is running.
     pub instance_ips: Vec<VirtualIp>,
     pub targets: Vec<Target>,
+    pub leader: Option<LeaderRoute<'a>>,
+}
+
+/// The names that follow a service's lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LeaderRoute<'a> {
+    pub spec: &'a Leader,
+    pub leadership: Leadership,
+    pub leader_ip: VirtualIp,
+    pub replicas_ip: VirtualIp,
 }
 
 /// A live attempt behind a route.
@@ -67,7 +82,8 @@ impl State {
             let step = self.step(self.run(run).first_step);
             attempts.extend(self.indexed_attempts(step).map(|(_, attempt)| (index, attempt)));
         }
-        let instance_ips = (1..=count).map_while(|position| block_address(blocks, position)).collect();
+        let instance_ips =
+            (0..count).map_while(|index| block_address(blocks, FIRST_INSTANCE + index)).collect();
         let (ports, targets) = (self.routed_ports(job), self.route_targets(attempts));
         Some(Route {
             tenant,
@@ -77,6 +93,16 @@ impl State {
             ports,
             instance_ips,
             targets,
+            leader: self.leader_route(job, blocks),
+        })
+    }
+
+    fn leader_route(&self, job: JobHandle, blocks: &[u16]) -> Option<LeaderRoute<'_>> {
+        Some(LeaderRoute {
+            spec: self.spec(self.job(job).spec).leader()?,
+            leadership: self.service(job)?.leadership,
+            leader_ip: block_address(blocks, LEADER)?,
+            replicas_ip: block_address(blocks, REPLICAS)?,
         })
     }
 
@@ -92,6 +118,7 @@ impl State {
                 ports: ports_of(task).collect(),
                 instance_ips: (1..=count).map_while(|position| run_address(first + position)).collect(),
                 targets: self.route_targets(self.indexed_attempts(step).collect()),
+                leader: None,
             }
         })
     }
@@ -127,17 +154,18 @@ impl State {
         attempts.into_iter().map(target).collect()
     }
 
-    /// Returns the ports of a service's current spec, followed by those of the spec to which it may still revert.
-    fn declared_ports(&self, job: JobHandle) -> impl Iterator<Item = &ServicePort> {
+    /// Returns a service's current spec, followed by the one to which it may still revert.
+    fn declared_specs(&self, job: JobHandle) -> impl Iterator<Item = &JobSpec> {
         let stable = self.service(job).and_then(|service| service.stable).map(|stable| stable.spec);
         let specs = std::iter::once(self.job(job).spec).chain(stable);
-        specs.filter_map(|spec| self.spec(spec).instance_task()).flat_map(ports_of)
+        specs.map(|spec| &**self.spec(spec))
     }
 
     /// Returns the ports that a service accepts. Those that an update removes stay open until it has finished.
     fn routed_ports(&self, job: JobHandle) -> Vec<&ServicePort> {
         let mut numbers = BTreeSet::new();
-        self.declared_ports(job).filter(|port| numbers.insert(port.port)).collect()
+        let ports = self.declared_specs(job).filter_map(JobSpec::instance_task).flat_map(ports_of);
+        ports.filter(|port| numbers.insert(port.port)).collect()
     }
 
     /// Returns the part that a task has in service discovery, or `None` if it sees no services.
@@ -152,7 +180,7 @@ impl State {
         self.address_blocks_of(job.tenant).next()?;
         let name = run.cause.instance_index().and_then(|index| {
             let blocks = self.tables.address_blocks.get(&(job.tenant, job.name.clone()))?;
-            instance_name(&job.name, index, block_address(blocks, 1 + index))
+            instance_name(&job.name, index, block_address(blocks, FIRST_INSTANCE + index))
         });
         Some(Discovery { run_scoped: false, name })
     }
@@ -172,7 +200,7 @@ impl State {
                 spec.name
             )));
         }
-        let (Some(service), Some(task)) = (&spec.service, spec.instance_task()) else { return Ok(()) };
+        let Some(service) = &spec.service else { return Ok(()) };
         let name = spec.name.as_str();
         let mut others = self.address_blocks_of(tenant).map(|(other, _)| other);
         if let Some(other) = others.find(|other| is_instance_of(name, other) || is_instance_of(other, name)) {
@@ -182,23 +210,43 @@ impl State {
                 name.max(other)
             )));
         }
-        self.check_published_ports(tenant, name, task)?;
+        self.check_leader_names(tenant, spec)?;
+        self.check_published_ports(tenant, spec)?;
         self.extended_blocks(tenant, name, service.replicas.max()).map(drop)
     }
 
-    fn check_published_ports(
-        &self,
-        tenant: TenantHandle,
-        name: &str,
-        task: &TaskSpec,
-    ) -> Result<(), Rejection> {
-        let wanted: BTreeSet<u16> = ports_of(task).filter_map(|port| port.publish).collect();
+    fn check_leader_names(&self, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
+        let service_named =
+            |name: &str| self.job_named(tenant, name).filter(|job| self.service(*job).is_some());
+        let name = &spec.name;
+        if spec.leader().is_some()
+            && let Some(taken) = Leader::host_names(name).iter().find(|host| service_named(host).is_some())
+        {
+            return Err(Rejection::Invalid(format!(
+                "cannot give `{name}` a leader: service `{taken}` has a name that it needs; rename one of them"
+            )));
+        }
+        if let Some((base, _)) = name.rsplit_once('-')
+            && Leader::host_names(base).contains(name)
+            && let Some(job) = service_named(base)
+            && self.declared_specs(job).any(|other| other.leader().is_some())
+        {
+            return Err(Rejection::Invalid(format!(
+                "cannot create service `{name}`: that is also a name of service `{base}`; choose another name"
+            )));
+        }
+        Ok(())
+    }
+
+    fn check_published_ports(&self, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
+        let wanted: BTreeSet<u16> = spec.published_ports().map(|(_, port)| port).collect();
         if wanted.is_empty() {
             return Ok(());
         }
-        let own = self.job_named(tenant, name);
+        let own = self.job_named(tenant, &spec.name);
         for (job, _) in self.tables.services.iter().filter(|(job, _)| Some(**job) != own) {
-            let mut published = self.declared_ports(*job).filter_map(|port| port.publish);
+            let mut published =
+                self.declared_specs(*job).flat_map(JobSpec::published_ports).map(|(_, port)| port);
             if let Some(port) = published.find(|port| wanted.contains(port)) {
                 let job = self.job(*job);
                 let owner = if job.tenant == tenant {
@@ -237,7 +285,7 @@ impl State {
     ) -> Result<Vec<u16>, Rejection> {
         let mut blocks =
             self.tables.address_blocks.get(&(tenant, name.to_owned())).cloned().unwrap_or_default();
-        let needed = (replicas as usize + 1).div_ceil(usize::from(BLOCK_SIZE));
+        let needed = (FIRST_INSTANCE as usize + replicas as usize).div_ceil(usize::from(BLOCK_SIZE));
         let missing = needed.saturating_sub(blocks.len());
         if missing > 0 {
             let taken: BTreeSet<u16> =

@@ -58,6 +58,8 @@ pub struct InstanceStatus {
     pub node: Option<NodeHandle>,
     /// Whether its task differs from that of the service's current version.
     pub outdated: bool,
+    /// Whether its live attempt is the service's leader.
+    pub leader: bool,
     pub restarts: u32,
     /// The number of consecutive crashes.
     pub crashes: u32,
@@ -161,6 +163,11 @@ impl State {
     /// Returns the service record of a job, or `None` if the job is not a service or was deleted.
     pub fn service(&self, job: JobHandle) -> Option<&Service> {
         self.tables.services.get(&job)
+    }
+
+    /// Returns the attempt that holds the lock that a service's `leader` names.
+    pub(crate) fn leader_lock_holder(&self, job: JobHandle) -> Option<AttemptHandle> {
+        self.lock_holder(job, &self.spec(self.job(job).spec).leader()?.lock)
     }
 
     /// Returns a service's unfinished instances with their indexes, by index and then by age.

@@ -95,6 +95,7 @@ impl Cluster {
             ports: vec![Port { name: "http".into(), port: PORT, protocol, publish: Some(PUBLISHED) }],
             ready: ready.iter().copied().cloned().collect(),
             fallback: Vec::new(),
+            term: None,
         };
         let table = Table { peers: peers.into(), services: vec![service], instances: Vec::new() };
         self.far.client.set_table(table.clone()).unwrap();

@@ -8,6 +8,7 @@ use berth_proto::agent::{ProxyPeer, Route, RoutePort, RouteTarget, RouteUpdate};
 use berth_proxy::{AttemptId, Endpoint, Instance, Peer, Port, Protocol, Service, Table};
 use berth_types::assignment::{Discovery, InstanceName};
 use berth_types::id::AttemptHandle;
+use berth_types::job_spec::Leader;
 
 pub(super) type Names = BTreeMap<String, Ipv4Addr>;
 
@@ -58,9 +59,11 @@ impl Routes {
             .any(|route| attempt.is_none_or(|attempt| leads_to(route, attempt)))
     }
 
-    /// Returns true if another instance of the attempt's service is ready.
+    /// Returns true if another instance of the attempt's service can take its traffic now. None can take a
+    /// leader's, because the lock is released only after the stop signal.
     pub(super) fn has_alternative(&self, attempt: AttemptHandle) -> bool {
         let own = self.routes.values().filter(|route| leads_to(route, attempt));
+        let own = own.filter(|route| route.leader.is_none_or(|leader| leader.holder != Some(attempt.0)));
         own.flat_map(|route| &route.targets).any(|target| target.ready && target.attempt != attempt.0)
     }
 
@@ -70,6 +73,10 @@ impl Routes {
         let runs = std::iter::once(None).chain(scope.run.map(Some));
         for route in runs.flat_map(|run| self.owned_by(&scope.tenant, run)) {
             names.extend(route.virtual_ip.map(|ip| (route.name.clone(), Ipv4Addr::from_bits(ip))));
+            if let Some(leader) = route.leader {
+                let addresses = [leader.leader_ip, leader.replicas_ip].map(Ipv4Addr::from_bits);
+                names.extend(Leader::host_names(&route.name).into_iter().zip(addresses));
+            }
             for (index, ip) in (0..).zip(&route.instance_ips) {
                 names.insert(InstanceName::format(&route.name, index), Ipv4Addr::from_bits(*ip));
             }
@@ -80,7 +87,7 @@ impl Routes {
     pub(super) fn table(&self) -> Table {
         Table {
             peers: self.peers.iter().map(|(node, listed)| (node.clone(), peer(listed))).collect(),
-            services: self.routes.values().filter_map(service).collect(),
+            services: self.routes.values().flat_map(services).collect(),
             instances: self.routes.values().flat_map(instances).collect(),
         }
     }
@@ -98,16 +105,39 @@ fn peer(peer: &ProxyPeer) -> Peer {
     }
 }
 
-fn service(route: &Route) -> Option<Service> {
-    Some(Service {
-        virtual_ip: Ipv4Addr::from_bits(route.virtual_ip?),
+/// Returns the load-balanced names of a route: its own, and those of its leader and its replicas.
+fn services(route: &Route) -> Vec<Service> {
+    let name = |virtual_ip: u32, publish: fn(&RoutePort) -> Option<u32>| Service {
+        virtual_ip: Ipv4Addr::from_bits(virtual_ip),
         tenant: route.tenant.clone(),
         run: route.run,
         name: route.name.clone(),
-        ports: route.ports.iter().filter_map(port).collect(),
-        ready: route.targets.iter().filter(|target| target.ready).map(endpoint).collect(),
-        fallback: route.targets.iter().filter(|target| target.fallback).map(endpoint).collect(),
-    })
+        ports: route.ports.iter().filter_map(|listed| port(listed, publish(listed))).collect(),
+        ready: Vec::new(),
+        fallback: Vec::new(),
+        term: None,
+    };
+    let mut services = Vec::from_iter(route.virtual_ip.map(|virtual_ip| Service {
+        ready: endpoints(route, |target| target.ready),
+        fallback: endpoints(route, |target| target.fallback),
+        ..name(virtual_ip, |port| port.publish)
+    }));
+    if let Some(leader) = route.leader {
+        services.push(Service {
+            ready: endpoints(route, |target| leader.holder == Some(target.attempt)),
+            term: Some(leader.term),
+            ..name(leader.leader_ip, |port| port.publish_leader)
+        });
+        services.push(Service {
+            ready: endpoints(route, |target| target.ready && leader.holder != Some(target.attempt)),
+            ..name(leader.replicas_ip, |port| port.publish_replicas)
+        });
+    }
+    services
+}
+
+fn endpoints(route: &Route, is_included: impl Fn(&&RouteTarget) -> bool) -> Vec<Endpoint> {
+    route.targets.iter().filter(is_included).map(endpoint).collect()
 }
 
 fn instances(route: &Route) -> impl Iterator<Item = Instance> {
@@ -122,12 +152,12 @@ fn instances(route: &Route) -> impl Iterator<Item = Instance> {
     })
 }
 
-fn port(port: &RoutePort) -> Option<Port> {
+fn port(port: &RoutePort, publish: Option<u32>) -> Option<Port> {
     Some(Port {
         name: port.name.clone(),
         port: port.port.try_into().ok()?,
         protocol: if port.http { Protocol::Http } else { Protocol::Tcp },
-        publish: port.publish.and_then(|port| port.try_into().ok()),
+        publish: publish.and_then(|port| port.try_into().ok()),
     })
 }
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use berth_daemon::tasks::{OnFailure, Tasks};
-use berth_proto::agent::{ProxyPeer, Route, RoutePort, RouteTarget, RouteUpdate};
+use berth_proto::agent::{ProxyPeer, Route, RouteLeader, RoutePort, RouteTarget, RouteUpdate};
 use berth_state::{State, discovery};
 use berth_types::assignment::Discovery;
 use berth_types::id::TenantHandle;
@@ -172,11 +172,16 @@ fn share<T: PartialEq>(value: T, previous: Option<&Arc<T>>) -> Arc<T> {
 }
 
 fn render_route(state: &State, route: &discovery::Route<'_>) -> Route {
+    let leader = route.leader.map(|leader| leader.spec);
     let ports = route.ports.iter().map(|port| RoutePort {
         name: port.name.clone(),
         port: port.port.into(),
         http: port.protocol == Protocol::Http,
         publish: port.publish.map(u32::from),
+        publish_leader: leader.and_then(|leader| leader.publish.get(&port.name).copied()).map(u32::from),
+        publish_replicas: leader
+            .and_then(|leader| leader.publish_replicas.get(&port.name).copied())
+            .map(u32::from),
     });
     let targets = route.targets.iter().map(|target| RouteTarget {
         attempt: target.attempt.0,
@@ -193,6 +198,12 @@ fn render_route(state: &State, route: &discovery::Route<'_>) -> Route {
         ports: ports.collect(),
         instance_ips: route.instance_ips.iter().map(|ip| ip.address().to_bits()).collect(),
         targets: targets.collect(),
+        leader: route.leader.map(|leader| RouteLeader {
+            leader_ip: leader.leader_ip.address().to_bits(),
+            replicas_ip: leader.replicas_ip.address().to_bits(),
+            holder: leader.leadership.holder.map(|attempt| attempt.0),
+            term: leader.leadership.since.0,
+        }),
     }
 }
 

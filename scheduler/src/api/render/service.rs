@@ -10,7 +10,7 @@ use berth_state::State;
 use berth_state::services::{CRASH_LOOP, InstanceStatus, Phase, ServiceStatus};
 use berth_types::id::{JobHandle, RunHandle};
 use berth_types::job_spec::{HealthCheck, JobSpec, ProgramSpec, Replicas, ScaleTarget, TaskSpec};
-use berth_types::model::{NodeState, RolloutState, RunState, Service};
+use berth_types::model::{Leadership, NodeState, RolloutState, RunState, Service};
 use berth_types::name::pluralize;
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
@@ -53,12 +53,19 @@ impl<'a> ServiceSnapshot<'a> {
     /// Renders the service without its instances and warnings.
     pub(in crate::api) fn summary(&self, awaited_version: Option<u64>) -> v1::ServiceView {
         let (job, rollout) = (self.state.job(self.job), &self.record.rollout);
+        let leader = self.spec.leader();
         let ports =
             self.task.service.iter().flat_map(|service| &service.ports).map(|port| v1::ServicePortView {
                 name: port.name.clone(),
                 port: port.port.into(),
                 protocol: port.protocol.as_str().to_owned(),
                 publish: port.publish.map(u32::from),
+                publish_leader: leader
+                    .and_then(|leader| leader.publish.get(&port.name).copied())
+                    .map(u32::from),
+                publish_replicas: leader
+                    .and_then(|leader| leader.publish_replicas.get(&port.name).copied())
+                    .map(u32::from),
             });
         let (outcome, failure) = self.outcome(awaited_version);
         v1::ServiceView {
@@ -81,6 +88,7 @@ impl<'a> ServiceSnapshot<'a> {
                 .map(|service| describe_check(&service.health.check))
                 .collect(),
             ports: ports.collect(),
+            leader: self.leader(),
             update: Some(v1::ServiceUpdateView {
                 state: rollout.state.as_str().to_owned(),
                 version: rollout.version,
@@ -119,6 +127,22 @@ impl<'a> ServiceSnapshot<'a> {
         }
     }
 
+    fn leader(&self) -> Option<v1::ServiceLeaderView> {
+        let lock = self.spec.leader()?.lock.clone();
+        let Leadership { since, elections, .. } = self.record.leadership;
+        let holder = self.status.instances.iter().find(|instance| instance.leader);
+        let instance = holder
+            .map(|holder| instance_name(&self.state.job(self.job).name, self.state.run(holder.run).cause));
+        let since_ms = (elections > 0).then_some(since.0);
+        Some(v1::ServiceLeaderView { lock, instance: instance.unwrap_or_default(), since_ms, elections })
+    }
+
+    /// Returns the leader's lock if instances are ready, but none holds it.
+    fn vacant_lock(&self) -> Option<&str> {
+        let is_vacant = self.status.ready > 0 && self.record.leadership.holder.is_none();
+        self.spec.leader().filter(|_| is_vacant).map(|leader| leader.lock.as_str())
+    }
+
     pub(in crate::api) fn is_unhealthy(&self) -> bool {
         matches!(self.status_name(), "failing" | "degraded" | "paused")
     }
@@ -132,7 +156,7 @@ impl<'a> ServiceSnapshot<'a> {
             _ if self.crash_loop().is_some() => "failing",
             RolloutState::Rolling => "updating",
             RolloutState::Reverting => "reverting",
-            _ if self.status.ready < self.status.desired => "degraded",
+            _ if self.status.ready < self.status.desired || self.vacant_lock().is_some() => "degraded",
             RolloutState::Canary => "canary",
             RolloutState::Done | RolloutState::Reverted if self.status.desired == 0 => "idle",
             RolloutState::Done | RolloutState::Reverted => "healthy",
@@ -210,6 +234,12 @@ impl<'a> ServiceSnapshot<'a> {
             self.status.desired,
         ));
         warnings.extend(self.status.blocked.clone());
+        warnings.extend(self.vacant_lock().map(|lock| {
+            format!(
+                "no instance holds the lock `{lock}`, so connections to the leader wait; if this lasts, check the \
+                 logs, and that `leader.lock` is the key that the application acquires"
+            )
+        }));
         let live = self.status.instances.iter().filter_map(|instance| instance.attempt);
         let placed: Vec<Timestamp> = live.map(|attempt| state.attempt(attempt).placed).collect();
         for name in self.task.secrets().collect::<BTreeSet<_>>() {
@@ -290,6 +320,7 @@ fn unfinished_instance(state: &State, status: &InstanceStatus) -> v1::ServiceIns
         state: status.phase.as_str().to_owned(),
         since_ms: status.since.0,
         outdated: status.outdated,
+        leader: status.leader,
         message: shorten(message.unwrap_or_default()),
         replaced,
         ..view

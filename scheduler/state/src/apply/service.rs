@@ -38,7 +38,9 @@ impl Change<'_> {
     /// Queues the services that an event concerns.
     pub(super) fn wake_services(&mut self, event: StateEvent) {
         match event {
-            StateEvent::JobStopped(job) | StateEvent::ServiceChanged(job) => self.reconcile_later(job),
+            StateEvent::JobStopped(job)
+            | StateEvent::ServiceChanged(job)
+            | StateEvent::LeaderChanged { job, .. } => self.reconcile_later(job),
             StateEvent::TaskReady(task) => self.wake_service_of(self.state.task(task).step),
             StateEvent::AttemptPlaced { attempt, node }
             | StateEvent::AttemptStopping { attempt, node }
@@ -325,6 +327,24 @@ impl Change<'_> {
         self.state.tables.services.update(&job, change);
         self.state.index.charge_service(&self.state.tables, job);
         self.emit(StateEvent::ServiceChanged(job));
+    }
+
+    /// Records a service's leader. Call this after any change to its locks or to its spec.
+    pub(super) fn update_leader(&mut self, job: JobHandle) {
+        let (state, now) = (&*self.state, self.now);
+        let Some(service) = state.service(job) else { return };
+        let holder = state.leader_lock_holder(job);
+        if holder == service.leadership.holder {
+            return;
+        }
+        let index =
+            holder.and_then(|attempt| state.run(state.step_of_attempt(attempt).run).cause.instance_index());
+        self.state.tables.services.update(&job, |Service { leadership, .. }| {
+            leadership.holder = holder;
+            leadership.since = now.max(leadership.since + Millis(1));
+            leadership.elections = leadership.elections.saturating_add(holder.is_some().into());
+        });
+        self.emit(StateEvent::LeaderChanged { job, index });
     }
 
     /// Deletes the service record of a job, if it has one.

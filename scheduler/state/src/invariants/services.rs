@@ -16,6 +16,11 @@ pub(super) fn records_match(state: &State) -> Check {
     let matches = jobs.map(|(job, _)| job).eq(tables.services.iter().map(|(job, _)| *job));
     ensure("exactly the services have a service record", matches, || format!("{:?}", tables.services))?;
 
+    for (&job, service) in tables.services.iter() {
+        let matches = service.leadership.holder == state.leader_lock_holder(job);
+        ensure("a service's leader is the holder of its lock", matches, || format!("{service:?}"))?;
+    }
+
     let runs = state.index.active_runs.iter().filter(|(job, _)| state.service(*job).is_some());
     let runs: BTreeSet<_> = runs.map(|(_, run)| (slot_of(state.run(*run)), *run)).collect();
     let matches =

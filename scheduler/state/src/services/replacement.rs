@@ -2,6 +2,8 @@
 //!
 //! An index has one instance, or two during a replacement. The rule keeps no memory of its own, so a replacement
 //! whose cause disappears, because an update is reverted or a node returns, is simply withdrawn.
+//!
+//! A ready leader is replaced after the others, so that its lock passes to an instance that stays (ADR 125).
 
 use berth_types::id::RunHandle;
 use berth_types::model::ReplaceCause;
@@ -61,8 +63,27 @@ pub(crate) fn plan(wanted: &[u32], instances: &[InstanceStatus], max_parallel: u
         }
     }
     due.sort_by_key(|(cause, instance)| (instance.is_ready(), *cause, instance.run));
-    actions.extend(due.into_iter().filter_map(|(cause, old)| budget.begin(old, cause)));
+    for (cause, old) in due {
+        // An instance that is running out of memory cannot wait.
+        if old.leader && old.is_ready() && cause != ReplaceCause::Memory {
+            if instances.iter().any(|other| precedes_leader(other, cause)) {
+                continue;
+            }
+            if budget.in_use > usize::from(old.holds_budget) {
+                // Later causes wait too, or they could keep the budget in use forever.
+                break;
+            }
+        }
+        actions.extend(budget.begin(old, cause));
+    }
     actions
+}
+
+/// Returns true if an instance must be replaced before a leader that is due for `cause`. Of the other causes, those
+/// that recur do not count, so that recycling cannot hold up an update or a drain.
+fn precedes_leader(instance: &InstanceStatus, cause: ReplaceCause) -> bool {
+    let is_one_off = |due| matches!(due, ReplaceCause::Drain | ReplaceCause::Update | ReplaceCause::Restart);
+    !instance.leader && instance.due.is_some_and(|due| due == cause || is_one_off(due))
 }
 
 /// How disrupted a service is. All fields count indexes.

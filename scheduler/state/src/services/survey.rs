@@ -65,6 +65,7 @@ impl Survey {
             current,
             spec,
             policy: spec.service.as_ref()?,
+            leader: service.leadership.holder.map(|attempt| state.run(state.step_of_attempt(attempt).run)),
             now,
             expires: Cell::default(),
             reads: Cell::default(),
@@ -72,6 +73,10 @@ impl Survey {
         };
         let mut indexes = surveyor.wanted_indexes();
         let nodes_left_out = indexes.split_off(&REPLICAS_MAX).len();
+        let mut indexes = Vec::from_iter(indexes);
+        if spec.leader().is_some() && !service.rollout.promoted {
+            indexes.sort_by_cached_key(|(index, _)| surveyor.canary_rank(*index));
+        }
         let slots: BTreeMap<u32, Slot> = (0..)
             .zip(indexes)
             .map(|(position, (index, node))| (index, surveyor.slot(position, index, node)))
@@ -99,6 +104,7 @@ struct Surveyor<'a> {
     current: Release,
     spec: &'a JobSpec,
     policy: &'a ServiceSpec,
+    leader: Option<&'a Run>,
     now: Timestamp,
     expires: Cell<Option<Timestamp>>,
     reads: Cell<usize>,
@@ -173,6 +179,23 @@ impl Surveyor<'_> {
             && (!node.is_draining() || attempts.any(|attempt| !state.is_per_node(attempt)))
     }
 
+    /// Orders the indexes of a service with a leader for the choice of canaries. A canary stays one if it becomes
+    /// the leader. Otherwise the leader is last, and the canaries of a superseded update are first.
+    fn canary_rank(&self, index: u32) -> u8 {
+        self.charge(READS_PER_INSTANCE);
+        let newest = self.state.runs_of_index(self.job, index).last().map(|run| self.state.run(run));
+        let runs = |release: Release| newest.is_some_and(|run| self.has_same_task(run.spec, release.spec));
+        if runs(self.current) {
+            0
+        } else if self.leader.is_some_and(|leader| leader.cause.instance_index() == Some(index)) {
+            3
+        } else if self.service.stable.is_some_and(runs) {
+            2
+        } else {
+            1
+        }
+    }
+
     fn slot(&self, position: u32, index: u32, node: Option<NodeHandle>) -> Slot {
         let rollout = &self.service.rollout;
         let is_paused = rollout.state == RolloutState::Paused;
@@ -234,6 +257,7 @@ impl Surveyor<'_> {
             attempt,
             node,
             outdated: record.unknown_spec || !self.has_same_task(run.spec, self.current.spec),
+            leader: self.leader.is_some_and(|leader| leader.id == run.id),
             restarts: task.map_or(0, |task| task.attempts.saturating_sub(1)),
             crashes: task
                 .map(crashes)
@@ -308,9 +332,7 @@ impl Surveyor<'_> {
             return must_leave.then_some(ReplaceCause::Drain);
         }
         let health = status.attempt.and_then(|attempt| state.tables.health.get(&attempt));
-        let is_old = |age: Millis| {
-            self.has_passed(run.created + age + Millis(age.0 / AGE_JITTER_DIVISOR).jitter(run.id.0))
-        };
+        let is_old = |age: Millis| self.is_old(run, age);
         let causes = [
             // For an instance that is not ready, an update is the better cause, because it needs no budget.
             (ReplaceCause::Drain, must_leave && status.is_ready()),
@@ -321,6 +343,18 @@ impl Surveyor<'_> {
             (ReplaceCause::Age, record.proven && self.policy.recycle.age.is_some_and(is_old)),
         ];
         causes.into_iter().find_map(|(cause, applies)| applies.then_some(cause)).or(record.restart)
+    }
+
+    /// Returns true if an instance is due for `recycle.age`. When the leader is, so are those more than half as old,
+    /// which would otherwise take over and soon be recycled in turn.
+    fn is_old(&self, run: &Run, age: Millis) -> bool {
+        let has_aged = |run: &Run| {
+            self.has_passed(run.created + age + Millis(age.0 / AGE_JITTER_DIVISOR).jitter(run.id.0))
+        };
+        has_aged(run)
+            || self
+                .leader
+                .is_some_and(|leader| run.created < leader.created + Millis(age.0 / 2) && has_aged(leader))
     }
 
     fn in_maintenance(&self) -> bool {

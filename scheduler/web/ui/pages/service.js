@@ -24,7 +24,11 @@ function explanation({ message, replaced, state, last_failure }) {
 
 const wrapped = (text) => html`<div class="wrap"><${Message} text=${text} /></div>`;
 
-const NAME = { name: "Instance", width: "14%", cell: ({ name, run }) => html`<a href=${runLink(run)}>${name}</a>` };
+const NAME = {
+  name: "Instance",
+  width: "14%",
+  cell: ({ name, run, leader }) => html`<a href=${runLink(run)}>${name}</a>${leader && html` <small>leader</small>`}`,
+};
 const SINCE = { name: "Since", width: "6rem", cell: ({ since_ms }) => html`<${Time} ms=${since_ms} />` };
 const FACTS = [
   {
@@ -60,6 +64,8 @@ const HISTORY_COLUMNS = [
 
 const properties = (service) => ({
   Ready: readiness(service),
+  Leader: service.leader && (service.leader.instance ?? "none"),
+  "Leader changed": service.leader?.since_ms && html`<${Time} ms=${service.leader.since_ms} />`,
   Version: service.version,
   Updated: html`<${Time} ms=${service.update.started_ms} />`,
   Scaling: service.scaling,

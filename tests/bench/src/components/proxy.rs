@@ -208,6 +208,7 @@ fn publish(nodes: &[Node], port: u16) -> Result<()> {
             }],
             ready: vec![Endpoint { attempt, node: nodes[0].name.into() }],
             fallback: Vec::new(),
+            term: None,
         }];
         node.client.set_table(table.clone())?;
     }

@@ -79,6 +79,7 @@ impl Change<'_> {
                 service.recycled = now;
             }
         });
+        self.update_leader(job);
     }
 
     /// Moves an update to its next state, and returns true, if its instances have succeeded or failed.
