@@ -65,7 +65,7 @@ impl Lease {
         }
     }
 
-    /// Returns `false` if the connection may lead to a proxy that has been replaced, which no drain would wait for.
+    /// Returns `false` if the connection may lead to a proxy that has been replaced, and that waits to exit.
     pub(crate) fn is_current(&self) -> bool {
         match &self.path {
             Path::Local { .. } => true,

@@ -1,7 +1,10 @@
 //! The control protocol and its client. Each connection to the Unix socket carries one request and one reply.
+//!
+//! A replaced proxy that still has connections listens in a subdirectory. The client repeats for it whatever concerns
+//! open connections, so this works across any number of takeovers and crashes.
 
 use std::collections::BTreeMap;
-use std::fs::File;
+use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
@@ -17,6 +20,8 @@ use crate::frame;
 use crate::table::{AttemptId, Table, Task};
 
 pub(crate) const SOCKET: &str = "control.sock";
+/// Has one directory for each replaced proxy.
+pub(crate) const REPLACED: &str = "replaced";
 pub(crate) const MESSAGE_BYTES_MAX: u32 = 256 << 20;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -98,7 +103,18 @@ impl Client {
     }
 
     pub fn counters(&self) -> io::Result<Counters> {
-        self.call(&Request::Counters)
+        let mut counters: Counters = self.call(&Request::Counters)?;
+        // An open connection keeps its service from scaling to zero.
+        let replaced = self.call_replaced::<Vec<ServiceCounters>>(&Request::Counters);
+        for old in replaced.into_iter().flatten().filter(|old| old.active > 0) {
+            let mut services = counters.services.iter_mut();
+            if let Some(new) =
+                services.find(|new| (&new.tenant, new.run, &new.name) == (&old.tenant, old.run, &old.name))
+            {
+                new.active += old.active;
+            }
+        }
+        Ok(counters)
     }
 
     pub fn table(&self) -> io::Result<Table> {
@@ -107,7 +123,7 @@ impl Client {
 
     /// Replaces the routes. The proxy saves them in the background, and loads them when it starts.
     pub fn set_table(&self, table: Table) -> io::Result<()> {
-        self.call(&Request::SetTable(table))
+        self.call_all::<()>(&Request::SetTable(table)).map(drop)
     }
 
     /// Replaces all tasks. They survive a takeover but are not saved, because their addresses may have new owners
@@ -129,12 +145,35 @@ impl Client {
     /// Permanently stops new load-balanced traffic to a task, and returns how many such connections remain. Once that
     /// is zero, stopping the task loses no request.
     pub fn drain(&self, attempt: AttemptId) -> io::Result<u64> {
-        self.call(&Request::Drain(attempt))
+        Ok(self.call_all::<u64>(&Request::Drain(attempt))?.into_iter().sum())
     }
 
     /// Makes the proxy close all connections and exit.
     pub fn stop(&self) -> io::Result<()> {
-        self.call(&Request::Stop)
+        self.call_all::<()>(&Request::Stop).map(drop)
+    }
+
+    /// Calls the current proxy first, because it answers only once its predecessor is among the replaced ones.
+    fn call_all<T: DeserializeOwned>(&self, request: &Request) -> io::Result<Vec<T>> {
+        let current = self.call(request);
+        let mut replies = self.call_replaced(request);
+        replies.push(current?);
+        Ok(replies)
+    }
+
+    /// A replaced proxy that does not answer loses its socket, which makes it close its connections and exit.
+    fn call_replaced<T: DeserializeOwned>(&self, request: &Request) -> Vec<T> {
+        let mut replies = Vec::new();
+        for entry in fs::read_dir(self.dir.join(REPLACED)).into_iter().flatten().flatten() {
+            match Client::new(entry.path()).call(request) {
+                Ok(reply) => replies.push(reply),
+                Err(error) => {
+                    tracing::info!(%error, "a replaced proxy has exited, or will because it does not answer");
+                    let _ = fs::remove_dir_all(entry.path());
+                }
+            }
+        }
+        replies
     }
 
     fn call<T: DeserializeOwned>(&self, request: &Request) -> io::Result<T> {

@@ -136,6 +136,13 @@ impl LocalTasks {
         }
     }
 
+    /// Forgets all addresses, and so refuses new connections. Drains still count the open ones.
+    pub(crate) fn release_addresses(&self) {
+        let mut index = self.write();
+        index.by_address.clear();
+        index.by_attempt.values().for_each(|entry| entry.address_released.cancel());
+    }
+
     /// Returns the number of load-balanced connections that remain.
     pub(crate) fn drain(&self, attempt: AttemptId) -> u64 {
         let index = self.write();

@@ -2,6 +2,7 @@
 
 mod files;
 mod listeners;
+mod retirement;
 mod takeover;
 
 use std::fs::File;
@@ -198,7 +199,9 @@ impl Server {
             }
         };
         drop((self.control, self.listeners));
-        takeover::retire(&self.proxy, successor).await;
+        if let Err(error) = retirement::run(&self.proxy, successor).await {
+            tracing::warn!(%error, "cannot follow the routes after a takeover; closing the remaining connections");
+        }
     }
 
     fn keep_house(&mut self) -> io::Result<Next> {

@@ -18,7 +18,6 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
-use std::time::Duration;
 
 use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer, SendAncillaryMessage,
@@ -26,17 +25,13 @@ use rustix::net::{
 };
 use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
-use tokio::time::timeout;
 
+use super::Server;
 use super::files::Saved;
-use super::{Proxy, Server};
 use crate::control::{self, Client, Request};
 use crate::frame;
 use crate::local::LocalTasks;
 use crate::table::{AttemptId, Task};
-
-/// How long HTTP clients have to receive `Connection: close` before their idle connections are closed.
-const GRACE: Duration = Duration::from_secs(2);
 
 /// Followed by the control socket and the TCP listeners.
 #[derive(Serialize, Deserialize)]
@@ -124,17 +119,6 @@ pub(super) async fn hand_over(server: &Server, stream: tokio::net::UnixStream) -
         Ok(stream)
     })
     .await?
-}
-
-pub(super) async fn retire(proxy: &Proxy, successor: UnixStream) {
-    proxy.replaced.cancel();
-    proxy.connections.close();
-    let _ = timeout(GRACE, proxy.connections.wait()).await;
-    proxy.retired.cancel();
-    proxy.tasks.replace(Vec::new());
-    drop(successor);
-    tracing::info!(connections = proxy.connections.len(), "replaced; exiting after the last connection");
-    proxy.connections.wait().await;
 }
 
 fn send_socket(stream: &UnixStream, socket: BorrowedFd<'_>) -> io::Result<()> {

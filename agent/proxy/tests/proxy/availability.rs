@@ -106,6 +106,8 @@ fn a_replaced_proxy_keeps_its_tcp_connections() {
     let old = [cluster.near.replace(), cluster.far.replace()];
     cluster.route(Tcp, &[]);
     wire.post("after");
+    assert_eq!(cluster.near.counters().active, 1);
+    assert_eq!(cluster.far.client.drain(app.endpoint.attempt).unwrap(), 1);
     drop(wire);
     wait_until(|| old.iter().all(|node| node.running.is_finished()));
 }

@@ -120,13 +120,18 @@ fn both_peers_need_their_own_valid_certificates() {
 
 #[test]
 fn revoking_a_node_closes_its_tunnels() {
-    let cluster = Cluster::start();
+    let mut cluster = Cluster::start();
     let (app, caller) = (cluster.far.serve(), cluster.near.add_task(TENANT));
     cluster.route_direct(TENANT, None, &app.endpoint);
+    let mut inherited = cluster.near.connect(&caller);
+    assert!(inherited.is_answered());
+    let _replaced = cluster.far.replace();
+    cluster.far.client.status().unwrap();
+    assert!(inherited.is_answered());
     let mut open = cluster.near.connect(&caller);
     assert!(open.is_answered());
     cluster.far.edit(|table| table.peers.get_mut("near").unwrap().min_serial = 2);
-    wait_until(|| !open.is_answered());
+    wait_until(|| !open.is_answered() && !inherited.is_answered());
     assert!(!cluster.near.connect(&caller).is_answered());
 }
 

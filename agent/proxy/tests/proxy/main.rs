@@ -6,3 +6,4 @@ mod availability;
 mod forwarding;
 mod harness;
 mod isolation;
+mod leader;
