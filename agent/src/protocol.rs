@@ -1,6 +1,7 @@
 //! Messages between the agent and the leader, as plain Rust types. [`wire`] converts them to and from
 //! protobuf, and [`fence`] rejects messages from a stale leader.
 
+pub use berth_proto::agent::ServerAddress;
 use berth_types::command::AttemptReport;
 use berth_types::id::{AttemptHandle, ClusterId, EntryId, JournalId, NodeEpoch};
 use berth_types::model::{HealthStatus, NodeFacts};
@@ -106,7 +107,7 @@ pub enum LeaderMessage {
         /// if no server responds.
         maintenance: Millis,
         /// The server addresses that agents can connect to.
-        servers: Vec<String>,
+        servers: Vec<ServerAddress>,
     },
     /// The node's desired state.
     Desired(Desired),
@@ -119,7 +120,7 @@ pub enum LeaderMessage {
         /// Time left in the maintenance window; see [`LeaderMessage::Welcome`].
         maintenance: Millis,
         /// The server addresses that agents can connect to. Empty if unchanged.
-        servers: Vec<String>,
+        servers: Vec<ServerAddress>,
         /// Additional time by which an idle node may delay its next heartbeat.
         idle_interval: Millis,
     },

@@ -9,7 +9,7 @@ use berth_types::id::EntryId;
 use berth_types::time::Millis;
 
 use crate::clock::BootTime;
-use crate::protocol::{Desired, Rejection};
+use crate::protocol::{Desired, Rejection, ServerAddress};
 use dialing::ServerSelector;
 use election::Election;
 
@@ -249,7 +249,7 @@ impl Session {
     }
 
     /// Updates the server addresses with those that the cluster advertises.
-    pub fn update_servers(&mut self, servers: Vec<String>) {
+    pub fn update_servers(&mut self, servers: Vec<ServerAddress>) {
         self.dialing.update(servers);
     }
 
@@ -268,6 +268,9 @@ impl Session {
             && let Some(at) = self.election.observe(rejection.election, *since)
         {
             self.contact = self.contact.max(at);
+        }
+        if let (State::Handshaking { address, .. }, Some(_)) = (&self.state, rejection) {
+            self.dialing.on_response(address);
         }
         // A server that sets `retry_after` expects an operator to intervene soon.
         let has_retry_after = rejection.is_some_and(|rejection| rejection.retry_after > Millis(0));

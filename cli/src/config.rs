@@ -132,6 +132,9 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
         report(key, Some(message));
     }
     report("server.election_timeout", server.raft().err());
+    let message =
+        "a standby must join a cluster; set `server.join` to a token from `berth operator join-token server`";
+    report("server.standby", (server.standby && !server.joins_with_token()).then(|| message.to_owned()));
     report("server.members", members(server).err());
     report("server.id", (server.id == 0).then(|| "member IDs start at 1".to_owned()));
     let standalone =

@@ -97,7 +97,7 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
     let keys = config.data_dir.join(KEYS);
     let existing_id = config.data_dir.join(INITIALIZED_MARKER).exists().then_some(config.id);
     let address = config.peer_listen.to_string();
-    let joined = join::server(&keys, &address, existing_id, config.join.as_deref()).await?;
+    let joined = join::server(&keys, &address, existing_id, config.standby, config.join.as_deref()).await?;
     let settings = scheduler::Config {
         data_dir: config.data_dir.clone(),
         listen: config.listen,

@@ -29,11 +29,13 @@ use berth_proto::v1::{BlobPart, ErrorCode, ErrorDetail};
 use berth_raft::membership::MemberId;
 use berth_raft::transport;
 use berth_types::blob::{BLOBS_MAX, Blob, BlobKey, BlobRange, Digest, batches};
+use berth_types::encoding::hash::TableHash;
 use berth_types::id::TenantHandle;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use prost::Message as _;
 use prost::bytes::Bytes;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
@@ -105,6 +107,8 @@ pub struct BlobStore {
     replica: Arc<Replica>,
     /// The peer that failed a read most recently. It is asked last.
     failed_peer: Arc<AtomicU64>,
+    /// The log index and the hash of the blob table in the last view that this member's disk has matched.
+    reconciled: watch::Sender<Option<(u64, TableHash)>>,
 }
 
 impl BlobStore {
@@ -112,7 +116,14 @@ impl BlobStore {
         let help = "Copies of blobs that this server deleted because they were corrupt";
         let corrupt = registry.component("scheduler").counter("corrupt_blobs", help);
         let replica = Arc::new(Replica::new(Disk::new(data_dir), log.clone(), corrupt));
-        BlobStore { log, replica, failed_peer: Arc::default() }
+        BlobStore { log, replica, failed_peer: Arc::default(), reconciled: watch::Sender::new(None) }
+    }
+
+    /// Returns a log index whose blobs are all on this member's disk, except for those that no member has.
+    pub(crate) fn complete_index(&self) -> u64 {
+        let view = self.log.latest();
+        let Some((index, hash)) = *self.reconciled.borrow() else { return 0 };
+        if hash == view.state.tables().blobs.hash() { view.applied.index } else { index }
     }
 
     /// Serves another member's request.
@@ -243,7 +254,7 @@ impl BlobStore {
                     Ok(data) => parts.push(BlobPart { digest: digest.to_string(), offset, data }),
                     Err(error) => {
                         failed.insert(digest);
-                        result = Err(error);
+                        result = combine(result, Err(error));
                     }
                 }
             }
@@ -263,7 +274,9 @@ impl BlobStore {
         let (own, failed_peer) =
             (self.log.node().identity().member, self.failed_peer.load(Ordering::Relaxed));
         let mut members = self.log.members();
-        members.sort_by_key(|member| (*member != own, *member == failed_peer));
+        let membership = self.log.membership();
+        let is_remote = |member| membership.is_standby(member) != membership.is_standby(own);
+        members.sort_by_key(|member| (*member != own, *member == failed_peer, is_remote(*member)));
         let (mut contents, mut all_responded) = (vec![None::<Bytes>; ranges.len()], true);
         for member in members {
             let unread: Vec<usize> = (0..ranges.len()).filter(|index| contents[*index].is_none()).collect();
@@ -356,6 +369,11 @@ impl BlobStore {
     fn voters(&self) -> Vec<MemberId> {
         self.log.node().status().borrow().membership.voters().collect()
     }
+}
+
+/// Combines the results of two fetches. It is [`Error::Lost`] only if nothing else went wrong.
+fn combine(first: Result<(), Error>, second: Result<(), Error>) -> Result<(), Error> {
+    if matches!(first, Err(Error::Lost(_))) { second.and(first) } else { first.and(second) }
 }
 
 fn confirmation(tenant: TenantHandle, min_index: u64, blobs: &[Blob]) -> BlobRequest {

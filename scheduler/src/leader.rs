@@ -133,7 +133,7 @@ pub struct Leader {
     /// Reports waiting for a retry because the log was busy.
     delayed: DelayedReports,
     /// The client addresses of all servers.
-    servers: Vec<String>,
+    servers: Vec<agent::ServerAddress>,
     /// Connections whose agents have not yet received the current server addresses.
     needs_addresses: BTreeSet<ConnectionId>,
     /// Connections whose agents have not yet been told that a volume was removed.

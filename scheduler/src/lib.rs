@@ -4,7 +4,7 @@
 //! ```text
 //!   server                                          starts and stops everything below
 //!   api                                             gRPC services
-//!   autoscaler ──> notifier    recovery ──> config
+//!   autoscaler ──> notifier    recovery ──> config    standby
 //!   leader    logs, metrics ──> auth    health    blobs
 //!   raft_log ──> clock                              proposals, the state machine, views of the state
 //! ```
@@ -24,3 +24,4 @@ pub mod notifier;
 pub mod raft_log;
 pub mod recovery;
 pub mod server;
+pub mod standby;

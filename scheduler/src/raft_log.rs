@@ -25,7 +25,7 @@ use berth_proto::convert::status::{self, detail, from_rejection};
 use berth_proto::v1::{ErrorCode, ErrorDetail};
 use berth_raft::driver::{ProposeError, ReadError, Role, Status};
 use berth_raft::entry::EntryId;
-use berth_raft::membership::MemberId;
+use berth_raft::membership::{MemberId, Membership};
 use berth_raft::node::{NodeHandle, Priority};
 use berth_raft::transport;
 use berth_state::State;
@@ -185,6 +185,15 @@ impl Log {
 
     pub fn node(&self) -> &NodeHandle<Arc<Applied>> {
         &self.node
+    }
+
+    pub fn membership(&self) -> Arc<Membership> {
+        Arc::clone(&self.node.status().borrow().membership)
+    }
+
+    /// Returns the IDs of the members that are not standbys.
+    pub fn active_members(&self) -> Vec<MemberId> {
+        self.membership().active().collect()
     }
 
     /// Returns the IDs of all members, including this one.

@@ -47,6 +47,7 @@ use crate::raft_log::Log;
 use crate::raft_log::state_machine::ClusterStateMachine;
 use crate::raft_log::views::Publisher;
 use crate::recovery::{epoch_fencing, restore};
+use crate::standby::LagMonitor;
 use crate::{logs, metrics};
 use peer_handler::PeerHandler;
 use routes::{ApiRouter, routes};
@@ -201,19 +202,23 @@ impl Server {
             .component("scheduler")
             .gauge("free_disk_bytes", "Free space on the data directory's disk, in bytes");
         let (disk_monitor, disk_space) = DiskMonitor::new(config.data_dir.clone(), free);
-        let standalone = handle.status().borrow().membership.members().count() <= 1;
+        let standalone =
+            handle.status().borrow().membership.active().all(|id| id == handle.identity().member);
         let (clock_monitor, clocks) = ClockSkewMonitor::new(standalone);
         let log = Log::new(handle, views, clocks, disk_space, config.rate_limit);
         tasks.spawn("disk", OnFailure::StopProcess, disk_monitor.run(log.clone(), tasks.token()));
         let blobs = BlobStore::new(&config.data_dir, log.clone(), registry);
         let blob_maintenance = blobs::Maintenance::new(blobs.clone(), registry);
         tasks.spawn_until_stop("blobs", OnFailure::StopProcess, blob_maintenance.run());
-        peer_handler.attach(log.clone(), blobs.clone());
+        let standby_lag = LagMonitor::new(log.clone(), blobs.clone(), registry);
+        tasks.spawn_until_stop("standby-lag", OnFailure::StopProcess, standby_lag.clone().run());
+        peer_handler.attach(log.clone(), blobs.clone(), standby_lag.clone());
         tasks.spawn("clock", OnFailure::StopProcess, clock_monitor.run(log.clone(), tasks.clone()));
 
         let (addresses, servers) = AddressPoller::new(log.clone(), client_address.clone());
         tasks.spawn_until_stop("addresses", OnFailure::StopProcess, addresses.run());
-        let (runner, connections) = Runner::new(config.leader, registry, log.clone(), servers, tasks.clone());
+        let (runner, connections) =
+            Runner::new(config.leader, registry, log.clone(), servers.clone(), tasks.clone());
         tasks.spawn("leader", OnFailure::StopProcess, runner.run());
         // Stops the process if this member's state diverges from the majority.
         let hash_check = StateHashCheck::new(log.clone(), &config.data_dir);
@@ -246,6 +251,8 @@ impl Server {
         let subsystems = Subsystems {
             log: log.clone(),
             address: client_address,
+            servers,
+            standby_lag,
             started: Instant::now(),
             metrics: registry.clone(),
             channels: config.channels,

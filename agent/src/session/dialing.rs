@@ -3,6 +3,7 @@
 use berth_types::time::Millis;
 
 use crate::jitter::Jitter;
+use crate::protocol::ServerAddress;
 
 /// Initial backoff, once every server has been tried.
 const INITIAL_BACKOFF: Millis = Millis(50);
@@ -10,12 +11,20 @@ const INITIAL_BACKOFF: Millis = Millis(50);
 /// Selects the next server: the leader hint if there is one, otherwise round-robin. After losing a session,
 /// the agent tries each server once without delay. It then uses exponential backoff with full jitter, so that
 /// a cluster's agents do not all reconnect at the same time.
+///
+/// While the active site responds, a round includes only one standby. Otherwise, the connection timeouts of an
+/// unreachable standby site would add up to more than a lease during an election.
 #[derive(Debug)]
 pub struct ServerSelector {
     /// The configured servers, followed by the advertised ones.
     servers: Vec<String>,
     configured: usize,
+    /// Those of `servers` that belong to the standby site.
+    standbys: Vec<String>,
     next: usize,
+    round: usize,
+    /// The number of servers of the active site that were dialed since one of them responded.
+    unanswered: usize,
     hint: Option<String>,
     failures: u32,
     jitter: Jitter,
@@ -25,11 +34,21 @@ impl ServerSelector {
     /// Starts with the first server. `servers` must not be empty.
     pub fn new(servers: Vec<String>, seed: u64) -> ServerSelector {
         let configured = servers.len();
-        ServerSelector { servers, configured, next: 0, hint: None, failures: 0, jitter: Jitter::new(seed) }
+        ServerSelector {
+            servers,
+            configured,
+            standbys: Vec::new(),
+            next: 0,
+            round: 0,
+            unanswered: 0,
+            hint: None,
+            failures: 0,
+            jitter: Jitter::new(seed),
+        }
     }
 
     /// Replaces the list of server addresses that the cluster advertises.
-    pub fn update(&mut self, advertised: Vec<String>) {
+    pub fn update(&mut self, advertised: Vec<ServerAddress>) {
         // An agent that only uses Unix sockets is authenticated by its Unix user, so it cannot use remote
         // servers.
         let is_local = self.servers[..self.configured].iter().all(|server| server.starts_with("unix:"));
@@ -37,9 +56,13 @@ impl ServerSelector {
             return;
         }
         self.servers.truncate(self.configured);
-        for server in advertised {
-            if !self.servers.contains(&server) {
-                self.servers.push(server);
+        self.standbys.clear();
+        for ServerAddress { address, standby } in advertised {
+            if standby {
+                self.standbys.push(address.clone());
+            }
+            if !self.servers.contains(&address) {
+                self.servers.push(address);
             }
         }
         self.next %= self.servers.len().max(1);
@@ -49,14 +72,32 @@ impl ServerSelector {
         if let Some(hint) = self.hint.take() {
             return hint;
         }
-        let address = self.servers.get(self.next).cloned().unwrap_or_default();
-        self.next = (self.next + 1) % self.servers.len().max(1);
-        address
+        let is_site_down = self.unanswered + self.standbys.len() >= self.servers.len();
+        loop {
+            let address = self.servers.get(self.next).cloned().unwrap_or_default();
+            self.round += usize::from(self.next == 0);
+            self.next = (self.next + 1) % self.servers.len().max(1);
+            if !self.standbys.contains(&address) {
+                self.unanswered += 1;
+                return address;
+            }
+            if is_site_down || self.standbys[self.round % self.standbys.len()] == address {
+                return address;
+            }
+        }
+    }
+
+    /// Records that the server at `address` accepted or rejected a session.
+    pub fn on_response(&mut self, address: &str) {
+        if !self.standbys.iter().any(|standby| standby == address) {
+            self.unanswered = 0;
+        }
     }
 
     /// Records that the server at `address` accepted a session.
     pub fn on_success(&mut self, address: &str) {
         self.failures = 0;
+        self.on_response(address);
         // If this session is lost, try the other servers first.
         if let Some(at) = self.servers.iter().position(|server| server == address) {
             self.next = (at + 1) % self.servers.len();
@@ -86,6 +127,28 @@ mod tests {
         ServerSelector::new(vec!["a".into(), "b".into(), "c".into()], 1)
     }
 
+    fn advertised(addresses: &[&str], standby: bool) -> Vec<ServerAddress> {
+        addresses.iter().map(|address| ServerAddress { address: (*address).to_owned(), standby }).collect()
+    }
+
+    #[test]
+    fn tries_one_standby_per_round_until_the_active_site_is_silent() {
+        let order = |responding: &str| {
+            let mut dialing = dialing();
+            dialing.update(advertised(&["x", "y", "z"], true));
+            let dial = |_| {
+                let address = dialing.next_address();
+                if address == responding {
+                    dialing.on_response(&address);
+                }
+                address
+            };
+            (0..12).map(dial).collect::<String>()
+        };
+        assert_eq!(order("a"), "abcyabczabcx");
+        assert_eq!(order("x"), "abcxyzabcxyz");
+    }
+
     #[test]
     fn prefers_hint_then_round_robin() {
         let mut dialing = dialing();
@@ -108,8 +171,8 @@ mod tests {
     #[test]
     fn discovers_advertised_servers() {
         let mut dialing = ServerSelector::new(vec!["a".into()], 1);
-        dialing.update(vec!["b".into(), "a".into()]);
-        dialing.update(vec!["c".into(), "a".into()]);
+        dialing.update(advertised(&["b", "a"], false));
+        dialing.update(advertised(&["c", "a"], false));
         dialing.update(Vec::new());
         let order: Vec<String> = (0..3).map(|_| dialing.next_address()).collect();
         assert_eq!(order, ["a", "c", "a"]);

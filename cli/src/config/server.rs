@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::sso::Sso;
 use crate::args::duration::DurationArg;
-use crate::daemons::join::JoinToken;
+use crate::daemons::join::{JoinToken, MEMBER};
 use crate::output::units;
 use crate::session::local_socket;
 
@@ -45,6 +45,8 @@ pub(crate) struct Server {
     /// Join token from `berth operator join-token`, used when the server first joins a cluster. For a cluster
     /// without TLS, the cluster ID printed by `berth operator add`.
     pub(crate) join: Option<String>,
+    /// Joins the standby site. Like `join`, it applies only to the first start.
+    pub(crate) standby: bool,
     /// Raft election timeout, from 250ms to 3s. It increases automatically while elections keep failing. Use
     /// the same value on all servers.
     pub(crate) election_timeout: DurationArg,
@@ -82,6 +84,12 @@ impl Server {
     pub(crate) fn uses_tls(&self) -> bool {
         let joins = self.join.as_deref().is_none_or(|join| JoinToken::parse(join).is_some());
         self.init_tls || (self.members.is_empty() && joins) || self.data_dir.join(KEYS).exists()
+    }
+
+    /// Returns true if the server has joined its cluster with a token, or will do so at startup.
+    pub(crate) fn joins_with_token(&self) -> bool {
+        self.join.as_deref().and_then(JoinToken::parse).is_some()
+            || self.data_dir.join(KEYS).join(MEMBER).exists()
     }
 
     /// The Raft settings. Fails if `election_timeout` is out of range.
@@ -127,6 +135,7 @@ impl Default for Server {
             id: 1,
             members: Vec::new(),
             join: None,
+            standby: false,
             election_timeout: Settings::default().election_timeout().into(),
             insecure: false,
             init_tls: false,

@@ -18,7 +18,7 @@ use crate::failure::exit::Exit;
 /// File that stores the hash of the join token that an agent last used, next to its certificate.
 const JOINED_WITH: &str = "joined-with";
 /// File that stores a server's cluster membership, next to its certificate.
-const MEMBER: &str = "member";
+pub(crate) const MEMBER: &str = "member";
 /// Staging directory for a server's credentials until they are complete.
 const STAGING: &str = "unfinished";
 
@@ -167,6 +167,7 @@ pub(crate) async fn server(
     dir: &Path,
     address: &str,
     existing_id: Option<u64>,
+    standby: bool,
     join: Option<&str>,
 ) -> Result<Option<JoinedServer>, Failure> {
     let existing_keys = Credentials::open(dir).map_err(credentials_error)?;
@@ -200,7 +201,7 @@ pub(crate) async fn server(
     let key_pair = HostKey::create().map_err(credentials_error)?;
     let (mut credentials, member) = join_token
         .call_any(join_token.config(), async |client| {
-            client.join_server(address, existing_id, &key_pair).await
+            client.join_server(address, existing_id, standby, &key_pair).await
         })
         .await?;
     if existing_id.is_some() && saved.is_none() && credentials.signed_epoch.is_some() {

@@ -125,7 +125,8 @@ fn members(survey: &Survey, findings: &mut Vec<Finding>) {
 }
 
 fn redundancy(survey: &Survey, findings: &mut Vec<Finding>) {
-    let text = match survey.members.iter().filter(|member| member.role() != MemberRole::Learner).count() {
+    let roles = survey.members.iter().map(berth_client::api::MemberView::role);
+    let text = match roles.filter(|role| !matches!(role, MemberRole::Learner | MemberRole::Standby)).count() {
         1 => "the cluster has only one server, which is a single point of failure".to_owned(),
         even if even % 2 == 0 => format!("{even} servers are no more fault-tolerant than {}", even - 1),
         _ => return,

@@ -1,7 +1,7 @@
 //! Renders cluster members and server status.
 
 use berth_client::Error;
-use berth_client::api::{MemberView, StatusReply};
+use berth_client::api::{MemberView, StandbysReply, StatusReply};
 use berth_spec::escape;
 use berth_types::time::Millis;
 
@@ -29,6 +29,36 @@ pub(crate) fn members(members: &[MemberView]) -> String {
         ]);
     }
     table.render()
+}
+
+pub(crate) fn standbys(site: &StandbysReply) -> String {
+    if site.standbys.is_empty() {
+        return "the cluster has no standbys; add one with `berth server --standby --join TOKEN`\n"
+            .to_owned();
+    }
+    let mut table = Table::new(["ID", "PEER ADDRESS", "ENTRIES BEHIND", "LOG LAG", "BLOB LAG", "STATUS"])
+        .right([0, 2, 3, 4]);
+    let unknown = || "unknown".to_owned();
+    for standby in &site.standbys {
+        table.row([
+            standby.id.to_string(),
+            standby.address.clone(),
+            standby.lag_entries.map_or_else(unknown, |entries| entries.to_string()),
+            standby.lag_ms.map_or_else(unknown, units::duration),
+            standby.blob_lag_ms.map_or_else(unknown, units::duration),
+            if standby.reachable { "reachable" } else { "unreachable" }.to_owned(),
+        ]);
+    }
+    let mut text = table.render();
+    if site.switching_over {
+        text.push_str(&format!("\na switchover to {} is in progress\n", member_ids(&site.active)));
+    }
+    text
+}
+
+/// Formats member IDs as `--to` accepts them.
+pub(crate) fn member_ids(ids: &[u64]) -> String {
+    ids.iter().map(u64::to_string).collect::<Vec<_>>().join(",")
 }
 
 /// The status of each server, or the error if it did not respond.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use berth_daemon::metrics::Registry;
 use berth_daemon::tasks::Tasks;
+use berth_proto::agent::ServerAddress;
 use berth_proto::v1::ErrorCode;
 use berth_tls::Credentials;
 use berth_types::command::Command;
@@ -15,6 +16,7 @@ use berth_types::id::{RequestId, TokenHash};
 use berth_types::model::AuditEvent;
 use futures_util::future::BoxFuture;
 use ring::digest::{SHA256, digest};
+use tokio::sync::watch;
 use tonic::{Request, Status};
 use tracing::Span;
 use tracing::field::display;
@@ -35,6 +37,7 @@ use crate::logs::hub::LogHub;
 use crate::notifier::ChannelsInSpecs;
 use crate::raft_log::views::View;
 use crate::raft_log::{Deadlines, Log, run_logging};
+use crate::standby::LagMonitor;
 
 /// Interval at which the token of a streaming response is revalidated.
 const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -235,6 +238,9 @@ pub struct Subsystems {
     pub log: Log,
     /// The address at which clients and agents reach this server.
     pub address: String,
+    /// The last known client address of every server.
+    pub servers: watch::Receiver<Vec<ServerAddress>>,
+    pub standby_lag: LagMonitor,
     /// Start time of this process.
     pub started: Instant,
     pub metrics: Registry,

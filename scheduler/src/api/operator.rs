@@ -5,6 +5,7 @@ mod keys;
 mod notifications;
 mod recovery;
 mod reset_clock;
+mod standby;
 mod upgrades;
 
 use std::sync::atomic::Ordering;
@@ -38,22 +39,22 @@ const CHANGE_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 const AGENT_PROPAGATION_DELAY: Duration = Duration::from_millis(1_500);
 
 impl Subsystems {
-    /// Returns the client addresses of the members, where known.
+    /// Returns the client addresses of the members where known, with the standbys last.
     pub(super) async fn addresses(&self) -> Vec<String> {
         let own = self.log.node().identity().member;
-        let members = self.log.members();
+        let members = self.log.active_members();
         let lookup = async |member| {
             if member == own { Some(self.address.clone()) } else { self.log.address_of(member).await }
         };
-        futures_util::future::join_all(members.into_iter().map(lookup)).await.into_iter().flatten().collect()
-    }
-
-    fn role(&self, id: MemberId, suffrage: Suffrage) -> MemberRole {
-        match (self.log.node().status().borrow().leader == Some(id), suffrage) {
-            (true, _) => MemberRole::Leader,
-            (false, Suffrage::Voter) => MemberRole::Voter,
-            (false, Suffrage::Learner) => MemberRole::Learner,
+        let active = futures_util::future::join_all(members.into_iter().map(lookup)).await;
+        let mut addresses: Vec<String> = active.into_iter().flatten().collect();
+        // Standbys are not queried, because they are far away and must not be forgotten while they are unreachable.
+        for server in self.servers.borrow().iter() {
+            if server.standby && !addresses.contains(&server.address) {
+                addresses.push(server.address.clone());
+            }
         }
+        addresses
     }
 
     pub(super) async fn change_membership(
@@ -64,8 +65,10 @@ impl Subsystems {
         let started = Instant::now();
         loop {
             match self.log.node().change_membership(change_membership.clone()).await {
-                // Two servers may join concurrently.
-                Err(ChangeError::InProgress) if started.elapsed() < CHANGE_TIMEOUT => {
+                // Two servers may join concurrently, and a new leader has yet to hear from its peers.
+                Err(ChangeError::InProgress | ChangeError::NotCaughtUp { .. })
+                    if started.elapsed() < CHANGE_TIMEOUT =>
+                {
                     tokio::time::sleep(CHANGE_RETRY_INTERVAL).await;
                 }
                 done => return done.map_err(|error| failed(&change_error_detail(&error))),
@@ -97,7 +100,7 @@ impl Operator for Api {
             v1::MemberView {
                 id: member.id,
                 address: member.address.clone(),
-                role: admitted.server.role(member.id, member.suffrage).into(),
+                role: role(&status, member.id).into(),
                 match_index: is_self.map(|()| view.applied.index).or(known),
                 reachable: is_self.map(|()| true).or(peer.map(|peer| peer.live)),
                 healthy: is_self.map(|()| true).or(peer.map(|peer| peer.healthy)),
@@ -159,6 +162,23 @@ impl Operator for Api {
         admitted.audit_completed(audit_event("", "remove server", &request.id.to_string(), [])).await;
         let index = log.node().status().borrow().applied.index;
         Ok(Response::new(v1::RemoveMemberReply { index }))
+    }
+
+    async fn standbys(
+        &self,
+        request: Request<v1::StandbysRequest>,
+    ) -> Result<Response<v1::StandbysReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        admitted.read(request.stale_ok).await?;
+        Ok(Response::new(standby::list(admitted.server).await))
+    }
+
+    async fn switch_over(
+        &self,
+        request: Request<v1::SwitchOverRequest>,
+    ) -> Result<Response<v1::SwitchOverReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        standby::switch_over(&admitted, request).await.map(Response::new)
     }
 
     async fn set_maintenance(
@@ -285,8 +305,6 @@ impl Operator for Api {
         let view = log.latest();
         let status = log.node().status().borrow().clone();
         let identity = log.node().identity().clone();
-        let suffrage =
-            status.membership.get(identity.member).map_or(Suffrage::Learner, |member| member.suffrage);
         let leader_address = match (log.is_leader(), status.leader) {
             (true, _) => server.address.clone(),
             (false, Some(_)) => log.leader_address().await,
@@ -323,7 +341,7 @@ impl Operator for Api {
         Ok(Response::new(v1::StatusReply {
             cluster_id: identity.cluster.to_string(),
             member_id: identity.member,
-            role: admitted.server.role(identity.member, suffrage).into(),
+            role: role(&status, identity.member).into(),
             term: status.term,
             leader_id: status.leader.unwrap_or(0),
             leader_address,
@@ -352,6 +370,15 @@ impl Operator for Api {
             state_memory_used_bytes: view.state.state_memory_used(),
             user_ids: Some(user_ids(&view.state)),
         }))
+    }
+}
+
+fn role(status: &driver::Status, id: MemberId) -> MemberRole {
+    match status.membership.get(id).map(|member| member.suffrage) {
+        _ if status.leader == Some(id) => MemberRole::Leader,
+        Some(Suffrage::Voter) => MemberRole::Voter,
+        Some(Suffrage::Nonvoter) if status.membership.is_standby(id) => MemberRole::Standby,
+        Some(Suffrage::Nonvoter | Suffrage::Learner) | None => MemberRole::Learner,
     }
 }
 
@@ -418,7 +445,7 @@ fn change_error_detail(error: &ChangeError) -> v1::ErrorDetail {
         ChangeError::NoSuchMember { .. } => ErrorCode::UnknownMember,
         ChangeError::Unknown | ChangeError::Stopped => ErrorCode::OutcomeUnknown,
         ChangeError::InProgress
-        | ChangeError::AlreadyVoter { .. }
+        | ChangeError::NoActiveMember
         | ChangeError::NotCaughtUp { .. }
         | ChangeError::AddressTaken { .. }
         | ChangeError::NoLiveQuorum { .. }

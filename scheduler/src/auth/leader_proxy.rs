@@ -34,6 +34,7 @@ const LEADER_METHODS: &[&str] = &[
     "/berth.v1.Operator/Members",
     "/berth.v1.Operator/AddMember",
     "/berth.v1.Operator/RemoveMember",
+    "/berth.v1.Operator/SwitchOver",
     "/berth.v1.Operator/RequireAuth",
     "/berth.v1.Join/JoinServer",
     "/berth.agent.v1.Agents/Session",

@@ -121,6 +121,8 @@ pub const METHODS: &[(&str, Action)] = &[
     ("berth.v1.Operator/Members", Action::Read),
     ("berth.v1.Operator/AddMember", Action::Operate),
     ("berth.v1.Operator/RemoveMember", Action::Operate),
+    ("berth.v1.Operator/Standbys", Action::Read),
+    ("berth.v1.Operator/SwitchOver", Action::Operate),
     ("berth.v1.Operator/Status", Action::Read),
     ("berth.v1.Operator/Metrics", Action::Read),
     ("berth.v1.Operator/SetMaintenance", Action::Operate),

@@ -12,8 +12,9 @@ use prometheus_client::metrics::gauge::Gauge;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::{BlobStore, Error, by_tenant};
+use super::{BlobStore, Error, by_tenant, combine};
 use crate::raft_log::Request;
+use crate::raft_log::views::View;
 
 /// The interval at which the state is checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -94,12 +95,17 @@ impl Maintenance {
         let mut has_warned = false;
         loop {
             let (scanned, started, store) = (version(), Instant::now(), self.store.clone());
-            let Ok(missing) = spawn_blocking(move || scan(&store)).await else { return };
+            let view = log.latest();
+            let position = (view.applied.index, view.state.tables().blobs.hash());
+            let Ok(missing) = spawn_blocking(move || scan(&store, &view)).await else { return };
             let pause = started.elapsed() * PAUSE_FACTOR;
             let repaired = match missing {
                 Ok(missing) => self.repair(missing).await,
                 Err(error) => Err(error.into()),
             };
+            if matches!(repaired, Ok(()) | Err(Error::Lost(_))) {
+                self.store.reconciled.send_replace(Some(position));
+            }
             if !has_warned && let Err(error) = &repaired {
                 tracing::warn!(%error, "cannot bring this server's blobs up to date; retrying");
             }
@@ -116,7 +122,7 @@ impl Maintenance {
         self.missing.set(i64::try_from(missing.values().map(Vec::len).sum::<usize>()).unwrap_or(i64::MAX));
         let mut result = Ok(());
         for (tenant, blobs) in missing {
-            result = self.store.fetch(tenant, &blobs).await.and(result);
+            result = combine(result, self.store.fetch(tenant, &blobs).await);
         }
         if result.is_ok() {
             self.missing.set(0);
@@ -126,8 +132,8 @@ impl Maintenance {
 }
 
 /// Deletes the files that have no record, and returns the committed blobs that have no file.
-fn scan(store: &BlobStore) -> io::Result<BTreeMap<TenantHandle, Vec<Blob>>> {
-    let (view, disk) = (store.log.latest(), &store.replica.disk);
+fn scan(store: &BlobStore, view: &View) -> io::Result<BTreeMap<TenantHandle, Vec<Blob>>> {
+    let disk = &store.replica.disk;
     let files = disk.list()?;
     // Until a restored cluster resumes, its operator may still choose another backup.
     if !view.state.is_frozen() {

@@ -84,7 +84,8 @@ impl ClockSkewMonitor {
 /// Queries every peer's clock. Returns `(peer, request time, response time, wall clock)` for each response.
 async fn poll_peers(log: &Log) -> Vec<(MemberId, BootTime, BootTime, Timestamp)> {
     let own = log.node().identity().member;
-    let peers = log.members().into_iter().filter(|id| *id != own);
+    // The standbys share a time source that may be wrong, and could outnumber the other peers.
+    let peers = log.active_members().into_iter().filter(|id| *id != own);
     let queries: FuturesUnordered<_> = peers
         .map(|peer| async move {
             let sent = now().boot;

@@ -31,7 +31,7 @@ pub enum Input {
     /// The outcome of a proposal.
     Outcome(ProposalId, Result<(EntryId, Arc<Applied>), NotApplied>),
     /// The servers' client addresses have changed.
-    Servers(Vec<String>),
+    Servers(Vec<agent::ServerAddress>),
     /// Time has passed. All agent messages received so far must be delivered before this input.
     Tick,
 }

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use berth_daemon::metrics::Registry;
 use berth_daemon::tasks::Tasks;
 use berth_proto::agent;
+use berth_proto::agent::ServerAddress;
 use berth_raft::entry::EntryId;
 use berth_types::command::Command;
 use berth_types::command::reply::Applied;
@@ -52,7 +53,7 @@ pub struct Runner {
     early: Vec<ConnectionEvent>,
     agents: BTreeMap<ConnectionId, Outbox>,
     /// The client addresses of all servers.
-    servers: watch::Receiver<Vec<String>>,
+    servers: watch::Receiver<Vec<ServerAddress>>,
     started: Instant,
     failures: FailureCounters,
 }
@@ -73,7 +74,7 @@ impl Runner {
         config: Config,
         registry: &Registry,
         log: Log,
-        servers: watch::Receiver<Vec<String>>,
+        servers: watch::Receiver<Vec<ServerAddress>>,
         tasks: Tasks,
     ) -> (Runner, Connections) {
         let (connections, events) = Connections::new();

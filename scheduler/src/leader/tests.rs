@@ -764,9 +764,10 @@ fn clone_is_rejected_until_the_first_agent_is_gone() {
 #[test]
 fn agents_receive_server_addresses_on_change() {
     let mut cluster = Cluster::new();
-    cluster.handle(Input::Servers(vec!["a:1".into()]));
+    let server = |address: &str| agent::ServerAddress { address: address.into(), standby: false };
+    cluster.handle(Input::Servers(vec![server("a:1")]));
     cluster.hello(1, |_| {});
-    cluster.handle(Input::Servers(vec!["a:1".into(), "b:1".into()]));
+    cluster.handle(Input::Servers(vec![server("a:1"), server("b:1")]));
     for _ in 0..2 {
         cluster.send(1, from_agent::Message::Heartbeat(agent::Heartbeat::default()));
     }

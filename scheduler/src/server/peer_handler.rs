@@ -18,6 +18,7 @@ use crate::blobs::{self, BlobStore};
 use crate::clock;
 use crate::logs::segments::SegmentSource;
 use crate::raft_log::{Log, this_release};
+use crate::standby::LagMonitor;
 
 /// Handles requests from other members. The Raft node needs the handler to start, but the [`Log`] exists only
 /// afterwards, so it is attached later with [`PeerHandler::attach`].
@@ -30,6 +31,7 @@ pub(super) struct PeerHandler {
     segments: SegmentSource,
     log: Arc<OnceCell<Log>>,
     blobs: Arc<OnceCell<BlobStore>>,
+    lag: Arc<OnceCell<LagMonitor>>,
 }
 
 impl PeerHandler {
@@ -39,14 +41,22 @@ impl PeerHandler {
         keyring: Option<KeyringReplica>,
         segments: SegmentSource,
     ) -> PeerHandler {
-        PeerHandler { address, keyring, segments, log: Arc::default(), blobs: Arc::default() }
+        PeerHandler {
+            address,
+            keyring,
+            segments,
+            log: Arc::default(),
+            blobs: Arc::default(),
+            lag: Arc::default(),
+        }
     }
 
-    /// Attaches the log and the blob store, which enables the requests that need them.
-    pub(super) fn attach(&self, log: Log, blobs: BlobStore) {
+    /// Attaches the log and the subsystems that depend on it, which enables the requests that need them.
+    pub(super) fn attach(&self, log: Log, blobs: BlobStore, lag: LagMonitor) {
         // Only the first call has an effect, because a process has only one member.
         let _ = self.log.set(log);
         let _ = self.blobs.set(blobs);
+        let _ = self.lag.set(lag);
     }
 
     /// Returns the recorded state hash at an index, or empty bytes if there is none.
@@ -86,6 +96,9 @@ impl ForwardHandler for PeerHandler {
             Some(PeerRequest::GetTime(peer::GetTime { raw })) => {
                 let steady = self.log.get().filter(|_| !raw).map(|log| log.clocks().steady_wall());
                 Response::TimeMs(steady.unwrap_or_else(|| clock::now().wall).0)
+            }
+            Some(PeerRequest::GetReplication(_)) => {
+                Response::Replication(self.lag.get().map(LagMonitor::report).unwrap_or_default())
             }
             Some(PeerRequest::GetTlsStatus(_)) => Response::HasKeys(self.keyring.is_some()),
             Some(PeerRequest::GetHash(peer::GetHash { index })) => Response::Hash(self.hash_at(index)),

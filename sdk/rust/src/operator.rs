@@ -11,8 +11,9 @@ use berth_proto::v1::upgrades_client::UpgradesClient;
 use berth_proto::v1::{
     AddMemberRequest, FinalizeRequest, MemberView, MembersRequest, MetricsRequest, RemoveMemberRequest,
     RequireAuthRequest, ResetClockReply, ResetClockRequest, SetBlobSpaceRequest, SetMaintenanceRequest,
-    SetRetentionRequest, SetStateMemoryRequest, SetStopAfterRequest, SetUserIdsRequest, StatusReply,
-    StatusRequest, UpgradeStatusReply, UpgradeStatusRequest, UserIds,
+    SetRetentionRequest, SetStateMemoryRequest, SetStopAfterRequest, SetUserIdsRequest, StandbysReply,
+    StandbysRequest, StatusReply, StatusRequest, SwitchOverReply, SwitchOverRequest, UpgradeStatusReply,
+    UpgradeStatusRequest, UserIds,
 };
 
 use crate::client::idempotency_key::IdempotencyKey;
@@ -70,6 +71,26 @@ impl Client {
         let key = IdempotencyKey::random();
         let request = RemoveMemberRequest { id };
         self.write(key, call!(OperatorClient::remove_member, request)).await.map(drop)
+    }
+
+    /// Lists the standbys with their lag. With stale reads, it works without a leader.
+    pub async fn standbys(&self) -> Result<StandbysReply, Error> {
+        let request = StandbysRequest { stale_ok: self.stale_ok() };
+        self.read(call!(OperatorClient::standbys, request)).await
+    }
+
+    /// Starts a switchover, after which the members `to` vote and all others are standbys. To follow it, repeat the
+    /// call with the last reply's `progress_token` until `waiting_for` is empty.
+    ///
+    /// # Errors
+    /// Returns [`Error::Conflict`] if one of the members has not caught up.
+    pub async fn switch_over(
+        &self,
+        to: &[u64],
+        progress_token: Option<u64>,
+    ) -> Result<SwitchOverReply, Error> {
+        let request = SwitchOverRequest { to: to.to_vec(), progress_token };
+        self.write(IdempotencyKey::random(), call!(OperatorClient::switch_over, request)).await
     }
 
     /// Enables mandatory authentication, so that every request needs a certificate or token.

@@ -10,6 +10,7 @@ mod resume;
 mod saved_logs;
 mod skip_entry;
 mod snapshot;
+mod standby;
 mod transfer_leader;
 
 use std::time::Duration;
@@ -47,6 +48,8 @@ pub(crate) enum Operator {
         /// ID of the member to remove
         id: u64,
     },
+    /// Show the replication lag of the standby site, or move the cluster there
+    Standby(standby::Standby),
     /// Transfer leadership to another member
     TransferLeader(transfer_leader::TransferLeader),
     /// Save, inspect and restore backups
@@ -127,6 +130,9 @@ pub(crate) enum Operator {
     Debug(diagnostics::DebugBundle),
 }
 
+const KEYS_REMAIN: &str = "the `keys` directory of a removed server still holds the cluster's keys; destroy it, or \
+                           rotate them with `berth operator keys`";
+
 /// How long `status` waits for the member list.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -172,12 +178,10 @@ impl Operator {
             }
             Operator::Remove { id } => {
                 client.remove_member(id).await?;
-                session.output.info(
-                    "its `keys` directory still holds the cluster's keys; destroy it, or rotate them with `berth \
-                     operator keys`",
-                );
+                session.output.info(KEYS_REMAIN);
                 session.output.data(|| format!("member {id} removed\n"), || json!({ "removed": id }))
             }
+            Operator::Standby(command) => command.run(session, &client).await,
             Operator::TransferLeader(command) => command.run(session).await,
             Operator::Snapshot(command) => command.run(session).await,
             Operator::Recover(command) => command.run(session).await,

@@ -68,6 +68,9 @@ pub(crate) struct Server {
     /// Join token from `berth operator join-token server`; use BERTH_SERVER_JOIN to hide it from other users
     #[arg(long, value_name = "TOKEN")]
     join: Option<String>,
+    /// Join the standby site, which replicates the cluster without voting; applies only to the first start
+    #[arg(long)]
+    standby: bool,
     /// Raft election timeout, from 250ms to 3s [default: 500ms]
     #[arg(long, value_name = "DURATION")]
     election_timeout: Option<String>,
@@ -120,6 +123,7 @@ impl Server {
         flag("server.advertise", "--advertise", self.advertise);
         flag("server.id", "--id", self.id.map(|id| id.to_string()));
         flag("server.join", "--join", self.join);
+        flag("server.standby", "--standby", self.standby.then(|| "true".to_owned()));
         flag("server.election_timeout", "--election-timeout", self.election_timeout);
         flag("server.channels", "--channels", self.channels);
         flag("server.providers", "--providers", self.providers);

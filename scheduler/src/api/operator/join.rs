@@ -106,8 +106,13 @@ impl Join for Api {
         let id = match request.member_id {
             0 => {
                 let address = request.address.clone();
-                let added = server.change_membership(ChangeRequest::Add { address }).await?;
-                admitted.audit_completed(audit_event("", "add server", &request.address, [])).await;
+                let (change, action) = if request.standby {
+                    (ChangeRequest::AddStandby { address }, "add standby")
+                } else {
+                    (ChangeRequest::Add { address }, "add server")
+                };
+                let added = server.change_membership(change).await?;
+                admitted.audit_completed(audit_event("", action, &request.address, [])).await;
                 added.id
             }
             known => {

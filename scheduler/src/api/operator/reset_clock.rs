@@ -26,9 +26,9 @@ pub(super) async fn reset(admitted: &Authorized<'_>) -> Result<v1::ResetClockRep
     Ok(v1::ResetClockReply { index, from_ms: from.0, to_ms: to.0, held_jobs: held_jobs(&log.latest().state) })
 }
 
-/// Checks that a majority of the members' wall clocks show the same time as this server's.
+/// Checks that a majority of the active members' wall clocks show the same time as this server's.
 async fn check_clocks_agree(log: &Log) -> Result<(), Status> {
-    let (own, members) = (log.node().identity().member, log.members());
+    let (own, members) = (log.node().identity().member, log.active_members());
     let agrees = async |member| {
         let theirs = if member == own {
             Some(clock::now().wall)

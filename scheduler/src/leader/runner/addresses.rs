@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use berth_proto::agent::ServerAddress;
 use berth_raft::membership::MemberId;
 use futures_util::future::join_all;
 use tokio::sync::watch;
@@ -20,22 +21,29 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct AddressPoller {
     log: Log,
     known: BTreeMap<MemberId, String>,
-    sender: watch::Sender<Vec<String>>,
+    sender: watch::Sender<Vec<ServerAddress>>,
 }
 
 impl AddressPoller {
     /// Creates the poller and a receiver for the addresses that it finds. `own` is this member's address.
-    pub(crate) fn new(log: Log, own: String) -> (AddressPoller, watch::Receiver<Vec<String>>) {
-        let (sender, addresses) = watch::channel(vec![own.clone()]);
+    pub(crate) fn new(log: Log, own: String) -> (AddressPoller, watch::Receiver<Vec<ServerAddress>>) {
+        let (sender, addresses) =
+            watch::channel(vec![ServerAddress { address: own.clone(), standby: false }]);
         let known = [(log.node().identity().member, own)].into();
         (AddressPoller { log, known, sender }, addresses)
     }
 
     /// Runs until the server stops.
     pub(crate) async fn run(mut self) {
+        let mut status = self.log.node().status();
         loop {
-            let all = self.poll().await;
-            sleep(if all { POLL_INTERVAL } else { RETRY_INTERVAL }).await;
+            let membership = self.log.membership();
+            let pause = if self.poll().await { POLL_INTERVAL } else { RETRY_INTERVAL };
+            let changed = async { status.wait_for(|status| status.membership != membership).await.is_ok() };
+            tokio::select! {
+                true = changed => {}
+                () = sleep(pause) => {}
+            }
         }
     }
 
@@ -49,7 +57,15 @@ impl AddressPoller {
         let all = responses.iter().all(Option::is_some);
         self.known.retain(|member, _| *member == own || members.contains(member));
         self.known.extend(others().zip(responses).filter_map(|(member, address)| Some((member, address?))));
-        let addresses: Vec<String> = self.known.values().cloned().collect();
+        let membership = self.log.membership();
+        let addresses: Vec<ServerAddress> = self
+            .known
+            .iter()
+            .map(|(id, address)| ServerAddress {
+                address: address.clone(),
+                standby: membership.is_standby(*id),
+            })
+            .collect();
         self.sender.send_if_modified(|before| std::mem::replace(before, addresses.clone()) != addresses);
         all
     }

@@ -146,6 +146,8 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::GET, "/v1/members", "Operator/Members"),
     route(Method::POST, "/v1/members", "Operator/AddMember"),
     route(Method::DELETE, "/v1/members/{id}", "Operator/RemoveMember"),
+    route(Method::GET, "/v1/standbys", "Operator/Standbys"),
+    route(Method::POST, "/v1/standbys/switch-over", "Operator/SwitchOver"),
     route(Method::GET, "/v1/metrics", "Operator/Metrics"),
     route(Method::PUT, "/v1/cluster/leader", "Recovery/TransferLeader"),
     route(Method::PUT, "/v1/cluster/maintenance", "Operator/SetMaintenance"),

@@ -18,6 +18,25 @@ const COLUMNS = [
   { name: "Match index", cell: ({ match_index }) => (match_index === null ? "–" : number(match_index)) },
 ];
 
+const lag = (ms) => (ms === null ? "unknown" : duration(ms));
+
+const STANDBY_COLUMNS = [
+  { name: "Member", width: "7rem", cell: (standby) => standby.id },
+  { name: "Status", cell: ({ reachable }) => html`<${State} of=${REACHABILITY[reachable]} />` },
+  { name: "Entries behind", cell: ({ lag_entries }) => (lag_entries === null ? "unknown" : number(lag_entries)) },
+  { name: "Log lag", cell: (standby) => lag(standby.lag_ms) },
+  { name: "Blob lag", cell: (standby) => lag(standby.blob_lag_ms) },
+];
+
+function Standbys() {
+  const { data } = useLive(api(["standbys"], { stale_ok: true }));
+  if (!data?.items.length) return null;
+  return html`
+    <${Card} title=${data.switching_over ? "Standbys (switchover in progress)" : "Standbys"}>
+      <${Table} label="Standbys" columns=${STANDBY_COLUMNS} items=${data.items} />
+    <//>`;
+}
+
 const properties = (status) => ({
   Member: status.member_id,
   Version: status.version,
@@ -42,6 +61,7 @@ export function Servers() {
         ${({ items }) => html`<${Table} label="Members" columns=${COLUMNS} items=${items} empty="No known members." />`}
       <//>
     <//>
+    <${Standbys} />
     <${Card} title="This server">
       <${Loaded} from=${status}>${(data) => html`<${Properties} of=${properties(data)} />`}<//>
     <//>`;

@@ -40,8 +40,8 @@ impl Client {
     }
 
     /// Adds a server with the peer address `address` to the cluster and requests its certificate. Repeating
-    /// the call before the member becomes a voter returns the same member. A member that has no certificate yet
-    /// can pass its ID to request only that.
+    /// the call before the member has caught up returns the same member. A member that has no certificate yet
+    /// can pass its ID to request only that. With `standby`, a new member joins the standby site.
     ///
     /// # Errors
     /// See [`Client::add_member`].
@@ -49,12 +49,14 @@ impl Client {
         &self,
         address: &str,
         member: Option<u64>,
+        standby: bool,
         key: &HostKey,
     ) -> Result<(CredentialBundle, JoinedServer), Error> {
         let request = JoinServerRequest {
             address: address.to_owned(),
             public_key: key.public_key().to_vec().into(),
             member_id: member.unwrap_or_default(),
+            standby,
         };
         let reply = self.write(IdempotencyKey::random(), call!(JoinClient::join_server, request)).await?;
         let credentials = CredentialBundle {

@@ -1,6 +1,6 @@
 //! `berth operator join-token`
 
-use berth_client::api::NodeBinding;
+use berth_client::api::{MemberRole, NodeBinding};
 use berth_client::{Client, IdempotencyKey, JoinTerms, Role, TokenOptions};
 use clap::{Args, ValueEnum};
 use serde_json::json;
@@ -45,7 +45,9 @@ impl CreateJoinToken {
             role: if role == JoinRole::Server { Role::Server } else { Role::Node },
             lifetime: Some(expires.get()),
         };
-        let addresses = client.members().await?.into_iter().map(|member| member.client_address);
+        let mut members = client.members().await?;
+        members.sort_by_key(|member| member.role() == MemberRole::Standby);
+        let addresses = members.into_iter().map(|member| member.client_address);
         let servers = addresses.filter(|address| !address.is_empty()).collect();
         let token = client.create_join_token(options, JoinTerms { node, binding }).await?;
         let join_token = JoinToken { servers, token };

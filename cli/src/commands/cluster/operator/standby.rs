@@ -1,0 +1,129 @@
+//! `berth operator standby`
+
+use std::time::{Duration, Instant};
+
+use berth_client::Client;
+use clap::{Args, Subcommand};
+use serde_json::json;
+
+use super::KEYS_REMAIN;
+use crate::args::duration::DurationArg;
+use crate::failure::Failure;
+use crate::failure::exit::Exit;
+use crate::json;
+use crate::session::Session;
+use crate::view::operator as view;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+#[derive(Debug, Args)]
+pub(crate) struct Standby {
+    #[command(subcommand)]
+    action: Option<Action>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Make the standbys the voters and the voters standbys, without losing data; both sites must be up
+    SwitchOver(SwitchOver),
+    /// Remove standbys, which revokes their certificates
+    Remove(Remove),
+}
+
+#[derive(Debug, Args)]
+struct SwitchOver {
+    /// IDs of the members that will vote (comma-separated) [default: all standbys, or the target of the switchover in
+    /// progress]
+    #[arg(long, value_name = "ID", value_delimiter = ',')]
+    to: Vec<u64>,
+    /// How long to wait; the switchover continues afterward
+    #[arg(long, value_name = "DURATION", default_value = "10m")]
+    wait: DurationArg,
+}
+
+#[derive(Debug, Args)]
+struct Remove {
+    /// IDs of the standbys to remove
+    #[arg(value_name = "ID", required_unless_present = "all")]
+    ids: Vec<u64>,
+    /// Remove all standbys
+    #[arg(long, conflicts_with = "ids")]
+    all: bool,
+}
+
+impl Standby {
+    pub(super) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
+        match self.action {
+            None => {
+                let site = client.with_stale_reads().standbys().await?;
+                session.output.data(|| view::standbys(&site), || json::render(&site))
+            }
+            Some(Action::SwitchOver(command)) => command.run(session, client).await,
+            Some(Action::Remove(command)) => command.run(session, client).await,
+        }
+    }
+}
+
+impl SwitchOver {
+    async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
+        let to = if self.to.is_empty() { default_target(client).await? } else { self.to };
+        let (started, ids) = (Instant::now(), view::member_ids(&to));
+        let mut progress = client.switch_over(&to, None).await?;
+        let resume = format!("berth operator standby switch-over --to {ids}");
+        session.output.info(&format!("switching over; if this command is interrupted, run `{resume}`"));
+        let mut shown = String::new();
+        while !progress.waiting_for.is_empty() {
+            let text = format!("waiting for {}", berth_spec::escape(&progress.waiting_for));
+            if started.elapsed() >= self.wait.get() {
+                let message = format!("the switchover is still {text}");
+                return Err(Failure::new(Exit::Unavailable, None, message)
+                    .help(format!("check `berth operator members`, and run `{resume}` to keep waiting")));
+            }
+            if text != shown {
+                session.output.info(&text);
+                shown = text;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            progress = client.switch_over(&to, Some(progress.progress_token)).await?;
+        }
+        session.output.data(|| format!("switchover complete; voters: {ids}\n"), || json!({ "voters": to }))
+    }
+}
+
+async fn default_target(client: &Client) -> Result<Vec<u64>, Failure> {
+    let site = client.standbys().await?;
+    if site.standbys.is_empty() {
+        return Err(conflict("cannot switch over: the cluster has no standbys")
+            .help("start servers at the other site with `berth server --standby --join TOKEN`"));
+    }
+    Ok(if site.switching_over { site.active } else { site.standbys.iter().map(|view| view.id).collect() })
+}
+
+impl Remove {
+    async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
+        let site = client.standbys().await?;
+        if site.switching_over {
+            return Err(conflict("cannot remove standbys: a switchover is in progress")
+                .help("wait for it with `berth operator standby switch-over`"));
+        }
+        let ids = if self.all { site.standbys.iter().map(|view| view.id).collect() } else { self.ids };
+        if let Some(id) = ids.iter().find(|id| site.active.contains(id)) {
+            return Err(conflict(&format!("cannot remove member {id}: it is not a standby"))
+                .help(format!("to remove it anyway, run `berth operator remove {id}`")));
+        }
+        for id in &ids {
+            client.remove_member(*id).await?;
+        }
+        let text = if ids.is_empty() {
+            "the cluster has no standbys\n".to_owned()
+        } else {
+            session.output.info(KEYS_REMAIN);
+            format!("standbys removed: {}\n", view::member_ids(&ids))
+        };
+        session.output.data(|| text, || json!({ "removed": ids }))
+    }
+}
+
+fn conflict(message: &str) -> Failure {
+    Failure::new(Exit::QuotaOrConflict, None, message)
+}

@@ -1,0 +1,168 @@
+//! Measures how far the standbys lag behind the active site (ADR 126).
+//!
+//! A standby repeats a linearizable read. When one completes, the standby has everything that was committed before the
+//! read began, so the time since then bounds its lag. Every server polls the standbys and lets their last reports age,
+//! so both sites know the lag during a partition.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use berth_daemon::metrics::{Gauge, Registry};
+use berth_proto::peer::peer_reply::Response;
+use berth_proto::peer::peer_request::PeerRequest;
+use berth_proto::peer::{GetReplication, Replication};
+use berth_proto::v1::StandbyView;
+use berth_raft::membership::{Member, MemberId};
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::blobs::BlobStore;
+use crate::clock::{self, BootTime, SKEW_MAX};
+use crate::raft_log::Log;
+
+/// The pause between two reads of a standby, which is the resolution of its lag.
+const READ_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause between two updates of the metrics.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// This member has everything that was committed before these times.
+#[derive(Debug, Clone, Copy, Default)]
+struct Synced {
+    log: Option<BootTime>,
+    blobs: Option<BootTime>,
+}
+
+/// A standby's report, and when it was requested.
+#[derive(Debug, Clone, Copy)]
+struct Sample {
+    requested: BootTime,
+    report: Replication,
+}
+
+/// Tracks the lag of this member and of all standbys. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct LagMonitor {
+    log: Log,
+    blobs: BlobStore,
+    synced: watch::Sender<Synced>,
+    samples: watch::Sender<BTreeMap<MemberId, Sample>>,
+    lag_seconds: Gauge,
+    lag_entries: Gauge,
+}
+
+impl LagMonitor {
+    pub(crate) fn new(log: Log, blobs: BlobStore, registry: &Registry) -> LagMonitor {
+        let metrics = registry.component("scheduler");
+        let help = "Upper bound on the age of the entries and blobs that a standby lacks, in seconds";
+        let lag_seconds = metrics.gauge("standby_lag_seconds", help);
+        let help = "Entries that this server has applied and the slowest standby has not";
+        let lag_entries = metrics.gauge("standby_lag_entries", help);
+        let (synced, samples) = (watch::Sender::default(), watch::Sender::default());
+        LagMonitor { log, blobs, synced, samples, lag_seconds, lag_entries }
+    }
+
+    pub(crate) async fn run(self) {
+        tokio::join!(self.measure(), self.update_metrics());
+    }
+
+    /// Returns this member's own progress.
+    pub(crate) fn report(&self) -> Replication {
+        let (synced, now) = (*self.synced.borrow(), clock::now());
+        let view = self.log.latest();
+        let age = |time: Option<BootTime>| time.map(|time| now.boot.since(time).0);
+        // The timestamp of the last entry gives a bound after a restart, and when reads time out behind a backlog.
+        let last_entry = Some(view.state.time()).filter(|time| time.0 > 0 && *time <= now.wall);
+        let last_entry_age = last_entry.map(|time| (now.wall.since(time) + SKEW_MAX).0);
+        Replication {
+            applied_index: view.applied.index,
+            blob_index: self.blobs.complete_index(),
+            lag_ms: age(synced.log).into_iter().chain(last_entry_age).min(),
+            blob_lag_ms: age(synced.blobs),
+        }
+    }
+
+    /// Returns a member's progress, or `None` if it does not respond.
+    pub(crate) async fn report_of(&self, member: MemberId) -> Option<Replication> {
+        if member == self.log.node().identity().member {
+            return Some(self.report());
+        }
+        let response = self.log.query(member, PeerRequest::GetReplication(GetReplication {})).await?;
+        let Response::Replication(report) = response else { return None };
+        Some(report)
+    }
+
+    /// Queries all standbys. One that does not respond is assumed to have made no progress.
+    pub(crate) async fn standbys(&self) -> Vec<StandbyView> {
+        let membership = self.log.membership();
+        self.samples.send_modify(|samples| samples.retain(|id, _| membership.is_standby(*id)));
+        let polls: Vec<_> =
+            membership.members().filter(|member| member.standby).map(|member| self.poll(member)).collect();
+        join_all(polls).await
+    }
+
+    async fn poll(&self, member: &Member) -> StandbyView {
+        let (requested, applied) = (clock::now().boot, self.log.latest().applied.index);
+        let report = self.report_of(member.id).await;
+        if let Some(report) = report {
+            self.samples.send_modify(|samples| {
+                samples.insert(member.id, Sample { requested, report });
+            });
+        }
+        let mut view = StandbyView {
+            id: member.id,
+            address: member.address.clone(),
+            reachable: report.is_some(),
+            ..StandbyView::default()
+        };
+        if let Some(Sample { requested, report }) = self.samples.borrow().get(&member.id) {
+            let age = clock::now().boot.since(*requested).0;
+            view.lag_entries = Some(applied.saturating_sub(report.applied_index));
+            view.lag_ms = report.lag_ms.map(|lag| lag.saturating_add(age));
+            view.blob_lag_ms = report.blob_lag_ms.map(|lag| lag.saturating_add(age));
+        }
+        view
+    }
+
+    async fn measure(&self) {
+        // The start and the index of a completed read whose blobs have not all arrived.
+        let mut awaiting_blobs: Option<(BootTime, u64)> = None;
+        loop {
+            sleep(READ_INTERVAL).await;
+            let started = clock::now().boot;
+            if self.log.membership().is_standby(self.log.node().identity().member)
+                && let Ok(view) = self.log.read(false).await
+            {
+                self.synced.send_modify(|synced| synced.log = Some(started));
+                awaiting_blobs.get_or_insert((started, view.applied.index));
+            }
+            if let Some((time, _)) =
+                awaiting_blobs.take_if(|(_, index)| *index <= self.blobs.complete_index())
+            {
+                self.synced.send_modify(|synced| synced.blobs = Some(time));
+            }
+        }
+    }
+
+    async fn update_metrics(&self) {
+        let mut all_known = Instant::now();
+        loop {
+            let standbys = self.standbys().await;
+            let lags: Vec<Option<u64>> =
+                standbys.iter().flat_map(|view| [view.lag_ms, view.blob_lag_ms]).collect();
+            // An unknown lag grows too, so that a standby that never responds raises the alert.
+            if !lags.contains(&None) {
+                all_known = Instant::now();
+            }
+            let seconds = lags
+                .into_iter()
+                .flatten()
+                .map(|lag| lag / 1000)
+                .fold(all_known.elapsed().as_secs(), u64::max);
+            let entries = standbys.iter().filter_map(|view| view.lag_entries).max().unwrap_or(0);
+            self.lag_seconds.set(i64::try_from(seconds).unwrap_or(i64::MAX));
+            self.lag_entries.set(i64::try_from(entries).unwrap_or(i64::MAX));
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
