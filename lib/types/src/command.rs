@@ -301,6 +301,9 @@ pub enum Command {
     /// attempts.
     Resume {
         force: bool,
+        /// After a promotion, applies each schedule's catch-up policy to the times that the lost site may have
+        /// fired, instead of skipping them.
+        catch_up: bool,
     },
     /// Turns the attempts that nodes reported after a restore into regular attempts. Performs at most
     /// [`TRANSITIONS_MAX`] state transitions.
@@ -355,7 +358,7 @@ canonical!(enum Command {
     78: ChangeIdentity { 1: node, 2: change },
     79: ReencryptSecrets(values),
     80: RecordRecoveredAttempts(traces),
-    81: Resume { 1: force },
+    81: Resume { 1: force, 2: catch_up },
     82: Adopt,
     90: RaiseLevel(level),
     110: ApplyPool(spec),

@@ -94,6 +94,8 @@ pub enum SkipReason {
     Timeout,
     /// The array had no items.
     NoItems,
+    /// A standby was promoted, and the scheduled time may have fired at the lost site.
+    Promotion,
 }
 
 canonical!(enum SkipReason {
@@ -108,6 +110,7 @@ canonical!(enum SkipReason {
     131: ExitCode,
     132: Timeout,
     133: NoItems,
+    350: Promotion,
 });
 
 impl SkipReason {
@@ -125,6 +128,7 @@ impl SkipReason {
             SkipReason::ExitCode => "exit_code",
             SkipReason::Timeout => "timeout",
             SkipReason::NoItems => "no_items",
+            SkipReason::Promotion => "promotion",
         }
     }
 }

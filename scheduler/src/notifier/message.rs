@@ -202,6 +202,7 @@ fn describe_skip(reason: SkipReason) -> &'static str {
     match reason {
         SkipReason::Overlap => "an earlier run was active",
         SkipReason::CatchUp => "the cluster was unavailable",
+        SkipReason::Promotion => "it may have run at the lost site",
         SkipReason::Full => "the cluster had reached its limit of active runs",
         SkipReason::Upstream => "an upstream job did not succeed",
         SkipReason::Superseded => "the schedule was changed",

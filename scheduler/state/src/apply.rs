@@ -229,7 +229,7 @@ impl<'a> Change<'a> {
             }
             Command::RecordTokenUse(tokens) => Ok(self.record_token_use(&tokens)),
             Command::RecordRecoveredAttempts(traces) => self.store_recovered_attempts(traces),
-            Command::Resume { force } => self.resume(force),
+            Command::Resume { force, catch_up } => self.resume(force, catch_up),
             Command::Adopt => Ok(self.adopt_all()),
             Command::RequireAuth => Ok(self.require_auth()),
             // This command only carries the audit event in its envelope.

@@ -2,13 +2,17 @@
 //! cannot diverge from the actual behavior.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::iter::successors;
 use std::sync::Arc;
 
 use berth_types::command::reply::Applied;
-use berth_types::command::{Command, Envelope, Origin, RecoveredAttempt};
+use berth_types::command::{Command, Envelope, Fire, Origin, RecoveredAttempt};
 use berth_types::id::{EntryId, NodeHandle, RunId};
 use berth_types::job_spec::Calendar;
-use berth_types::model::{Packing, RecoveryState, Run, RunCause, RunState, Step, StepState, TaskState};
+use berth_types::model::{
+    OutcomeKind, Packing, RecoveryState, Run, RunCause, RunState, Step, StepState, TaskState,
+};
+use berth_types::reason::SkipReason;
 use berth_types::time::Timestamp;
 
 use crate::apply::apply;
@@ -35,6 +39,15 @@ pub struct Forecast {
     /// Volume directories that the cluster does not recognize and leaves in place, as `(node name,
     /// directory)`.
     pub unknown_volumes: Vec<(String, String)>,
+    /// The scheduled times that are skipped after a promotion, keyed by tenant and job name.
+    pub skipped: BTreeMap<(String, String), SkippedTimes>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SkippedTimes {
+    pub first: Timestamp,
+    pub last: Timestamp,
+    pub count: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,9 +81,10 @@ pub fn plan_resume(
     calendar: &mut dyn Calendar,
     format_date: DateFormatter,
     now: Timestamp,
+    catch_up: bool,
 ) -> Forecast {
     let mut after = before.clone();
-    simulate(&mut after, Command::Resume { force: true }, now);
+    simulate(&mut after, Command::Resume { force: true, catch_up }, now);
     while after.is_frozen()
         && let Some(command) = due::adoption(&after, format_date)
     {
@@ -82,7 +96,11 @@ pub fn plan_resume(
     }
     for _ in 0..ROUNDS_MAX {
         match due::fires(&after, calendar, now, usize::MAX) {
-            fires if !fires.is_empty() => simulate(&mut after, Command::Fire(fires), now),
+            fires if !fires.is_empty() => {
+                let applied = simulate(&mut after, Command::Fire(fires.clone()), now);
+                fires.iter().for_each(|fire| forecast.count_skipped(&after, calendar, fire));
+                applied
+            }
             _ if !after.index.runs_without_interval.is_empty() => {
                 let intervals = due::intervals(&after, calendar);
                 simulate(&mut after, Command::SetIntervals(intervals), now)
@@ -101,6 +119,31 @@ pub fn plan_resume(
 }
 
 impl Forecast {
+    fn count_skipped(&mut self, after: &State, calendar: &mut dyn Calendar, fire: &Fire) {
+        let (job, mut previous) = (after.job(fire.job), fire.expected);
+        let when = after.spec(job.spec).schedule.as_ref().map(|schedule| &schedule.when);
+        for last in fire.decisions.iter().map(|decision| decision.logical_date) {
+            if let Some(outcome) = after.tables.outcomes.get(&(fire.job, last))
+                && outcome.kind == OutcomeKind::Skipped(SkipReason::Promotion)
+            {
+                let key = (after.tenant(job.tenant).name.clone(), job.name.clone());
+                let times = self.skipped.entry(key).or_insert_with(|| {
+                    // One decision can cover many times. Nodes may have reported runs for the earliest ones.
+                    let next = |at: &Timestamp| {
+                        calendar.next_after(when?, after.schedule_owner(job.tenant, &job.name, when?), *at)
+                    };
+                    let covered = successors(Some(previous), next).skip(1);
+                    let first =
+                        covered.take_while(|at| *at < last).find(|at| !after.has_fired(fire.job, *at));
+                    SkippedTimes { first: first.unwrap_or(last), last, count: 0 }
+                });
+                times.last = times.last.max(last);
+                times.count += u64::from(outcome.count);
+            }
+            previous = last;
+        }
+    }
+
     fn count(&mut self, after: &State, recovered: &RecoveredAttempt) {
         let labels = &recovered.labels;
         let job = after.tenant_named(&labels.tenant).and_then(|tenant| after.job_named(tenant, &labels.job));

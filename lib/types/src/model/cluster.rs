@@ -268,9 +268,30 @@ pub struct Restore {
     pub resumed: Option<Timestamp>,
     /// The run whose conditions are evaluated before the next attempt is adopted.
     pub replayed: Option<ReplayedRun>,
+    /// Set if the state comes from a standby.
+    pub promotion: Option<Promotion>,
 }
 
-canonical!(Restore { 1: as_of, 2: lost_from, 3: lost_until, 4: phase, 5: resumed, 6: replayed });
+canonical!(Restore {
+    1: as_of,
+    2: lost_from,
+    3: lost_until,
+    4: phase,
+    5: resumed,
+    6: replayed,
+    7: promotion
+});
+
+/// The promotion of a standby. Unlike after other restores, the former servers may still be running (`docs/adr/0127`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Promotion {
+    /// How long the former servers keep serving without a standby. `None` if they do so indefinitely.
+    pub fence_after: Option<Millis>,
+    /// See [`crate::command::Command::Resume`].
+    pub catch_up: bool,
+}
+
+canonical!(Promotion { 1: fence_after, 2: catch_up });
 
 /// A run whose recovered attempts have all been adopted. A skipped task leaves no attempt, so only its condition can
 /// show that the run had finished.
@@ -316,6 +337,11 @@ pub enum RecoveryState {
 canonical!(enum RecoveryState { 0: Adopted, 1: Missing, 2: Received });
 
 impl Restore {
+    /// Returns whether an undecided scheduled time is skipped because the former servers may have fired it.
+    pub fn skips(&self, logical_date: Timestamp) -> bool {
+        self.promotion.is_some_and(|promotion| !promotion.catch_up) && Some(logical_date) <= self.resumed
+    }
+
     /// Returns the attempt handles that may have been allocated between the backup and the restore.
     pub fn lost(&self) -> Range<AttemptHandle> {
         self.lost_from..self.lost_until

@@ -270,7 +270,11 @@ impl State {
 fn is_missed(kind: OutcomeKind) -> bool {
     match kind {
         OutcomeKind::Skipped(
-            SkipReason::Overlap | SkipReason::CatchUp | SkipReason::Full | SkipReason::Upstream,
+            SkipReason::Overlap
+            | SkipReason::CatchUp
+            | SkipReason::Full
+            | SkipReason::Upstream
+            | SkipReason::Promotion,
         ) => true,
         // Only tasks are skipped for these reasons.
         OutcomeKind::Skipped(

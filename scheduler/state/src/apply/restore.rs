@@ -18,7 +18,7 @@ use berth_types::encoding::hash;
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle};
 use berth_types::job_spec::JoinPolicy;
 use berth_types::model::{
-    FileLocation, RecoveryState, ReplayedRun, Restore, RestorePhase, RunCause, Timer, Volume,
+    FileLocation, Promotion, RecoveryState, ReplayedRun, Restore, RestorePhase, RunCause, Timer, Volume,
 };
 use berth_types::name::NameKind;
 use berth_types::time::Timestamp;
@@ -31,7 +31,7 @@ use crate::{Tables, conditions};
 const LISTED_NODES_MAX: usize = 10;
 
 impl Change<'_> {
-    pub(super) fn resume(&mut self, force: bool) -> Result<Reply, Rejection> {
+    pub(super) fn resume(&mut self, force: bool, catch_up: bool) -> Result<Reply, Rejection> {
         if self.state.restore().is_none_or(|restore| restore.phase != RestorePhase::Waiting) {
             return Ok(Reply::Done);
         }
@@ -46,8 +46,10 @@ impl Change<'_> {
             )));
         }
         let (phase, resumed) = (RestorePhase::Adopting, Some(self.now));
-        self.state.tables.header.restore =
-            self.state.restore().map(|restore| Restore { phase, resumed, ..restore });
+        self.state.tables.header.restore = self.state.restore().map(|restore| {
+            let promotion = restore.promotion.map(|promotion| Promotion { catch_up, ..promotion });
+            Restore { phase, resumed, promotion, ..restore }
+        });
         Ok(Reply::Done)
     }
 

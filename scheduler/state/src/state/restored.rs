@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use berth_types::id::{AttemptHandle, NodeHandle};
-use berth_types::model::{Node, NodeState, RecoveryState, ReplayedRun, Restore, RestorePhase};
+use berth_types::model::{Node, NodeState, Promotion, RecoveryState, ReplayedRun, Restore, RestorePhase};
+use berth_types::time::Millis;
 
 use super::{State, Tables};
 
@@ -49,6 +50,7 @@ impl State {
             phase: RestorePhase::Waiting,
             resumed: None,
             replayed: None,
+            promotion: unfinished.and_then(|earlier| earlier.promotion),
         });
         header.cluster_epoch = epoch;
         let nodes: Vec<NodeHandle> = tables.nodes.iter().map(|(handle, _)| handle).collect();
@@ -60,6 +62,15 @@ impl State {
             });
         }
         State { limits: self.limits, ..State::from_tables(tables) }
+    }
+
+    /// Like [`State::restored`], for the state of a standby.
+    #[must_use]
+    pub fn promoted(self, epoch: u64, fence_after: Option<Millis>) -> State {
+        let mut state = self.restored(epoch);
+        let promotion = Some(Promotion { fence_after, catch_up: false });
+        state.tables.header.restore = state.restore().map(|restore| Restore { promotion, ..restore });
+        state
     }
 
     /// Returns the most recent restore, if any.

@@ -3,7 +3,8 @@
 use berth_types::command::{AttemptUpdate, Command, RecoveredAttempt, RecoveredAttempts};
 use berth_types::id::{AttemptHandle, NodeEpoch, NodeHandle, RequestId, RunId};
 use berth_types::model::{
-    Labels, RecoveryState, ReplayedRun, Restore, RestorePhase, RootCause, RunCause, RunOrigin, SkippedEntry,
+    Labels, Promotion, RecoveryState, ReplayedRun, Restore, RestorePhase, RootCause, RunCause, RunOrigin,
+    SkippedEntry,
 };
 use berth_types::time::{Millis, Timestamp};
 
@@ -23,6 +24,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         lost_from: AttemptHandle(2),
         lost_until: AttemptHandle(3),
         phase,
+        promotion: Some(Promotion { fence_after: Some(Millis(4)), catch_up: true }),
     };
     hashes.add_all("restore", &[Waiting, Adopting, Resumed, AdoptingLate].map(restore));
     hashes.add_all("node-traces", &[RecoveryState::Adopted, RecoveryState::Missing, RecoveryState::Received]);
@@ -65,6 +67,10 @@ pub(crate) fn add(hashes: &mut Hashes) {
     };
     hashes.add_all(
         "restore-command",
-        &[Command::RecordRecoveredAttempts(batch), Command::Resume { force: true }, Command::Adopt],
+        &[
+            Command::RecordRecoveredAttempts(batch),
+            Command::Resume { force: true, catch_up: true },
+            Command::Adopt,
+        ],
     );
 }

@@ -169,7 +169,7 @@ impl World {
             let recovered = RecoveredAttempts { node, epoch, attempts: attempts.clone(), volumes };
             self.cluster.execute(Command::RecordRecoveredAttempts(recovered));
         }
-        self.cluster.execute(Command::Resume { force: true });
+        self.cluster.execute(Command::Resume { force: true, catch_up: false });
         self.cluster.execute(Command::Adopt);
     }
 

@@ -20,7 +20,7 @@ use proptest::prelude::*;
 use self::original::OriginalCluster;
 use super::random;
 use crate::assignment;
-use crate::forecast::{self, DivergedJob};
+use crate::forecast::{self, DivergedJob, SkippedTimes};
 use crate::testing::{every, parse_job, submit};
 
 const OK: EndReason = EndReason::Succeeded;
@@ -46,7 +46,7 @@ fn places_nothing_until_resume_which_waits_for_all_nodes() {
     let mut restored = original.restore(&[0]);
     let task = restored.task(run, 0, 0);
     assert_eq!(restored.place(task, NodeHandle(0)), None);
-    let rejected = restored.execute(Command::Resume { force: false });
+    let rejected = restored.execute(Command::Resume { force: false, catch_up: false });
     assert!(matches!(rejected, Reply::Rejected(Rejection::InUse(message)) if message.contains(": n1.")));
     let mut restored = restored.resumed();
     assert_eq!(restored.place(task, NodeHandle(1)), None, "the node has not reported its attempts yet");
@@ -86,8 +86,13 @@ fn run_created_after_backup_keeps_id_uid_and_attempts() {
     let live = [original.start(run, 1, 0, 0), original.start(run, 1, 1, 1)];
     let mut restored = original.restore(&[0, 1]);
     let other = restored.run(single("other"));
-    let forecast =
-        forecast::plan_resume(&restored.state, &mut SimpleCalendar, assignment::date_in_utc, restored.now);
+    let forecast = forecast::plan_resume(
+        &restored.state,
+        &mut SimpleCalendar,
+        assignment::date_in_utc,
+        restored.now,
+        false,
+    );
     assert_eq!((forecast.running, forecast.ended, forecast.pending_runs.len()), (2, 1, 1));
     let mut restored = restored.resumed();
     assert_ne!(restored.state.run(other).user, original.cluster.state.run(run).user);
@@ -135,6 +140,45 @@ fn adopted_results_do_not_time_out_or_notify_again() {
 }
 
 #[test]
+fn promotion_lists_and_skips_times_that_may_have_fired_elsewhere() {
+    for catch_up in [false, true] {
+        let mut original = OriginalCluster::new();
+        let spec = JobSpec { schedule: every(HOUR, Overlap::AllowAll), ..single("tick") };
+        original.cluster.execute(submit(spec, None));
+        original.save();
+        let times = [0, 1, 1, 1].map(|node| {
+            original.cluster.sleep(HOUR);
+            original.cluster.fire_all();
+            let run = original.cluster.active()[0];
+            original.finish(run, (0, 0), node, OK);
+            original.cluster.state.run(run).logical_date
+        });
+        let mut promoted = original.restore(&[]);
+        // A recovery before the resume must not forget the promotion.
+        promoted.state = promoted.state.promoted(3, None).restored(4);
+        original.report_attempts(&mut promoted, 0);
+        let forecast = forecast::plan_resume(
+            &promoted.state,
+            &mut SimpleCalendar,
+            assignment::date_in_utc,
+            promoted.now,
+            catch_up,
+        );
+        let expected = (!catch_up).then_some(SkippedTimes { first: times[1], last: times[3], count: 3 });
+        assert_eq!(forecast.skipped.into_values().next(), expected);
+
+        promoted.execute(Command::Resume { force: true, catch_up });
+        let mut promoted = promoted.resumed();
+        promoted.fire_all();
+        let repeated = promoted.active().len();
+        assert_eq!(repeated > 0, catch_up);
+        promoted.sleep(HOUR);
+        promoted.fire_all();
+        assert_eq!(promoted.active().len(), repeated + 1);
+    }
+}
+
+#[test]
 fn fired_and_downstream_runs_are_not_repeated() {
     for join in [JoinPolicy::SameRun, JoinPolicy::Latest] {
         let mut original = OriginalCluster::new();
@@ -163,6 +207,7 @@ fn fired_and_downstream_runs_are_not_repeated() {
             &mut SimpleCalendar,
             assignment::date_in_utc,
             restored.now,
+            false,
         );
         assert_eq!(
             Vec::from_iter(forecast.diverged_jobs.into_values()),

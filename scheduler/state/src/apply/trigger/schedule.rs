@@ -185,6 +185,8 @@ impl Change<'_> {
         following: Option<Timestamp>,
     ) {
         let FireDecision { logical_date, skip, count } = decision;
+        let may_have_fired = self.state.restore().is_some_and(|restore| restore.skips(logical_date));
+        let skip = if may_have_fired { Some(SkipReason::Promotion) } else { skip };
         let request = RunRequest::new(RunCause::Schedule { generation }, logical_date);
         let requested = skip.map_or_else(|| self.request_scheduled_run(job, request, following), Err);
         // A manual run or a backfill may already have a run for this date.
@@ -228,7 +230,7 @@ impl Change<'_> {
 
 impl State {
     /// Returns true if a job's schedule has created a run for this time.
-    pub(in crate::apply) fn has_fired(&self, job: JobHandle, logical_date: Timestamp) -> bool {
+    pub(crate) fn has_fired(&self, job: JobHandle, logical_date: Timestamp) -> bool {
         let id = run_id(self, job, RunCause::Schedule { generation: 0 }, logical_date);
         let outcome = self.tables.outcomes.get(&(job, logical_date));
         self.has_run(id) || outcome.is_some_and(|outcome| outcome.kind == OutcomeKind::Run(id))

@@ -124,7 +124,7 @@ impl OriginalCluster {
 impl Cluster {
     /// Resumes the cluster and adopts all recovered attempts.
     pub(in crate::apply::tests) fn resumed(mut self) -> Cluster {
-        self.execute(Command::Resume { force: true });
+        self.execute(Command::Resume { force: true, catch_up: false });
         while let Some(command) = due::adoption(&self.state, assignment::date_in_utc) {
             self.execute(command);
         }

@@ -162,7 +162,7 @@ fn a_restore_keeps_newer_instances_until_a_promotion() {
         attempts,
         volumes: Some(Vec::new()),
     }));
-    world.cluster.execute(Command::Resume { force: false });
+    world.cluster.execute(Command::Resume { force: false, catch_up: false });
     world.cluster.execute(Command::Adopt);
     world.run_for(600);
     assert_eq!((world.rollout(), &world.attempts()), (RolloutState::Paused, &newer));
