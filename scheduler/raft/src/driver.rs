@@ -18,6 +18,7 @@ mod output;
 mod proposals;
 mod reads;
 mod ready;
+mod site_lease;
 mod snapshots;
 mod status;
 mod logger;
@@ -39,6 +40,7 @@ use members::Members;
 use proposals::Proposals;
 use reads::Reads;
 use ready::Pipeline;
+use site_lease::SiteLease;
 use snapshots::Snapshots;
 
 pub(crate) use batching::ProposalBatcher;
@@ -48,6 +50,7 @@ pub use input::{Applied, ChangeRequest, Input};
 pub use output::{
     ChangeError, ChangeResult, Fetch, Output, ProposeError, ReadError, Response, TransferError, Work,
 };
+pub use site_lease::{FENCE_AFTER, fence_wait};
 pub use status::{PeerProgress, Role, Status};
 
 /// Initial state of a driver, recovered from disk.
@@ -91,6 +94,7 @@ pub struct Driver<O> {
     proposals: Proposals,
     reads: Reads,
     members: Members,
+    site_lease: SiteLease,
     pipeline: Pipeline,
     snapshots: Snapshots,
     awaiting_handshake: BTreeSet<MemberId>,
@@ -149,6 +153,7 @@ impl<O> Driver<O> {
             proposals: Proposals::default(),
             reads: Reads::new(seed),
             members: Members::default(),
+            site_lease: SiteLease::default(),
             pipeline: Pipeline::default(),
             snapshots: Snapshots::default(),
             awaiting_handshake,
@@ -165,7 +170,10 @@ impl<O> Driver<O> {
     pub fn step(&mut self, input: Input<O>) {
         match input {
             Input::Tick => self.on_tick(),
-            Input::TicksMissed { ticks } => self.on_ticks_missed(ticks),
+            Input::TicksMissed { ticks } => {
+                self.site_lease.advance(ticks);
+                self.on_ticks_missed(ticks);
+            }
             Input::Message(message) => self.on_message(message),
             Input::HandshakeCompleted { peer, incarnation } => self.on_handshake(peer, incarnation),
             Input::Listening { address } => self.members.record_advertised(address),
@@ -188,6 +196,7 @@ impl<O> Driver<O> {
 
     /// Returns the output for all inputs since the last turn.
     pub fn turn(&mut self) -> Output<O> {
+        self.enforce_site_lease();
         self.detect_step_down();
         self.flush_proposals();
         self.start_read_round();
@@ -229,6 +238,7 @@ impl<O> Driver<O> {
 
     fn on_tick(&mut self) {
         self.tick += 1;
+        self.tick_site_lease();
         // While a snapshot is being installed, the applied index is below the first log index, so an election
         // would read compacted entries.
         if !self.is_installing() {
@@ -255,6 +265,8 @@ impl<O> Driver<O> {
         self.members.record_contact(&message, self.tick);
         self.record_response(&message);
         match message.get_msg_type() {
+            site_lease::REQUEST => self.grant_site_lease(&message),
+            site_lease::GRANT => self.on_site_lease(&message),
             MessageType::MsgSnapshot => self.on_snapshot_message(message),
             MessageType::MsgTimeoutNow if self.is_installing() || !self.may_campaign() => {}
             _ => self.step_raw(message),
@@ -307,17 +319,25 @@ impl<O> Driver<O> {
     }
 
     fn update_status(&mut self) {
+        let fenced = self.is_fenced();
         let status = Status {
             term: self.term(),
             role: Role::from(self.raw.raft.state),
             leader: self.leader(),
+            // Agents extend their disconnect timeouts while there is no leader, but the other site may have one.
             leaderless: self.membership.is_voter(self.member)
+                && !fenced
                 && self.leader().is_none()
                 && self.term() > self.raw.raft.raft_log.last_term(),
-            leader_ready_term: self.leader_ready,
+            leader_ready_term: self.leader_ready.filter(|_| !fenced),
+            fenced,
             transferring: self.raw.raft.lead_transferee.is_some(),
             applied: self.applied,
             commit: self.raw.raft.raft_log.committed,
+            last: EntryId {
+                term: self.raw.raft.raft_log.last_term(),
+                index: self.raw.raft.raft_log.last_index(),
+            },
             membership: Arc::clone(&self.membership),
             peers: Arc::clone(&self.peers),
             removed: self.membership.was_removed(self.member),
@@ -342,16 +362,16 @@ fn is_peer_message(kind: MessageType) -> bool {
         | MessageType::MsgHeartbeatResponse
         | MessageType::MsgTimeoutNow
         | MessageType::MsgRequestPreVote
-        | MessageType::MsgRequestPreVoteResponse => true,
+        | MessageType::MsgRequestPreVoteResponse
+        | site_lease::REQUEST
+        | site_lease::GRANT => true,
         MessageType::MsgHup
         | MessageType::MsgBeat
         | MessageType::MsgPropose
         | MessageType::MsgUnreachable
         | MessageType::MsgSnapStatus
         | MessageType::MsgCheckQuorum
-        | MessageType::MsgTransferLeader
-        | MessageType::MsgReadIndex
-        | MessageType::MsgReadIndexResp => false,
+        | MessageType::MsgTransferLeader => false,
     }
 }
 

@@ -1,6 +1,7 @@
 //! Cluster membership. Changes go through the log one at a time and are applied in log order.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use prost::Message as _;
 use prost::bytes::Bytes;
@@ -43,6 +44,7 @@ pub struct Member {
 pub struct Membership {
     members: BTreeMap<MemberId, Member>,
     next_id: MemberId,
+    fence_after_ms: Option<u32>,
 }
 
 /// A membership change, as stored in the log.
@@ -66,6 +68,8 @@ pub enum Change {
     Remove { id: MemberId },
     /// Records a member's new peer address.
     Move { id: MemberId, address: String },
+    /// Changes [`Membership::fence_after`].
+    SetFenceAfter { millis: Option<u32> },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -82,7 +86,7 @@ impl Membership {
             })
             .collect();
         let next_id = members.keys().next_back().map_or(1, |last| last + 1);
-        Self { members, next_id }
+        Self { members, next_id, fence_after_ms: None }
     }
 
     /// Creates the single-member membership of a restored cluster. Later members get IDs starting at
@@ -129,6 +133,25 @@ impl Membership {
         self.voters().any(|voter| self.is_standby(voter))
     }
 
+    /// The members at the site to which `id` does not belong, except for those that are still joining. A switchover
+    /// does not change them.
+    pub fn other_site(&self, id: MemberId) -> impl Iterator<Item = MemberId> + '_ {
+        let standby = !self.is_standby(id);
+        let joined = self.members().filter(|member| member.suffrage != Suffrage::Learner);
+        joined.filter(move |member| member.standby == standby).map(|member| member.id)
+    }
+
+    /// Returns whether this member can take over from the other site. During a switchover, either site can.
+    pub fn may_take_over(&self, id: MemberId) -> bool {
+        let joined = self.get(id).filter(|member| member.suffrage != Suffrage::Learner);
+        joined.is_some_and(|member| member.standby || self.is_switching_over())
+    }
+
+    /// How long a leader keeps serving without a response from the other site. Removing the last standby clears it.
+    pub fn fence_after(&self) -> Option<Duration> {
+        self.fence_after_ms.map(|millis| Duration::from_millis(millis.into()))
+    }
+
     pub fn next_id(&self) -> MemberId {
         self.next_id
     }
@@ -167,7 +190,17 @@ impl Membership {
                 }
                 is_valid
             }
-            Change::Remove { id } => !self.is_last_voter(*id) && self.members.remove(id).is_some(),
+            Change::Remove { id } => {
+                let is_removed = !self.is_last_voter(*id) && self.members.remove(id).is_some();
+                if self.standbys().next().is_none() {
+                    self.fence_after_ms = None;
+                }
+                is_removed
+            }
+            Change::SetFenceAfter { millis } => {
+                self.fence_after_ms = *millis;
+                true
+            }
             Change::Move { id, address } => {
                 self.members.get_mut(id).map(|member| member.address.clone_from(address)).is_some()
             }
@@ -196,7 +229,7 @@ impl Membership {
     /// Converts to the wire and storage format.
     pub fn to_proto(&self) -> peer::Membership {
         let members = self.members().map(member_to_proto).collect();
-        peer::Membership { members, next_id: self.next_id }
+        peer::Membership { members, next_id: self.next_id, fence_after_ms: self.fence_after_ms }
     }
 
     /// The inverse of [`Membership::to_proto`].
@@ -215,7 +248,7 @@ impl Membership {
             let (id, address, incarnation) = (member.id, member.address.clone(), member.incarnation);
             members.insert(id, Member { id, address, suffrage, standby: member.standby, incarnation });
         }
-        Ok(Self { members, next_id: proto.next_id })
+        Ok(Self { members, next_id: proto.next_id, fence_after_ms: proto.fence_after_ms })
     }
 }
 
@@ -259,6 +292,12 @@ impl Change {
                 let context = peer::SwitchOver { to: to.iter().copied().collect() };
                 change.set_context(Bytes::from(context.encode_to_vec()));
             }
+            Self::SetFenceAfter { millis } => {
+                change.set_change_type(ConfChangeType::AddLearnerNode);
+                change.set_context(Bytes::from(
+                    peer::SetFenceAfter { fence_after_ms: *millis }.encode_to_vec(),
+                ));
+            }
             Self::Move { id, address } => {
                 change.set_change_type(ConfChangeType::AddNode);
                 let member = peer::Member { id: *id, address: address.clone(), ..peer::Member::default() };
@@ -273,6 +312,10 @@ impl Change {
         let change = ConfChange::parse_from_bytes(&entry.data).ok()?;
         let id = change.node_id;
         match change.get_change_type() {
+            ConfChangeType::AddLearnerNode if id == raft::INVALID_ID => {
+                let context = peer::SetFenceAfter::decode(change.context.as_ref()).ok()?;
+                Some(Self::SetFenceAfter { millis: context.fence_after_ms })
+            }
             ConfChangeType::AddLearnerNode => {
                 let member = peer::Member::decode(change.context.as_ref()).ok()?;
                 Some(if member.nonvoter {
@@ -344,6 +387,7 @@ mod tests {
         members.apply(&Change::Promote { id: 4, incarnation: 7 });
         assert!(members.apply(&Change::SwitchOver { to: [4].into() }));
         assert!(members.apply(&Change::Demote { id: 1, incarnation: 8 }));
+        assert!(members.apply(&Change::SetFenceAfter { millis: Some(5_000) }));
         assert_eq!(Membership::from_proto(&members.to_proto()), Ok(members));
     }
 }

@@ -273,13 +273,12 @@ impl Transport {
     }
 }
 
-/// Announces a signed cluster epoch to the member at `address`, if one is listening. Errors are ignored.
-pub async fn announce(address: &str, dialer: Dialer, signed_epoch: String) {
-    let Ok(endpoint) = endpoint(address) else { return };
+/// Announces a signed cluster epoch to the member at `address`, and returns whether one of another epoch responded.
+pub async fn announce(address: &str, dialer: Dialer, signed_epoch: String) -> bool {
+    let Ok(endpoint) = endpoint(address) else { return false };
     let identity = Some(crate::peer::Identity { signed_epoch, ..Default::default() });
     let channel = endpoint.connect_with_connector_lazy(Connector(dialer));
-    // The response does not matter to the caller.
-    let _ = client(channel).hello(crate::peer::HelloRequest { identity, ..Default::default() }).await;
+    client(channel).hello(crate::peer::HelloRequest { identity, ..Default::default() }).await.is_ok()
 }
 
 fn failed(member: MemberId, status: tonic::Status) -> Error {

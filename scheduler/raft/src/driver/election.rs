@@ -169,6 +169,9 @@ impl<O> Driver<O> {
             }
             StateRole::Candidate | StateRole::Follower | StateRole::Leader => self.election_timeout(),
         };
+        // Prefer a leader that can still reach the other site.
+        let timeout =
+            if self.is_fenced() { (2 * timeout).min(self.settings.election_ticks_max()) } else { timeout };
         let role = match state {
             StateRole::Follower => 0,
             StateRole::Candidate => 1,

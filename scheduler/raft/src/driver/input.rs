@@ -126,4 +126,6 @@ pub enum ChangeRequest {
     SwitchOver { to: BTreeSet<MemberId> },
     /// Removes a member permanently.
     Remove { id: MemberId },
+    /// Changes [`Membership::fence_after`]. Rejected if the leader would be fenced at once.
+    SetFenceAfter { millis: Option<u32> },
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use raft::ProgressState;
 use raft::eraftpb::{Message, MessageType};
@@ -115,6 +116,7 @@ impl<O> Driver<O> {
                 (same.suffrage == Suffrage::Learner && same.standby == standby).then_some(same.id)
             }
             ChangeRequest::Remove { id } => Some(*id).filter(|id| self.membership.was_removed(*id)),
+            ChangeRequest::SetFenceAfter { .. } => None,
             ChangeRequest::SwitchOver { to } => {
                 self.membership.active().eq(to.iter().copied()).then_some(self.member)
             }
@@ -153,6 +155,12 @@ impl<O> Driver<O> {
                     }
                 }
                 Ok(Change::SwitchOver { to: to.clone() })
+            }
+            ChangeRequest::SetFenceAfter { millis } => {
+                if millis.is_some_and(|millis| !self.has_site_lease(Duration::from_millis(millis.into()))) {
+                    return Err(ChangeError::WouldFence);
+                }
+                Ok(Change::SetFenceAfter { millis: *millis })
             }
             ChangeRequest::Remove { id } => {
                 let id = *id;
@@ -217,7 +225,7 @@ impl<O> Driver<O> {
             | Change::Demote { id, .. }
             | Change::Remove { id }
             | Change::Move { id, .. } => *id,
-            Change::SwitchOver { .. } => self.member,
+            Change::SwitchOver { .. } | Change::SetFenceAfter { .. } => self.member,
         };
         let result = if accepted {
             Ok(ChangeResult { id, membership: Arc::clone(&self.membership) })

@@ -146,6 +146,8 @@ pub enum ChangeError {
     NoSuchMember { id: MemberId },
     #[error("at least one member must remain at the active site")]
     NoActiveMember,
+    #[error("no standby responds, so the cluster would stop at once; see `berth operator standby`")]
+    WouldFence,
     /// The member lags too far behind to be a useful voter.
     #[error("member {id} does not respond or has not caught up")]
     NotCaughtUp { id: MemberId },

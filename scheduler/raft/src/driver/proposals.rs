@@ -49,7 +49,7 @@ impl<O> Driver<O> {
 
     fn admit(&self, term: u64, bytes: usize) -> Result<(), ProposeError> {
         let settings = &self.settings;
-        if !self.is_leader() || self.term() != term || self.leader_term != Some(term) {
+        if !self.is_leader() || self.term() != term || self.leader_term != Some(term) || self.is_fenced() {
             return Err(ProposeError::NotLeader { leader: self.leader() });
         }
         // Empty entries are reserved for raft-rs.

@@ -41,7 +41,7 @@ impl Reads {
 
 impl<O> Driver<O> {
     pub(super) fn on_read(&mut self, request: u64) {
-        let rejection = if !self.is_leader() {
+        let rejection = if !self.is_leader() || self.is_fenced() {
             Some(ReadError::NotLeader { leader: self.leader() })
         } else if self.reads.waiting.len() >= WAITING_MAX {
             Some(ReadError::Busy { retry_after_ms: self.settings.retry_after_ms })

@@ -40,13 +40,18 @@ pub struct Status {
     /// has no leader.
     pub leaderless: bool,
     /// The term in which this member is the leader and has applied the term's first entry. It must not act as
-    /// leader before that.
+    /// leader before that, nor while it is fenced. Once cleared, this is not set again in the same term.
     pub leader_ready_term: Option<u64>,
+    /// This voter has had no response from the other site within [`Membership::fence_after`]. As the leader, it
+    /// accepts only membership changes.
+    pub fenced: bool,
     /// A leadership transfer is in progress. Proposals are rejected as busy until it ends.
     pub transferring: bool,
     pub applied: EntryId,
     /// The last index that is known to be committed.
     pub commit: u64,
+    /// The last entry in this member's log.
+    pub last: EntryId,
     /// The membership as of `applied`.
     pub membership: Arc<Membership>,
     /// Replication progress of the other members, if this member is the leader. Updated about once a second.
@@ -75,9 +80,11 @@ impl Status {
             leader: None,
             leaderless: false,
             leader_ready_term: None,
+            fenced: false,
             transferring: false,
             applied: EntryId::default(),
             commit: 0,
+            last: EntryId::default(),
             membership,
             peers: Arc::default(),
             removed: false,

@@ -226,8 +226,9 @@ impl<O: Send + 'static> EventLoop<O> {
             tracing::info!(term = status.term, leader = status.leader, role = ?status.role, "leader changed");
         }
         let removed = status.removed;
-        // The applied and commit indexes change in almost every turn, so do not wake subscribers for them.
-        let changed = before != Status { applied: before.applied, commit: before.commit, ..status.clone() };
+        // The log positions change in almost every turn, so do not wake subscribers for them.
+        let changed = before
+            != Status { applied: before.applied, commit: before.commit, last: before.last, ..status.clone() };
         self.status.send_if_modified(|published| {
             *published = status;
             changed

@@ -117,7 +117,7 @@ impl<O: Send + 'static> NodeHandle<O> {
         }
     }
 
-    /// Subscribes to the member's status. Subscribers are not notified if only the applied or commit index
+    /// Subscribes to the member's status. Subscribers are not notified if only a log position
     /// changes; see [`NodeHandle::applied`].
     pub fn status(&self) -> watch::Receiver<Status> {
         self.status.clone()
