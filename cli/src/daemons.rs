@@ -33,6 +33,7 @@ use berth_scheduler::server::Server;
 use berth_shim::process::Process;
 use berth_tls::Dialer;
 use berth_types::id::ClusterId;
+use tokio_util::sync::CancellationToken;
 
 use self::executors::ExecutorFactory;
 use crate::config;
@@ -46,12 +47,14 @@ const SECRETS: &str = "secrets";
 const AGENT: &str = "agent";
 
 /// A server that is accepting requests.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug)]
 pub(crate) struct StartedServer {
     /// The bound address for clients and agents.
     pub(crate) clients: SocketAddr,
     /// The address of `/metrics`.
     pub(crate) metrics: SocketAddr,
+    /// See [`Server::promotion`].
+    pub(crate) promotion: CancellationToken,
 }
 
 /// An agent that has opened its data directory and is connecting to its servers.
@@ -119,9 +122,9 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
     let server = Server::start(settings, tasks, &registry, &health)
         .await
         .map_err(|error| startup_error("server", &error))?;
-    let clients = server.address();
+    let (clients, promotion) = (server.address(), server.promotion());
     tasks.spawn("server", OnFailure::StopProcess, server.join());
-    Ok(StartedServer { clients, metrics })
+    Ok(StartedServer { clients, metrics, promotion })
 }
 
 /// Returns an error if another process has locked `data_dir`. Starting the same server twice also causes a

@@ -256,7 +256,7 @@ impl Log {
                 Err(error) => error,
             };
             if !retries.record_failure(&error) || !self.wait_for_retry(before, deadlines).await {
-                return Err(retries.final_error(error));
+                return Err(self.explain(retries.final_error(error)));
             }
         }
     }
@@ -297,7 +297,7 @@ impl Log {
             };
             let not_leader = matches!(error, ReadError::NotLeader { .. });
             if !not_leader || !self.wait_for_retry(before, deadlines).await {
-                return Err(read_error_detail(&error));
+                return Err(self.explain(read_error_detail(&error)));
             }
         }
     }
@@ -360,6 +360,26 @@ impl Log {
     /// Returns `true` if this member is the leader and has applied the first entry of its term.
     pub fn is_leader(&self) -> bool {
         self.node.status().borrow().leader_ready_term.is_some()
+    }
+
+    /// Returns `true` if this member is the leader, even if it is fenced and can only change the membership.
+    pub(crate) fn manages_membership(&self) -> bool {
+        let status = self.node.status();
+        let status = status.borrow();
+        status.leader_ready_term.is_some() || (status.role == Role::Leader && status.fenced)
+    }
+
+    /// Returns the warning for operators if this member is fenced.
+    pub(crate) fn fenced_alarm(&self) -> Option<String> {
+        self.node.status().borrow().fenced.then(|| FENCED_MESSAGE.to_owned())
+    }
+
+    /// Names the cause if an error about a missing leader is due to `fence_after`.
+    fn explain(&self, error: ErrorDetail) -> ErrorDetail {
+        match (error.error(), self.fenced_alarm()) {
+            (ErrorCode::NotLeader | ErrorCode::NoLeader, Some(message)) => ErrorDetail { message, ..error },
+            _ => error,
+        }
     }
 
     async fn write_as_leader(
@@ -454,6 +474,9 @@ impl Log {
         term.ok_or_else(|| detail(ErrorCode::NotLeader, "this member is not the leader"))
     }
 }
+
+const FENCED_MESSAGE: &str = "this server is fenced, because no standby has responded within `fence_after`; if no \
+    standby has been or will be promoted, run `berth operator standby remove --all`";
 
 const LEADER_TIMEOUT_MESSAGE: &str =
     "the leader did not respond in time; retry with the same idempotency key";

@@ -25,6 +25,7 @@ use berth_raft::node::{self, Deps, Node, NodeHandle};
 use berth_raft::storage::{self, recovery};
 use berth_tls::{Credentials, Peering};
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::{ExecBroker, Sampler, Subsystems};
@@ -113,6 +114,7 @@ pub struct Server {
     log: Log,
     node: Node,
     member_stop: CancellationToken,
+    promotion: CancellationToken,
     tasks: Tasks,
     // Holds the directory lock until the server is dropped.
     _data_dir: DataDir,
@@ -228,8 +230,15 @@ impl Server {
         let require_auth = keys::enforce_peer_tls(log.clone(), keys.clone(), Arc::clone(&mixed));
         tasks.spawn_until_stop("require-auth", OnFailure::Log, require_auth);
         let key_metrics = keys::Metrics::new(registry);
+        let (on_former_server, former_server_seen) = watch::channel(Instant::now());
         if let Some(keyring) = keyring {
-            epoch_fencing::watch(&tasks, Arc::clone(&keyring.keys), dialer.clone(), &config.data_dir);
+            epoch_fencing::watch(
+                &tasks,
+                Arc::clone(&keyring.keys),
+                dialer.clone(),
+                &config.data_dir,
+                on_former_server,
+            );
             let renewal = keys::renew(Arc::clone(&keyring.keys), log.clone(), key_metrics);
             tasks.spawn_until_stop("certificate-renewal", OnFailure::Log, renewal);
             tasks.spawn_until_stop("keyring", OnFailure::Log, keys::follow_rotations(keyring, log.clone()));
@@ -248,12 +257,15 @@ impl Server {
         let exec_broker = ExecBroker::new(hub.clone());
         let (sampler, usage) = Sampler::new(log.clone(), exec_broker.clone());
         tasks.spawn_until_stop("usage-sampler", OnFailure::Log, sampler.run());
+        let promotion = CancellationToken::new();
         let subsystems = Subsystems {
             log: log.clone(),
             address: client_address,
             servers,
             standby_lag,
             started: Instant::now(),
+            former_server_seen,
+            promotion: promotion.clone(),
             metrics: registry.clone(),
             channels: config.channels,
             channels_in_specs: ChannelsInSpecs::default(),
@@ -276,12 +288,18 @@ impl Server {
         let router = routes(subsystems, health, access, LeaderProxyLayer::new(log.clone(), dialer));
         serve(&tasks, listener, keys, socket, limiters, log.clone(), router);
         tracing::info!(%address, peer.address = %peer_address, "server started");
-        Ok(Server { address, log, node, member_stop, tasks, _data_dir: data_dir })
+        Ok(Server { address, log, node, member_stop, promotion, tasks, _data_dir: data_dir })
     }
 
     /// The address for clients and agents.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Returns a token that fires when an operator promotes this standby. The caller must then stop the server,
+    /// execute [`restore::Plan::recover`], and start it again.
+    pub fn promotion(&self) -> CancellationToken {
+        self.promotion.clone()
     }
 
     pub fn log(&self) -> &Log {

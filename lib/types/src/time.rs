@@ -140,6 +140,13 @@ impl Sub<Millis> for Timestamp {
     }
 }
 
+impl From<std::time::Duration> for Millis {
+    /// Rounds down, and saturates.
+    fn from(duration: std::time::Duration) -> Millis {
+        Millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
+    }
+}
+
 impl From<Millis> for std::time::Duration {
     fn from(duration: Millis) -> Self {
         Self::from_millis(duration.0)

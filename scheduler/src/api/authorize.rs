@@ -17,6 +17,7 @@ use berth_types::model::AuditEvent;
 use futures_util::future::BoxFuture;
 use ring::digest::{SHA256, digest};
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Status};
 use tracing::Span;
 use tracing::field::display;
@@ -243,6 +244,10 @@ pub struct Subsystems {
     pub standby_lag: LagMonitor,
     /// Start time of this process.
     pub started: Instant,
+    /// When a server from before the last restore last responded, or else when this process started.
+    pub former_server_seen: watch::Receiver<Instant>,
+    /// See [`crate::server::Server::promotion`].
+    pub promotion: CancellationToken,
     pub metrics: Registry,
     /// Path of the notification channels file.
     pub channels: Option<PathBuf>,

@@ -3,6 +3,7 @@
 pub(super) mod join;
 mod keys;
 mod notifications;
+mod promotion;
 mod recovery;
 mod reset_clock;
 mod standby;
@@ -61,7 +62,9 @@ impl Subsystems {
         &self,
         change_membership: ChangeRequest,
     ) -> Result<driver::ChangeResult, Status> {
-        require_leader(&self.log).await?;
+        if !self.log.manages_membership() {
+            return Err(failed(&self.log.not_leader().await));
+        }
         let started = Instant::now();
         loop {
             match self.log.node().change_membership(change_membership.clone()).await {
@@ -151,7 +154,7 @@ impl Operator for Api {
             transferred.map_err(|error| error_status(ErrorCode::Membership, error.to_string()))?;
             return Err(failed(&log.not_leader().await));
         }
-        if log.is_leader() && admitted.server.blobs.depends_on(request.id).await {
+        if log.manages_membership() && admitted.server.blobs.depends_on(request.id).await {
             let message = format!(
                 "cannot remove server {}: the others are still copying its blobs, or do not respond; retry later",
                 request.id
@@ -328,6 +331,7 @@ impl Operator for Api {
             channels.unwrap_or_default().into_iter().map(|text| (AlarmKind::ChannelUnusable, Some(text)));
         let others = [
             (AlarmKind::AwaitingResume, restored),
+            (AlarmKind::Fenced, log.fenced_alarm()),
             (AlarmKind::ClockSkew, clock),
             (AlarmKind::TimeAhead, log.time_ahead_alarm()),
             (AlarmKind::DiskLow, disk),
@@ -446,6 +450,7 @@ fn change_error_detail(error: &ChangeError) -> v1::ErrorDetail {
         ChangeError::Unknown | ChangeError::Stopped => ErrorCode::OutcomeUnknown,
         ChangeError::InProgress
         | ChangeError::NoActiveMember
+        | ChangeError::WouldFence
         | ChangeError::NotCaughtUp { .. }
         | ChangeError::AddressTaken { .. }
         | ChangeError::NoLiveQuorum { .. }

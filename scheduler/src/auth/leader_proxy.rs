@@ -31,6 +31,7 @@ const LEADER_METHODS: &[&str] = &[
     "/berth.v1.History/GetNodeUsage",
     "/berth.v1.History/GetTenantUsage",
     "/berth.v1.Recovery/TransferLeader",
+    "/berth.v1.Recovery/SetFenceAfter",
     "/berth.v1.Operator/Members",
     "/berth.v1.Operator/AddMember",
     "/berth.v1.Operator/RemoveMember",
@@ -66,7 +67,7 @@ impl Upstream {
     /// Returns a channel to the leader, or `None` if this member is the leader or no leader is known.
     async fn leader(&self) -> Option<Channel> {
         let address = self.log.leader_address().await;
-        if self.log.is_leader() || address.is_empty() {
+        if self.log.manages_membership() || address.is_empty() {
             return None;
         }
         let mut cached = self.leader.lock().unwrap_or_else(PoisonError::into_inner);
@@ -119,7 +120,7 @@ where
             Some(Peer::Remote(_)) | None => None,
         };
         let Some(user) = user else { return Box::pin(self.inner.call(request)) };
-        if self.upstream.log.is_leader() || !LEADER_METHODS.contains(&request.uri().path()) {
+        if self.upstream.log.manages_membership() || !LEADER_METHODS.contains(&request.uri().path()) {
             return Box::pin(self.inner.call(request));
         }
         relayed::strip_untrusted_header(request.headers_mut(), &Peer::Local { user });

@@ -198,9 +198,16 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             as_work_event(audit_event(tenant, "test channel", channel, []))
         }
         Command::RecordAudit(audit_event) => audit_event.clone(),
-        Command::Resume { .. } => {
+        Command::Resume { catch_up, .. } => {
             let unreported = state.unreported_nodes().map(|node| format!("without node {}", node.name));
-            audit_event("", "resume cluster", "", unreported)
+            let is_promotion = state.restore().is_some_and(|restore| restore.promotion.is_some());
+            let action = if is_promotion { "resume promoted standby" } else { "resume cluster" };
+            audit_event(
+                "",
+                action,
+                "",
+                catch_up.then(|| "with catch-up".to_owned()).into_iter().chain(unreported),
+            )
         }
         Command::RegisterNode(_)
         | Command::RecordRecoveredAttempts(_)

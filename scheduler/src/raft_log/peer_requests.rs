@@ -7,6 +7,7 @@ use berth_proto::peer;
 use berth_proto::peer::peer_reply::Response;
 use berth_proto::peer::peer_request::PeerRequest;
 use berth_proto::v1::{ErrorCode, ErrorDetail, Release};
+use berth_raft::entry::EntryId;
 use berth_raft::membership::MemberId;
 use berth_types::command::Envelope;
 use berth_types::command::reply::Reply;
@@ -105,10 +106,23 @@ impl Log {
         Some(Timestamp(time))
     }
 
+    /// Returns the last entry in a member's log, or `None` if it does not respond.
+    pub(crate) async fn log_end_of(&self, member: MemberId) -> Option<EntryId> {
+        if member == self.node.identity().member {
+            return Some(self.node.status().borrow().last);
+        }
+        let response = self.query(member, PeerRequest::GetLogEnd(peer::GetLogEnd {})).await?;
+        let Response::LogEnd(peer::LogEnd { term, index }) = response else { return None };
+        Some(EntryId { term, index })
+    }
+
     /// Builds a `NotLeader` error that includes the leader's address.
     pub async fn not_leader(&self) -> ErrorDetail {
         let leader_address = self.leader_address().await;
-        ErrorDetail { leader_address, ..detail(ErrorCode::NotLeader, "this member is not the leader") }
+        ErrorDetail {
+            leader_address,
+            ..self.explain(detail(ErrorCode::NotLeader, "this member is not the leader"))
+        }
     }
 
     /// Returns another member's state hash at an index, or `None` if it no longer has the hash or does not

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 use std::iter;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use berth_raft::entry::EntryId;
 use berth_raft::identity::Identity;
@@ -56,6 +57,10 @@ pub struct Metadata {
     pub secrets_key: u64,
     /// The release that wrote the backup.
     pub release: String,
+    /// Whether the member was a standby, so that recovering from its log is a promotion.
+    #[serde(default)]
+    pub standby: bool,
+    pub fence_after: Option<Duration>,
 }
 
 /// A file is not a usable backup.
@@ -86,6 +91,8 @@ impl Metadata {
             authority: keys.map(|keys| keys.fingerprint().to_string()),
             secrets_key: keys.map_or(0, |keys| keys.keyring().secrets_key_number()),
             release: env!("CARGO_PKG_VERSION").to_owned(),
+            standby: members.may_take_over(of.member),
+            fence_after: members.fence_after(),
         }
     }
 

@@ -3,18 +3,21 @@
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_raft::transport::announce;
 use berth_tls::{Credentials, Dialer};
 use futures_util::future::join_all;
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 /// A file in the restored server's data directory that lists the previous epoch's server addresses, one per
 /// line.
 pub(crate) const FORMER_SERVERS_FILE: &str = "former-servers";
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
+/// Allows for a TLS handshake with a distant site.
+const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
@@ -31,17 +34,26 @@ pub(crate) fn check(keys: Option<&Credentials>) -> Result<(), FencedError> {
 
 /// Stops the process when this server sees a later cluster epoch, and announces its own epoch to the servers
 /// from before the restore. Otherwise, those servers could form a quorum and never learn of the new epoch.
-pub(crate) fn watch(tasks: &Tasks, keys: Arc<Credentials>, dialer: Dialer, data_dir: &Path) {
+/// `last_seen` receives the time of each response from one of them.
+pub(crate) fn watch(
+    tasks: &Tasks,
+    keys: Arc<Credentials>,
+    dialer: Dialer,
+    data_dir: &Path,
+    last_seen: watch::Sender<Instant>,
+) {
     let (former, stop) =
         (fs::read_to_string(data_dir.join(FORMER_SERVERS_FILE)).unwrap_or_default(), tasks.token());
     if let Some(signed_epoch) = keys.signed_epoch().filter(|_| !former.is_empty()).map(ToString::to_string) {
         let stop = stop.clone();
         tasks.spawn("announce", OnFailure::Log, async move {
             let notify =
-                |address| timeout(ANNOUNCE_INTERVAL, announce(address, dialer.clone(), signed_epoch.clone()));
+                |address| timeout(ANNOUNCE_TIMEOUT, announce(address, dialer.clone(), signed_epoch.clone()));
             while stop.run_until_cancelled(sleep(ANNOUNCE_INTERVAL)).await.is_some() {
                 let calls: Vec<_> = former.lines().map(notify).collect();
-                join_all(calls).await;
+                if join_all(calls).await.contains(&Ok(true)) {
+                    last_seen.send_replace(Instant::now());
+                }
             }
         });
     }

@@ -16,6 +16,7 @@ use berth_raft::identity::{ClusterId, Identity};
 use berth_raft::membership::{MemberId, Membership};
 use berth_raft::node::{self, offline};
 use berth_tls::{Credentials, Dialer};
+use berth_types::time::Millis;
 use futures_util::future::join_all;
 
 use super::backup::{self, Backup, Metadata};
@@ -46,6 +47,8 @@ pub struct Plan {
     pub address: String,
     /// Whether to create a separate cluster, for a restore drill.
     trial: bool,
+    /// Whether the state comes from the log of a standby.
+    promotes: bool,
 }
 
 /// The cluster and epoch that a restore has created.
@@ -102,7 +105,7 @@ impl Plan {
             Some(keys) if keys_required && !matches_backup(&keys) => return Err(Error::OtherKeys(from)),
             keys => keys,
         };
-        Ok(Plan { dir, backup, keys, member, address, trial })
+        Ok(Plan { dir, backup, keys, member, address, trial, promotes: false })
     }
 
     /// Plans the recovery of a cluster from the data directory of one surviving server. The server keeps its
@@ -134,7 +137,8 @@ impl Plan {
         }
         let member = backup.metadata.member;
         let address = backup.metadata.members.get(&member).ok_or_else(no_state)?.clone();
-        Ok(Plan { dir, backup, keys, member, address, trial: false })
+        let promotes = backup.metadata.standby;
+        Ok(Plan { dir, backup, keys, member, address, trial: false, promotes })
     }
 
     /// Returns the addresses of the servers from before the restore that are still running.
@@ -161,7 +165,8 @@ impl Plan {
             read_and_extract(path, Some(&Disk::new(self.dir.path())))?;
         }
         let before = self.archive_old_state(epoch)?;
-        let Plan { dir, backup: Backup { metadata, state, .. }, keys, member, address, trial } = self;
+        let Plan { dir, backup: Backup { metadata, state, .. }, keys, member, address, trial, promotes } =
+            self;
         let keys = keys.map_or_else(|| Credentials::bootstrap(&dir.join(KEYS), member), Ok)?;
         keys.begin_epoch(&dir.join(KEYS), member, epoch, trial)?.set_mixed(false)?;
         let former: Vec<String> =
@@ -173,13 +178,12 @@ impl Plan {
         let identity = Identity { cluster, member, incarnation: epoch };
         let entry = EntryId { term: metadata.term + 1, index: metadata.index + INDEX_GAP };
         let membership = Membership::single(member, address, metadata.next_member);
-        offline::initialize(
-            dir.path(),
-            identity,
-            membership,
-            entry,
-            ClusterStateMachine::from(state.restored(epoch)),
-        )?;
+        let state = if promotes {
+            state.promoted(epoch, metadata.fence_after.map(Millis::from))
+        } else {
+            state.restored(epoch)
+        };
+        offline::initialize(dir.path(), identity, membership, entry, ClusterStateMachine::from(state))?;
         sync(dir.path())?;
         fs::rename(dir.join(UNFINISHED), before.join("state.backup")).map_err(file_error(&before))?;
         sync(dir.path())?;

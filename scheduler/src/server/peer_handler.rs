@@ -100,6 +100,12 @@ impl ForwardHandler for PeerHandler {
             Some(PeerRequest::GetReplication(_)) => {
                 Response::Replication(self.lag.get().map(LagMonitor::report).unwrap_or_default())
             }
+            Some(PeerRequest::GetLogEnd(_)) => {
+                let log =
+                    self.log.get().ok_or_else(|| tonic::Status::unavailable("this server is starting"))?;
+                let last = log.node().status().borrow().last;
+                Response::LogEnd(peer::LogEnd { term: last.term, index: last.index })
+            }
             Some(PeerRequest::GetTlsStatus(_)) => Response::HasKeys(self.keyring.is_some()),
             Some(PeerRequest::GetHash(peer::GetHash { index })) => Response::Hash(self.hash_at(index)),
             Some(PeerRequest::ListSegments(request)) => Response::Segments(self.segments.list(&request)),

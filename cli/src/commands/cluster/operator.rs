@@ -5,6 +5,7 @@ mod upgrade;
 mod diagnostics;
 mod join_token;
 mod keys;
+mod promote;
 mod restore;
 mod resume;
 mod saved_logs;
@@ -186,7 +187,7 @@ impl Operator {
             Operator::Snapshot(command) => command.run(session).await,
             Operator::Recover(command) => command.run(session).await,
             Operator::SkipEntry(command) => command.run(session),
-            Operator::Resume(command) => command.run(session).await,
+            Operator::Resume(command) => command.run(session, &client).await,
             Operator::RequireAuth { force } => {
                 client.require_auth(force).await?;
                 let text = "authentication is now required for all requests\n".to_owned();

@@ -164,7 +164,7 @@ impl Dev {
                 let is_default = session
                     .config()
                     .is_ok_and(|is_default| is_default.endpoints == [local_socket::address(&config.socket)]);
-                print_banner(server, &config.socket, is_default, &agent, dir, &link);
+                print_banner(&server, &config.socket, is_default, &agent, dir, &link);
                 tasks.stopping().await;
                 Err(self.shutdown_result(tasks))
             }
@@ -311,7 +311,7 @@ async fn print_output(session: &Session, client: &Client, run: &RunView) -> Resu
 
 /// Prints usage hints. `is_default` is true if this user's CLI reaches this server without configuration.
 fn print_banner(
-    server: StartedServer,
+    server: &StartedServer,
     socket: &Path,
     is_default: bool,
     agent: &StartedAgent,

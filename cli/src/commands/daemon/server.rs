@@ -1,12 +1,15 @@
 //! `berth server`
 
 use std::net::{IpAddr, SocketAddr};
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
+use std::process::Command;
 use std::time::Duration;
 
 use berth_daemon::config::Flag;
 use berth_daemon::tasks::Tasks;
 use berth_daemon::{shutdown, telemetry};
+use berth_scheduler::recovery::restore::Plan;
 use clap::Args;
 
 use crate::daemons::web_ui::ServerUi;
@@ -17,6 +20,7 @@ use crate::{config, daemons};
 
 /// Timeout for the graceful shutdown of a daemon.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
+const FINISH_PROMOTION: &str = "--finish-promotion";
 
 /// Flags override BERTH_SERVER_* environment variables, which override the configuration file; see `berth
 /// config show`.
@@ -87,20 +91,34 @@ pub(crate) struct Server {
     /// Disable authentication and allow listening on non-loopback addresses
     #[arg(long)]
     insecure: bool,
+    /// Recover the cluster from this standby's log before starting; a server passes this to itself
+    #[arg(long, hide = true)]
+    finish_promotion: bool,
 }
 
 impl Server {
     pub(crate) async fn run(self, _session: &Session) -> Result<Exit, Failure> {
-        let config = self.config.clone();
+        let (config, finish_promotion) = (self.config.clone(), self.finish_promotion);
         let loaded = config::load(config.as_deref(), self.flags())?.value;
         telemetry::init(&loaded.log).map_err(|error| Failure::other(error.to_string()))?;
+        if finish_promotion {
+            let restored = Plan::recover(&loaded.server.data_dir, false)?.execute(None, 0)?;
+            tracing::warn!(epoch = restored.epoch, "promoted this standby");
+            return Err(restart(None));
+        }
         let tasks = Tasks::new();
         shutdown::on_signals(&tasks)?;
         let ui = ServerUi::prepare(&loaded.server)?;
         let started = daemons::start_server(&loaded.server, &tasks).await?;
         ui.start(&tasks).await?;
         tracing::info!(clients = %started.clients, metrics = %started.metrics, "server started");
-        wait_for_shutdown(&tasks).await
+        if started.promotion.run_until_cancelled(tasks.stopping()).await.is_some() {
+            return wait_for_shutdown(&tasks).await;
+        }
+        if let Err(error) = tasks.shutdown(SHUTDOWN_TIMEOUT).await {
+            tracing::warn!(%error, "continuing the promotion after an incomplete shutdown");
+        }
+        Err(restart(Some(FINISH_PROMOTION)))
     }
 
     fn flags(self) -> Vec<Flag> {
@@ -132,6 +150,15 @@ impl Server {
         self.members.into_iter().for_each(|member| flag("server.members", "--member", Some(member)));
         flags
     }
+}
+
+/// Replaces this process with a new server, which releases all files and ports but keeps the PID for the service
+/// manager. Returns only on failure.
+fn restart(flag: Option<&str>) -> Failure {
+    let mut args = std::env::args_os().filter(|arg| arg != FINISH_PROMOTION);
+    let error = Command::new(args.next().unwrap_or_default()).args(args).args(flag).exec();
+    Failure::other(format!("cannot restart the server for its promotion: {error}"))
+        .help("run `berth operator recover` on this host, then start the server")
 }
 
 /// Waits for a signal or a failed background task, then shuts down all tasks.

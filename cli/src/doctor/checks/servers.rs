@@ -107,6 +107,10 @@ fn check_and_remedy(kind: AlarmKind) -> (&'static str, &'static str) {
         AlarmKind::AwaitingResume => {
             ("awaiting_resume", "review the output of `berth operator resume --dry-run`, then resume")
         }
+        AlarmKind::Fenced => (
+            "fenced",
+            "restore the connection to the standby site, or follow docs/guides/disaster-recovery.md",
+        ),
         AlarmKind::DiskLow => ("disk_low", "free up or add disk space, but do not delete any Raft log files"),
         AlarmKind::ClockSkew => {
             ("clock_skew", "synchronize the clock with NTP, and follow docs/alerts/BerthClockSkew.md")

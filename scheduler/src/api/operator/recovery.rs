@@ -1,4 +1,4 @@
-//! The `Recovery` service: backups, resuming after a restore, and leadership transfer.
+//! The `Recovery` service: backups, promoting a standby, resuming after a restore, and leadership transfer.
 
 use std::io;
 use std::time::Duration;
@@ -6,19 +6,22 @@ use std::time::Duration;
 use berth_calendar::ScheduleCache;
 use berth_proto::v1::recovery_server::Recovery;
 use berth_proto::v1::{self, ErrorCode};
-use berth_raft::driver::TransferError;
+use berth_raft::driver::{ChangeRequest, FENCE_AFTER, TransferError};
 use berth_state::State;
-use berth_state::forecast::{self, DivergedJob, PendingRun};
+use berth_state::forecast::{self, DivergedJob, PendingRun, SkippedTimes};
 use berth_types::command::Command;
 use berth_types::model::{RecoveryState, RestorePhase, Token};
-use berth_types::time::Timestamp;
+use berth_types::time::{Millis, Timestamp};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use crate::api::{Api, ReplyStream, Subsystems, error_status, failed, parse_idempotency_key, require_leader};
+use super::promotion;
+use crate::api::{
+    Api, ReplyStream, Subsystems, error_status, failed, invalid, parse_idempotency_key, require_leader,
+};
 use crate::auth::Resource;
 use crate::blobs;
 use crate::raft_log::audit::audit_event;
@@ -82,9 +85,12 @@ impl Recovery for Api {
         &self,
         request: Request<v1::PlanResumeRequest>,
     ) -> Result<Response<v1::PlanResumeReply>, Status> {
-        let (admitted, _) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let (view, now) = (admitted.read(false).await?, admitted.server.log.time().time);
-        let reply = spawn_blocking(move || resume_plan(&view.state, now).unwrap_or_default()).await;
+        let wait = promotion::remaining_wait(admitted.server, &view.state);
+        let reply =
+            spawn_blocking(move || resume_plan(&view.state, now, request.catch_up, wait).unwrap_or_default())
+                .await;
         reply
             .map(Response::new)
             .map_err(|_| error_status(ErrorCode::NoLeader, "this server is shutting down"))
@@ -92,10 +98,54 @@ impl Recovery for Api {
 
     async fn resume(&self, request: Request<v1::ResumeRequest>) -> Result<Response<v1::ResumeReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        let wait = promotion::remaining_wait(admitted.server, &admitted.read(false).await?.state);
+        if !wait.is_zero() {
+            let wait = Millis::from_secs(wait.as_secs() + 1);
+            let message = format!("cannot resume: the former servers may still be serving; retry in {wait}");
+            return Err(error_status(ErrorCode::Membership, message));
+        }
         let (index, _) = admitted
-            .write(parse_idempotency_key(&request.idempotency_key)?, Command::Resume { force: request.force })
+            .write(
+                parse_idempotency_key(&request.idempotency_key)?,
+                Command::Resume { force: request.force, catch_up: request.catch_up },
+            )
             .await?;
         Ok(Response::new(v1::ResumeReply { index }))
+    }
+
+    async fn set_fence_after(
+        &self,
+        request: Request<v1::SetFenceAfterRequest>,
+    ) -> Result<Response<v1::SetFenceAfterReply>, Status> {
+        let (admitted, v1::SetFenceAfterRequest { fence_after_ms }) =
+            self.auth.admit(request, |_| Resource::Cluster)?;
+        let validate = |millis| {
+            let valid =
+                u32::try_from(millis).ok().filter(|_| FENCE_AFTER.contains(&Duration::from_millis(millis)));
+            valid.ok_or_else(|| invalid("fence_after_ms", "must be between 5 seconds and 1 day"))
+        };
+        let millis = fence_after_ms.map(validate).transpose()?;
+        admitted.server.change_membership(ChangeRequest::SetFenceAfter { millis }).await?;
+        let value = fence_after_ms.map_or_else(|| "off".to_owned(), |millis| Millis(millis).to_string());
+        admitted.audit_completed(audit_event("", "set fence_after", &value, [])).await;
+        Ok(Response::new(v1::SetFenceAfterReply {}))
+    }
+
+    async fn plan_promotion(
+        &self,
+        request: Request<v1::PlanPromotionRequest>,
+    ) -> Result<Response<v1::PlanPromotionReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        promotion::plan(&admitted, request.catch_up).await.map(Response::new)
+    }
+
+    async fn promote(
+        &self,
+        request: Request<v1::PromoteRequest>,
+    ) -> Result<Response<v1::PromoteReply>, Status> {
+        let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
+        promotion::start(&admitted, request).await?;
+        Ok(Response::new(v1::PromoteReply {}))
     }
 
     async fn transfer_leader(
@@ -135,10 +185,20 @@ impl Recovery for Api {
 
 /// Previews what resuming a restored cluster would do. Returns `None` unless the cluster is waiting to be
 /// resumed.
-fn resume_plan(state: &State, now: Timestamp) -> Option<v1::PlanResumeReply> {
+pub(super) fn resume_plan(
+    state: &State,
+    now: Timestamp,
+    catch_up: bool,
+    fence_wait: Duration,
+) -> Option<v1::PlanResumeReply> {
     let restore = state.restore().filter(|restore| restore.phase == RestorePhase::Waiting)?;
-    let forecast =
-        forecast::plan_resume(state, &mut ScheduleCache::default(), berth_calendar::format_date, now);
+    let forecast = forecast::plan_resume(
+        state,
+        &mut ScheduleCache::default(),
+        berth_calendar::format_date,
+        now,
+        catch_up,
+    );
     let reported = state.tables().nodes.iter().filter(|(_, node)| node.recovery == RecoveryState::Received);
     let is_valid = |token: &&Token| token.created <= restore.as_of && token.expires.is_none_or(|at| at > now);
     let tokens = state.tables().tokens.iter().map(|(_, token)| token).filter(is_valid);
@@ -171,6 +231,14 @@ fn resume_plan(state: &State, now: Timestamp) -> Option<v1::PlanResumeReply> {
         unknown_volumes: rows(forecast.unknown_volumes, |(node, dir)| format!("{node}: {dir}")),
         cancelled_runs: rows(forecast.cancelled, |run| run.to_string()),
         tokens: rows(tokens, |name| name),
+        promotion: restore.promotion.map(|promotion| v1::PromotionView {
+            fence_after_ms: promotion.fence_after.map(|fence_after| fence_after.0),
+            fence_wait_ms: Millis::from(fence_wait).0,
+            skipped_job_count: forecast.skipped.len() as u64,
+            skipped: rows(forecast.skipped, |((tenant, job), SkippedTimes { first, last, count })| {
+                v1::SkippedTimes { tenant, job, first_ms: first.0, last_ms: last.0, count }
+            }),
+        }),
     })
 }
 

@@ -133,7 +133,7 @@ fn no_such_run() -> (ErrorCode, String) {
 /// Returns each handler's expected response to an empty request: an error code, or `None` for success.
 /// Receiving this response proves that the request passed the access check and reached the handler.
 fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
-    use ErrorCode::{Invalid, UnknownMember, UnknownNode, UnknownNotification, UnknownTenant};
+    use ErrorCode::{Invalid, Membership, UnknownMember, UnknownNode, UnknownNotification, UnknownTenant};
     BTreeMap::from([
         ("berth.v1.Jobs/Submit", Some(Invalid)),
         ("berth.v1.Jobs/Validate", Some(Invalid)),
@@ -270,6 +270,9 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Recovery/PlanResume", None),
         ("berth.v1.Recovery/Resume", None),
         ("berth.v1.Recovery/TransferLeader", Some(UnknownMember)),
+        ("berth.v1.Recovery/SetFenceAfter", None),
+        ("berth.v1.Recovery/PlanPromotion", Some(Membership)),
+        ("berth.v1.Recovery/Promote", Some(Membership)),
         ("berth.agent.v1.Agents/RecoverAttempts", None),
         ("berth.agent.v1.Agents/ShipLogs", None),
         ("berth.agent.v1.Agents/Routes", None),

@@ -160,6 +160,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route(Method::POST, "/v1/cluster/require-auth", "Operator/RequireAuth"),
     route(Method::GET, "/v1/cluster/resume", "Recovery/PlanResume"),
     route(Method::POST, "/v1/cluster/resume", "Recovery/Resume"),
+    route(Method::PUT, "/v1/cluster/fence-after", "Recovery/SetFenceAfter"),
     route(Method::GET, "/v1/upgrade", "Upgrades/Status"),
     route(Method::POST, "/v1/upgrade/finalize", "Upgrades/Finalize"),
 ];

@@ -1,12 +1,14 @@
-//! Snapshots, and resuming a cluster after a restore.
+//! Snapshots, promoting a standby, and resuming a cluster after a restore.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use berth_proto::v1::log_segments_client::LogSegmentsClient;
 use berth_proto::v1::recovery_client::RecoveryClient;
 use berth_proto::v1::{
-    BackupChunk, ListSegmentsRequest, PlanResumeReply, PlanResumeRequest, ReadSegmentRequest, ResumeRequest,
-    SaveSnapshotRequest, TransferLeaderRequest,
+    BackupChunk, ListSegmentsRequest, PlanPromotionReply, PlanPromotionRequest, PlanResumeReply,
+    PlanResumeRequest, PromoteRequest, ReadSegmentRequest, ResumeRequest, SaveSnapshotRequest,
+    SetFenceAfterRequest, TransferLeaderRequest,
 };
 use tonic::Streaming;
 
@@ -64,18 +66,47 @@ impl Client {
     }
 
     /// Performs a dry run of [`Client::resume`].
-    pub async fn plan_resume(&self) -> Result<PlanResumeReply, Error> {
-        self.read(call!(RecoveryClient::plan_resume, PlanResumeRequest {})).await
+    pub async fn plan_resume(&self, catch_up: bool) -> Result<PlanResumeReply, Error> {
+        self.read(call!(RecoveryClient::plan_resume, PlanResumeRequest { catch_up })).await
     }
 
-    /// Resumes schedules and placement in a restored cluster.
+    /// Resumes schedules and placement in a restored cluster. After a promotion, the times that the lost site may
+    /// have fired are skipped, unless `catch_up` is set.
     ///
     /// # Errors
     /// Returns [`Error::Conflict`] if a node has not reported its attempts yet, unless `force` is set.
-    pub async fn resume(&self, force: bool) -> Result<(), Error> {
+    pub async fn resume(&self, force: bool, catch_up: bool) -> Result<(), Error> {
         let key = IdempotencyKey::random();
-        let request = ResumeRequest { idempotency_key: key.wire(), force };
+        let request = ResumeRequest { idempotency_key: key.wire(), force, catch_up };
         self.write(key, call!(RecoveryClient::resume, request)).await.map(drop)
+    }
+
+    /// Sets how long the voters keep serving without a response from any standby. `None` means indefinitely.
+    ///
+    /// # Errors
+    /// Returns [`Error::Conflict`] if the cluster would stop at once.
+    pub async fn set_fence_after(&self, duration: Option<Duration>) -> Result<(), Error> {
+        let fence_after_ms = duration.map(|duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX));
+        let request = SetFenceAfterRequest { fence_after_ms };
+        self.read(call!(RecoveryClient::set_fence_after, request)).await.map(drop)
+    }
+
+    /// Finds the standby with the longest log, and performs a dry run of [`Client::promote_standby`] on it.
+    ///
+    /// # Errors
+    /// Returns [`Error::Conflict`] if a server at the other site responds.
+    pub async fn plan_promotion(&self, catch_up: bool) -> Result<PlanPromotionReply, Error> {
+        self.read(call!(RecoveryClient::plan_promotion, PlanPromotionRequest { catch_up })).await
+    }
+
+    /// Makes a standby restart as the cluster's only server, which then waits for [`Client::resume`]. This client
+    /// must be connected to that standby.
+    ///
+    /// # Errors
+    /// Returns [`Error::Conflict`] if a server at the other site responds, or if another standby does not and `force`
+    /// is not set.
+    pub async fn promote_standby(&self, member_id: u64, force: bool) -> Result<(), Error> {
+        self.read(call!(RecoveryClient::promote, PromoteRequest { member_id, force })).await.map(drop)
     }
 
     /// Transfers leadership to the member `to` and waits until it is the leader.

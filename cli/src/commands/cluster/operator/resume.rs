@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use berth_client::api::{DivergedJob, PendingRun, PlanResumeReply};
+use berth_client::api::{DivergedJob, PendingRun, PlanResumeReply, SkippedTimes};
 use berth_client::{Client, Config};
 use berth_spec::escape;
-use berth_types::time::Timestamp;
+use berth_types::time::{Millis, Timestamp};
 use clap::Args;
 
 use crate::failure::Failure;
@@ -22,26 +22,34 @@ const FORECAST_TIMEOUT: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Args)]
 pub(crate) struct Resume {
-    /// Show what would happen, without resuming
+    /// Show what would happen, without changing anything
     #[arg(long)]
-    dry_run: bool,
+    pub(super) dry_run: bool,
     /// Skip the confirmation prompt
     #[arg(long)]
-    yes: bool,
+    pub(super) yes: bool,
     /// Resume even if some nodes have not reported what they ran since the backup; tasks known only to those
     /// nodes run again
     #[arg(long)]
     force: bool,
+    /// After a promotion, apply each schedule's `catch_up` to the times that the lost site may have fired,
+    /// instead of skipping them
+    #[arg(long)]
+    pub(super) catch_up: bool,
+}
+
+/// Returns a client that waits long enough for a forecast.
+pub(super) fn for_forecasts(client: &Client) -> Result<Client, Failure> {
+    let config = Config { attempt_timeout: FORECAST_TIMEOUT, ..client.config().clone() };
+    Ok(Client::connect(config.deadline(FORECAST_TIMEOUT))?)
 }
 
 impl Resume {
-    pub(super) async fn run(self, session: &Session) -> Result<Exit, Failure> {
+    pub(super) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
         // Make a quick request first, so that a missing leader is reported after the normal timeout instead
         // of the long one.
-        let client = session.client()?;
         client.members().await?;
-        let config = Config { attempt_timeout: FORECAST_TIMEOUT, ..client.config().clone() };
-        let forecast = Client::connect(config.deadline(FORECAST_TIMEOUT))?.plan_resume().await?;
+        let forecast = self.forecast(session, &for_forecasts(client)?).await?;
         session.output.data(|| render(&forecast), || json::render(&forecast))?;
         if self.dry_run || !forecast.waiting {
             return Ok(Exit::Ok);
@@ -55,13 +63,27 @@ impl Resume {
             .help("reconnect their agents to this server, or pass --force to run those tasks again"));
         }
         confirm("Resume the cluster?", self.yes)?;
-        client.resume(self.force).await?;
+        client.resume(self.force, self.catch_up).await?;
         session.output.info("resumed: schedules and task placement are active again");
         Ok(Exit::Ok)
     }
+
+    /// Returns the forecast. Unless this is a dry run, it first waits until the former servers are fenced.
+    async fn forecast(&self, session: &Session, client: &Client) -> Result<PlanResumeReply, Failure> {
+        loop {
+            let forecast = client.plan_resume(self.catch_up).await?;
+            let wait_ms = forecast.promotion.as_ref().map_or(0, |promotion| promotion.fence_wait_ms);
+            if wait_ms == 0 || self.dry_run {
+                return Ok(forecast);
+            }
+            let wait = Millis::from_secs(wait_ms.div_ceil(1_000));
+            session.output.info(&format!("waiting {wait}, until the former servers have stopped serving"));
+            tokio::time::sleep(Duration::from_millis(wait_ms + 1)).await;
+        }
+    }
 }
 
-fn render(forecast: &PlanResumeReply) -> String {
+pub(super) fn render(forecast: &PlanResumeReply) -> String {
     if !forecast.waiting {
         return "the cluster is already running; nothing to resume\n".to_owned();
     }
@@ -88,8 +110,8 @@ fn render(forecast: &PlanResumeReply) -> String {
         ..
     } = forecast;
     let title = format!(
-        "These runs will start tasks that no node has finished, some of which may have been started \
-            before ({pending_run_count} runs in total):"
+        "These runs will start tasks whose outcome is unknown. No node has reported a result, but they may \
+            have run ({pending_run_count} runs in total):"
     );
     section(to_run.len(), &title, runs(to_run));
     section(
@@ -114,7 +136,28 @@ fn render(forecast: &PlanResumeReply) -> String {
         "These runs were cancelled after the backup and remain cancelled:",
         lines(&forecast.cancelled_runs),
     );
+    if let Some(promotion) = &forecast.promotion {
+        let title = format!(
+            "These scheduled times may have fired at the lost site. They and any others before the resume are \
+             skipped, unless you pass --catch-up ({} jobs in total):",
+            promotion.skipped_job_count
+        );
+        section(promotion.skipped.len(), &title, skipped(&promotion.skipped));
+    }
     text
+}
+
+fn skipped(jobs: &[SkippedTimes]) -> String {
+    let mut table = Table::new(["JOB", "TIMES", "FIRST", "LAST"]).right([1]);
+    for times in jobs {
+        table.row([
+            format!("{}/{}", times.tenant, times.job),
+            times.count.to_string(),
+            Timestamp(times.first_ms).rfc3339(),
+            Timestamp(times.last_ms).rfc3339(),
+        ]);
+    }
+    table.render()
 }
 
 fn runs(runs: &[PendingRun]) -> String {

@@ -1,0 +1,140 @@
+//! `berth operator standby promote` and `berth operator standby fence-after`
+
+use std::time::{Duration, Instant};
+
+use berth_client::api::PlanPromotionReply;
+use berth_client::{Client, Config, Error};
+use clap::Args;
+use serde_json::json;
+use tokio::time::sleep;
+
+use super::resume::{self, Resume};
+use crate::args::duration::DurationArg;
+use crate::failure::Failure;
+use crate::failure::exit::Exit;
+use crate::json;
+use crate::output::Format;
+use crate::output::terminal::confirm;
+use crate::session::Session;
+
+/// The time that a standby gets to rewrite its state and start again.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Debug, Args)]
+pub(crate) struct FenceAfter {
+    /// From 5s to 1d
+    #[arg(value_name = "DURATION", required_unless_present = "off")]
+    duration: Option<DurationArg>,
+    /// Keep serving without the standbys
+    #[arg(long, conflicts_with = "duration")]
+    off: bool,
+}
+
+impl FenceAfter {
+    pub(super) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
+        let duration = self.duration.filter(|_| !self.off);
+        client.set_fence_after(duration.map(DurationArg::get)).await?;
+        let text = match duration {
+            Some(duration) => format!("the cluster stops serving if no standby responds for {duration}\n"),
+            None => "the cluster keeps serving without its standbys\n".to_owned(),
+        };
+        session
+            .output
+            .data(|| text, || json!({ "fence_after_ms": duration.map(|duration| duration.millis().0) }))
+    }
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Promote {
+    #[command(flatten)]
+    resume: Resume,
+    /// Proceed even if other standbys do not respond; they must stay down
+    #[arg(long)]
+    without_unreachable: bool,
+    /// Maximum time to wait for the nodes to report their tasks
+    #[arg(long, value_name = "DURATION", default_value = "30s")]
+    wait_for_nodes: DurationArg,
+}
+
+impl Promote {
+    pub(super) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
+        // Fail after the normal timeout if no server responds.
+        client.with_stale_reads().members().await?;
+        let plan = resume::for_forecasts(client)?.plan_promotion(self.resume.catch_up).await?;
+        let mut config: Config = client.config().clone();
+        if !plan.address.is_empty() {
+            config.endpoints = vec![plan.address.clone()];
+        }
+        let standby = Client::connect(config)?;
+        if !plan.promoted {
+            warn_of_risks(session, &plan);
+            if self.resume.dry_run {
+                return session.output.data(|| render(&plan), || json::render(&plan));
+            }
+            if session.output.format == Format::Table {
+                session.output.raw(format!("{}\n", render(&plan)).as_bytes())?;
+            }
+            confirm(
+                "All other servers will stop, and can only rejoin with empty data directories. Promote?",
+                self.resume.yes,
+            )?;
+            self.promote(&standby, plan.member_id).await?;
+            session.output.info(&format!("promoted standby {}; waiting for the nodes", plan.member_id));
+        }
+        if self.resume.dry_run {
+            return self.resume.run(session, &standby).await;
+        }
+        let (started, forecasts) = (Instant::now(), resume::for_forecasts(&standby)?);
+        while started.elapsed() < self.wait_for_nodes.get()
+            && !forecasts.plan_resume(self.resume.catch_up).await?.disconnected_nodes.is_empty()
+        {
+            sleep(POLL_INTERVAL).await;
+        }
+        let exit = self.resume.run(session, &standby).await?;
+        session
+            .output
+            .info("the cluster now has one server; add more with `berth operator join-token server`");
+        Ok(exit)
+    }
+
+    /// Promotes the standby and waits until it leads. Its restart can swallow the reply, but the request is idempotent.
+    async fn promote(&self, standby: &Client, member: u64) -> Result<(), Failure> {
+        let started = Instant::now();
+        loop {
+            let attempt = async {
+                standby.promote_standby(member, self.without_unreachable).await?;
+                standby.members().await
+            };
+            match attempt.await {
+                Ok(_) => return Ok(()),
+                Err(Error::Unreachable { .. } | Error::NoLeader { .. })
+                    if started.elapsed() < RESTART_TIMEOUT =>
+                {
+                    sleep(POLL_INTERVAL).await;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+}
+
+fn warn_of_risks(session: &Session, plan: &PlanPromotionReply) {
+    for id in &plan.unreachable_standbys {
+        session.output.warn(&format!("standby {id} does not respond, and may have a longer log"));
+    }
+    if plan.plan.as_ref().and_then(|plan| plan.promotion.as_ref()?.fence_after_ms).is_none() {
+        session.output.warn(
+            "`fence_after` is not set: if the other site is only cut off, both sites will run the same jobs until \
+             they can reach each other",
+        );
+    }
+}
+
+fn render(plan: &PlanPromotionReply) -> String {
+    let forecast = plan.plan.as_ref().map(resume::render).unwrap_or_default();
+    format!(
+        "Standby {} has the longest log. If no node reports its tasks, this will happen:\n\n{forecast}",
+        plan.member_id
+    )
+}

@@ -1,0 +1,129 @@
+//! Decides whether this standby may take over from a lost site, and when it may resume (`docs/adr/0127`).
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use berth_proto::convert::status::detail;
+use berth_proto::v1::{self, ErrorCode, ErrorDetail};
+use berth_raft::driver::fence_wait;
+use berth_raft::membership::MemberId;
+use berth_state::State;
+use berth_types::model::{Promotion, RestorePhase};
+use berth_types::time::Millis;
+use futures_util::future::join_all;
+use tokio::task::spawn_blocking;
+use tonic::Status;
+
+use super::recovery::resume_plan;
+use crate::api::authorize::Authorized;
+use crate::api::{Subsystems, error_status, failed};
+use crate::auth::ConnectionSecurity;
+
+/// Returns the time until the former servers have certainly stopped serving. Any of them that responds may be a
+/// standby that has just renewed their lease, so it restarts the wait.
+pub(super) fn remaining_wait(server: &Subsystems, state: &State) -> Duration {
+    let fence_after = awaiting_resume(state).and_then(|promotion| promotion.fence_after);
+    let wait = fence_after.map_or(Duration::ZERO, |fence_after| fence_wait(fence_after.into()));
+    wait.saturating_sub(server.former_server_seen.borrow().elapsed())
+}
+
+fn awaiting_resume(state: &State) -> Option<Promotion> {
+    state.restore().filter(|restore| restore.phase == RestorePhase::Waiting)?.promotion
+}
+
+pub(super) async fn plan(
+    admitted: &Authorized<'_>,
+    catch_up: bool,
+) -> Result<v1::PlanPromotionReply, Status> {
+    let Subsystems { log, address, .. } = admitted.server;
+    let view = log.latest();
+    let reply = v1::PlanPromotionReply {
+        member_id: log.node().identity().member,
+        address: if is_local(admitted) { String::new() } else { address.clone() },
+        promoted: awaiting_resume(&view.state).is_some(),
+        ..v1::PlanPromotionReply::default()
+    };
+    if reply.promoted {
+        return Ok(reply);
+    }
+    let unreachable_standbys = check(admitted).await?;
+    let (fence_after, now) = (log.node().status().borrow().membership.fence_after(), log.time().time);
+    let forecast = move || {
+        let epoch = view.state.tables().header.cluster_epoch + 1;
+        let state = view.state.clone().promoted(epoch, fence_after.map(Millis::from));
+        resume_plan(&state, now, catch_up, fence_after.map_or(Duration::ZERO, fence_wait))
+    };
+    let stopping = |_| error_status(ErrorCode::NoLeader, "this server is shutting down");
+    let plan = spawn_blocking(forecast).await.map_err(stopping)?;
+    Ok(v1::PlanPromotionReply { unreachable_standbys, plan, ..reply })
+}
+
+pub(super) async fn start(admitted: &Authorized<'_>, request: v1::PromoteRequest) -> Result<(), Status> {
+    let Subsystems { log, promotion, .. } = admitted.server;
+    if request.member_id != log.node().identity().member {
+        return Err(refuse(&format!("this server is not member {}", request.member_id)));
+    }
+    if awaiting_resume(&log.latest().state).is_some() {
+        return Ok(());
+    }
+    if let Some(id) = check(admitted).await?.first().filter(|_| !request.force) {
+        return Err(refuse(&format!(
+            "standby {id} does not respond, and may have a longer log or keep the other site serving; start it, or \
+             make sure that it stays down and pass --without-unreachable"
+        )));
+    }
+    // Without a leader, there can be no audit event until the resume.
+    tracing::warn!(by = admitted.subject(), "promoting this standby");
+    promotion.cancel();
+    Ok(())
+}
+
+/// Checks that the other site is silent, and that this member has the longest log of its own site. Returns the
+/// members of its own site that do not respond.
+async fn check(admitted: &Authorized<'_>) -> Result<Vec<MemberId>, Status> {
+    let Subsystems { log, keys, .. } = admitted.server;
+    let (own, membership) = (log.node().identity().member, log.node().status().borrow().membership.clone());
+    if !membership.may_take_over(own) {
+        return Err(refuse(&format!(
+            "server {own} is not a standby, or is still joining; pass a standby's address with --server, or use \
+             `berth operator standby switch-over` while both sites are running"
+        )));
+    }
+    if keys.as_ref().is_none_or(|keys| keys.is_mixed()) {
+        return Err(refuse(
+            "servers without TLS certificates cannot be fenced; shut down all servers, and run `berth operator \
+             recover` on a standby's host",
+        ));
+    }
+    let ends = join_all(log.members().into_iter().map(async |id| (id, log.log_end_of(id).await))).await;
+    let (mut site, other_site): (Vec<_>, Vec<_>) =
+        ends.into_iter().partition(|(id, _)| membership.is_standby(*id) == membership.is_standby(own));
+    if let Some((id, _)) = other_site.iter().find(|(_, end)| end.is_some()) {
+        return Err(refuse(&format!(
+            "server {id} at the other site still responds; use `berth operator standby switch-over`, or shut it down"
+        )));
+    }
+    site.retain(|(id, _)| membership.may_take_over(*id));
+    // All standbys break ties alike, so concurrent requests cannot promote two of them.
+    let longest = site.iter().max_by_key(|(id, end)| (end.map(|end| (end.term, end.index)), Reverse(*id)));
+    if let Some(&(id, _)) = longest.filter(|(id, _)| *id != own) {
+        let leader_address = log.address_of(id).await.unwrap_or_default();
+        let message =
+            format!("standby {id} at {leader_address} is next in line; run the command on its host");
+        return Err(if is_local(admitted) {
+            refuse(&message)
+        } else {
+            failed(&ErrorDetail { leader_address, ..detail(ErrorCode::NotLeader, message) })
+        });
+    }
+    Ok(site.into_iter().filter(|(_, end)| end.is_none()).map(|(id, _)| id).collect())
+}
+
+/// Returns whether the caller uses the Unix socket, and so may have no token for another server.
+fn is_local(admitted: &Authorized<'_>) -> bool {
+    admitted.security() == ConnectionSecurity::Socket
+}
+
+fn refuse(reason: &str) -> Status {
+    error_status(ErrorCode::Membership, format!("cannot promote a standby: {reason}"))
+}
