@@ -57,6 +57,7 @@ mod contact;
 mod disk_quota;
 mod driver;
 mod effect_thread;
+pub mod locks;
 mod metrics;
 pub mod network;
 mod run_dirs;

@@ -248,6 +248,11 @@ impl Session {
         Ok(Some(merged))
     }
 
+    /// Returns the configured and the advertised server addresses.
+    pub fn servers(&self) -> &[String] {
+        self.dialing.addresses()
+    }
+
     /// Updates the server addresses with those that the cluster advertises.
     pub fn update_servers(&mut self, servers: Vec<ServerAddress>) {
         self.dialing.update(servers);

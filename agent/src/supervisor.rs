@@ -237,6 +237,11 @@ impl Supervisor {
         disk_limited_dirs.map(|(handle, attempt)| (handle, self.dir(&attempt.name))).collect()
     }
 
+    /// Returns the addresses of all known servers.
+    pub fn servers(&self) -> &[String] {
+        self.session.servers()
+    }
+
     pub fn stats(&self) -> Stats {
         Stats {
             live: self.attempts.live(),

@@ -47,6 +47,16 @@ pub(crate) fn accept_redirected(proxy: &Arc<Proxy>, stream: TcpStream, from: IpA
         tracing::debug!(%from, %to, "rejecting a connection from an unknown address");
         return socket::reset(stream);
     };
+    if let Some(builtin) = proxy.builtin.as_ref().filter(|builtin| builtin.address() == to) {
+        let Some(permit) = proxy.limits.admit(&task.tenant, Origin::Builtin) else {
+            return socket::reset(stream);
+        };
+        let serving = Arc::clone(builtin).serve(stream, task, proxy.retired.child_token());
+        return proxy.spawn_connection(async move {
+            let _permit = permit;
+            serving.await;
+        });
+    }
     let Err(mut stream) = dispatch(proxy, stream, &task, from, to) else { return };
     let Some(permit) = proxy.limits.admit(&task.tenant, Origin::Task) else { return socket::reset(stream) };
     let (shared, deadline) = (Arc::clone(proxy), Instant::now() + ROUTE_WAIT_MAX);

@@ -14,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 mod balancer;
+mod builtin;
 mod config;
 mod control;
 mod frame;
@@ -27,6 +28,7 @@ mod server;
 mod socket;
 mod table;
 
+pub use builtin::Builtin;
 pub use config::{CONNECTIONS_PER_TENANT, Config};
 pub use control::{Client, Counters, ServiceCounters, Status, TaskCounters};
 pub use peer::ReadSerial;

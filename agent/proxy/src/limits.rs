@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use rustix::process::{Resource, getrlimit};
 
-/// A connection has two descriptors and there are three origins, so this leaves half of them to other tenants.
+/// A connection has two descriptors and three origins are relayed, so this leaves other tenants about half of them.
 const OPEN_FILES_PER_CONNECTION: u64 = 12;
 
 /// Counts its live [`Hold`]s.
@@ -33,6 +33,8 @@ pub(crate) enum Origin {
     Task,
     Peer,
     Published,
+    /// From a task to the built-in service.
+    Builtin,
 }
 
 #[derive(Debug)]

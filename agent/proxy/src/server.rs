@@ -25,6 +25,7 @@ use tokio_util::task::TaskTracker;
 use self::files::Saved;
 use self::listeners::{ACCEPT_RETRY_DELAY, Listeners};
 use self::takeover::{Inheritance, Predecessor};
+use crate::builtin::Builtin;
 use crate::config::Config;
 use crate::control::{self, Counters, Request, Status};
 use crate::frame;
@@ -59,6 +60,7 @@ pub(crate) struct Proxy {
     pub(crate) limits: Limits,
     pub(crate) tls: ArcSwapOption<NodeTls>,
     pub(crate) read_serial: ReadSerial,
+    pub(crate) builtin: Option<Arc<dyn Builtin>>,
     /// Cancelled when a successor has the listeners.
     pub(crate) replaced: CancellationToken,
     /// Cancelled when clients have had time to move to the successor.
@@ -121,7 +123,11 @@ enum Next {
 impl Server {
     /// Starts forwarding on the current Tokio runtime. If a proxy is running in the directory, blocks until that has
     /// handed over its sockets.
-    pub fn start(config: Config, read_serial: ReadSerial) -> Result<Server, Error> {
+    pub fn start(
+        config: Config,
+        read_serial: ReadSerial,
+        builtin: Option<Arc<dyn Builtin>>,
+    ) -> Result<Server, Error> {
         let path = config.dir.clone();
         let in_dir = |source| Error::Directory { path: path.clone(), source };
         berth_durable::create_private_dir(&path).map_err(in_dir)?;
@@ -136,6 +142,7 @@ impl Server {
             limits: Limits::new(config.connections_per_tenant),
             tls: ArcSwapOption::empty(),
             read_serial,
+            builtin,
             replaced: CancellationToken::new(),
             retired: CancellationToken::new(),
             stopped: CancellationToken::new(),

@@ -99,4 +99,6 @@ pub struct Task {
     pub virtual_ip: Option<Ipv4Addr>,
     /// The ports that it listens on, by name.
     pub ports: BTreeMap<String, u16>,
+    /// What the [`Builtin`](crate::Builtin) service must know about it. The proxy does not interpret this.
+    pub context: serde_json::Value,
 }

@@ -225,10 +225,21 @@ fn log_assignments(message: &ToAgent) {
 }
 
 async fn connect(address: &str, dialer: Dialer) -> Result<Channel, tonic::transport::Error> {
-    let is_local = address.starts_with("unix:");
-    let address = if is_local { address.to_owned() } else { format!("http://{address}") };
-    let endpoint = Endpoint::from_shared(address)?.connect_timeout(CONNECT_TIMEOUT);
-    if is_local { endpoint.connect().await } else { endpoint.connect_with_connector(Connector(dialer)).await }
+    let endpoint = endpoint(address)?;
+    if is_local(address) {
+        endpoint.connect().await
+    } else {
+        endpoint.connect_with_connector(Connector(dialer)).await
+    }
+}
+
+pub(super) fn endpoint(address: &str) -> Result<Endpoint, tonic::transport::Error> {
+    let uri = if is_local(address) { address.to_owned() } else { format!("http://{address}") };
+    Ok(Endpoint::from_shared(uri)?.connect_timeout(CONNECT_TIMEOUT))
+}
+
+pub(super) fn is_local(address: &str) -> bool {
+    address.starts_with("unix:")
 }
 
 /// Returns the innermost error in the chain, which is the OS error.

@@ -235,7 +235,12 @@ impl Driver {
                     self.connection = None;
                 }
             }
-            Output::Contact(at) => self.deps.contact.write(at),
+            Output::Contact(at) => {
+                self.deps.contact.write(at);
+                if let Some(network) = &self.deps.config.network {
+                    network.set_servers(self.deps.supervisor.servers());
+                }
+            }
             Output::StartChecks(attempt) => self.deps.monitors.start(attempt, &self.deps.supervisor),
             Output::StopChecks(attempt) => self.deps.monitors.stop(attempt),
             Output::Effect(effect) => self.effects.push(effect),

@@ -32,6 +32,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
+use super::locks::Location;
 use hosts::{HostsFile, HostsFiles};
 pub use process::PEER_PORT;
 use process::ProxyProcess;
@@ -102,6 +103,8 @@ struct State {
     routes: Option<Arc<Routes>>,
     /// When the proxy was last needed, or `None` if it should not run.
     needed_at: Option<Instant>,
+    /// The servers that the agent knows, which the proxy calls for locks.
+    servers: Vec<String>,
     peer_address: Option<SocketAddr>,
 }
 
@@ -109,6 +112,8 @@ struct State {
 struct Task {
     attempt: AttemptHandle,
     scope: Scope,
+    /// The attempt's directory, if it is an instance of a service.
+    instance_dir: Option<PathBuf>,
     virtual_ip: Option<VirtualIp>,
     endpoint: Endpoint,
     /// `None` in the host's network, and for a container that has not been linked.
@@ -125,7 +130,7 @@ impl ServiceNetwork {
             received: watch::Sender::new(None),
             proxy: Mutex::new(proxy),
             hosts: Mutex::new(HostsFiles::new(&config.data_dir)),
-            state: Mutex::default(),
+            state: Mutex::new(State { servers: config.servers.clone(), ..State::default() }),
             config,
         })
     }
@@ -166,6 +171,10 @@ impl ServiceNetwork {
 
     pub(super) fn set_routes(&self, routes: Routes) {
         self.received.send_replace(Some(Arc::new(routes)));
+    }
+
+    pub(super) fn set_servers(&self, servers: &[String]) {
+        servers.clone_into(&mut lock(&self.state).servers);
     }
 
     /// Applies the latest routes. Returns the error, if any, and logs it unless it repeats the last one.
@@ -215,7 +224,11 @@ impl ServiceNetwork {
         }
         let tasks = lock(&self.state).tasks.values().filter_map(Task::for_proxy).collect();
         let tasks_set = proxy.set_tasks(tasks);
-        routes.map_or(Ok(()), |routes| proxy.set_routes(routes)).and(tasks_set)
+        let servers = lock(&self.state).servers.clone();
+        routes
+            .map_or(Ok(()), |routes| proxy.set_routes(routes))
+            .and(tasks_set)
+            .and(proxy.set_servers(servers))
     }
 
     /// Marks a task as known to the proxy, and links it if it is a container. The caller holds the proxy's lock.
@@ -319,8 +332,16 @@ impl Registry for ServiceNetwork {
         let address = if let TaskNetwork::Private(address) = endpoint.network { Some(address) } else { None };
         let hosts = address.map(|_| lock(&self.hosts).acquire(name, &scope, HostsFile::Shared)).transpose();
         let virtual_ip = launch.instance_name().map(|name| name.virtual_ip);
-        let task =
-            Task { attempt: launch.attempt, scope, virtual_ip, endpoint, address, is_announced: false };
+        let instance_dir = (virtual_ip.is_some() && scope.run.is_none()).then(|| launch.dir.clone());
+        let task = Task {
+            attempt: launch.attempt,
+            scope,
+            instance_dir,
+            virtual_ip,
+            endpoint,
+            address,
+            is_announced: false,
+        };
         let mut state = lock(&self.state);
         let has_routes = state.tenants.contains(&task.scope.tenant);
         state.tasks.insert(name.clone(), task);
@@ -358,6 +379,11 @@ impl Task {
     fn for_proxy(&self) -> Option<berth_proxy::Task> {
         // The proxy looks for a task without an address on the host's loopback interface.
         let is_reachable = self.address.is_some() || self.endpoint.network == TaskNetwork::Host;
+        let container = match self.endpoint.network {
+            TaskNetwork::Container { pid, start_ticks, .. } => Some((pid, start_ticks)),
+            TaskNetwork::Host | TaskNetwork::Private(_) => None,
+        };
+        let location = self.instance_dir.clone().map(|dir| Location { dir, container });
         (self.is_announced && is_reachable).then(|| berth_proxy::Task {
             attempt: AttemptId(self.attempt.0),
             tenant: self.scope.tenant.clone(),
@@ -365,6 +391,7 @@ impl Task {
             address: self.address,
             virtual_ip: self.virtual_ip.map(VirtualIp::address),
             ports: self.endpoint.ports.clone(),
+            context: serde_json::to_value(location).unwrap_or_default(),
         })
     }
 }

@@ -68,6 +68,10 @@ impl ServerSelector {
         self.next %= self.servers.len().max(1);
     }
 
+    pub fn addresses(&self) -> &[String] {
+        &self.servers
+    }
+
     pub fn next_address(&mut self) -> String {
         if let Some(hint) = self.hint.take() {
             return hint;

@@ -13,7 +13,7 @@ use crate::sandbox::probe::Probe;
 use crate::sandbox::{idmap, seccomp};
 use crate::supervisor::fork_server::{self, FORK_SERVER_FLAG};
 use crate::supervisor::lifecycle::run_shim;
-use crate::{SHIM, exec, sys};
+use crate::{SHIM, exec, fence, sys};
 
 /// Runs the shim as a probe that tests which isolation features are available. Passed instead of the usual
 /// attempt directory argument, and followed by an empty directory for task root file systems and, optionally,
@@ -51,6 +51,14 @@ pub fn main(args: &[OsString]) -> ExitCode {
     if dir == exec::EXEC_FLAG {
         let Some(dir) = args.get(3) else { return ExitCode::from(2) };
         return if exec::serve(Path::new(dir)).is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    }
+    if dir == fence::WATCHDOG_FLAG {
+        let Some(dir) = args.get(3) else { return ExitCode::from(2) };
+        return if fence::run_watchdog(Path::new(dir)).is_ok() {
+            ExitCode::SUCCESS
+        } else {
+            ExitCode::FAILURE
+        };
     }
     if dir == MONITOR_FLAG {
         let (Some(dir), Some(socket)) = (args.get(3), args.get(4)) else { return ExitCode::from(2) };

@@ -16,7 +16,7 @@
 //! lock and wait for the next task.
 //!
 //! Containers have no shim. One process per node, [`disconnect::containers`], enforces their disconnect
-//! timeouts even when no agent is running.
+//! timeouts even when no agent is running. [`fence`] kills lock holders of both kinds.
 //!
 //! The agent uses this crate to read the shims' state: see [`record`], [`log`], [`cgroup`] and
 //! [`supervisor::control`].
@@ -31,6 +31,7 @@ pub mod clock;
 pub mod disconnect;
 mod entry;
 pub mod exec;
+pub mod fence;
 pub mod launch;
 pub mod log;
 pub mod process;

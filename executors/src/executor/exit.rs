@@ -4,6 +4,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 use berth_shim::clock;
+use berth_shim::fence::FENCED_FILE;
 use berth_shim::record::fsync;
 use berth_shim::record::{self, EXIT_FILE, ExitRecord, Outcome, Record};
 use berth_types::model::{OUTPUT_BYTES_MAX, Progress};
@@ -36,6 +37,7 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         // OOM-killed, but the output is incomplete.
         Outcome::Exited(_) | Outcome::Signaled(_) if record.oom => EndReason::OomKilled,
         Outcome::Exited(0) => EndReason::Succeeded,
+        _ if dir.join(FENCED_FILE).exists() => EndReason::Fenced,
         Outcome::Exited(code) => EndReason::FailedExit(code),
         Outcome::Signaled(signal) => EndReason::FailedSignal(signal),
         Outcome::Disconnected => EndReason::NodeLost,

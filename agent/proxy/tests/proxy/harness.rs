@@ -134,8 +134,8 @@ pub(crate) struct Node {
 impl Node {
     pub(crate) fn start(config: Config) -> Result<Node, berth_proxy::Error> {
         let runtime = runtime();
-        let server =
-            runtime.block_on(async { Server::start(config.clone(), |claims| Some(claims[0].into())) })?;
+        let server = runtime
+            .block_on(async { Server::start(config.clone(), |claims| Some(claims[0].into()), None) })?;
         let address = config.publish_address.to_string().parse().unwrap();
         Ok(Node {
             client: Client::new(&config.dir),
@@ -184,6 +184,7 @@ impl Node {
             address: Some(address),
             virtual_ip: Some(new_address()),
             ports: [("http".into(), PORT)].into(),
+            context: Default::default(),
         };
         self.client.add_task(task.clone()).unwrap();
         task

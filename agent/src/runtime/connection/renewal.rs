@@ -24,10 +24,14 @@ const RETRY_DELAY: Duration = Duration::from_secs(15);
 
 /// Returns the server addresses that were last saved in a credentials directory.
 pub fn saved_servers(keys: &Credentials) -> Vec<String> {
-    fs::read_to_string(keys.dir().join(SERVERS)).unwrap_or_default().lines().map(str::to_owned).collect()
+    servers_in(keys.dir()).unwrap_or_default()
 }
 
-/// Saves the server addresses in a credentials directory.
+pub(crate) fn servers_in(dir: &Path) -> io::Result<Vec<String>> {
+    Ok(fs::read_to_string(dir.join(SERVERS))?.lines().map(str::to_owned).collect())
+}
+
+/// Saves the server addresses in the directory of the credentials or of the proxy.
 ///
 /// # Errors
 /// Fails if the file cannot be written.

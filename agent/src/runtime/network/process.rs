@@ -20,6 +20,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::geteuid;
 
 use super::{Config, POLL_INTERVAL, Routes};
+use crate::runtime::save_servers;
 
 /// The default port for connections between proxies.
 pub const PEER_PORT: u16 = 7074;
@@ -48,6 +49,7 @@ struct Running {
     is_redirected: bool,
     peer_address: Option<SocketAddr>,
     routes: Option<Arc<Routes>>,
+    servers: Vec<String>,
     /// `None` if unknown.
     tasks: Option<BTreeMap<AttemptId, Task>>,
 }
@@ -113,6 +115,7 @@ impl ProxyProcess {
             is_redirected: false,
             peer_address: status.peer_address.map(|bound| self.advertised(bound)),
             routes: None,
+            servers: Vec::new(),
             tasks: None,
         })
     }
@@ -189,6 +192,15 @@ impl ProxyProcess {
         if self.running()?.routes.as_ref().is_none_or(|sent| !Arc::ptr_eq(sent, routes)) {
             self.call(|client| client.set_table(routes.table()))?;
             self.running()?.routes = Some(Arc::clone(routes));
+        }
+        Ok(())
+    }
+
+    pub(super) fn set_servers(&mut self, servers: Vec<String>) -> Result<(), String> {
+        if self.running()?.servers != servers {
+            save_servers(&self.dir, &servers)
+                .map_err(|error| format!("cannot save the servers' addresses: {error}"))?;
+            self.running()?.servers = servers;
         }
         Ok(())
     }

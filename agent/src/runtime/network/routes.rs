@@ -6,9 +6,11 @@ use std::net::Ipv4Addr;
 use berth_executors::executor::Launch;
 use berth_proto::agent::{ProxyPeer, Route, RoutePort, RouteTarget, RouteUpdate};
 use berth_proxy::{AttemptId, Endpoint, Instance, Peer, Port, Protocol, Service, Table};
-use berth_types::assignment::{Discovery, InstanceName};
+use berth_types::assignment::{Discovery, InstanceName, VirtualIp};
 use berth_types::id::AttemptHandle;
 use berth_types::job_spec::Leader;
+
+use crate::runtime::locks;
 
 pub(super) type Names = BTreeMap<String, Ipv4Addr>;
 
@@ -80,6 +82,9 @@ impl Routes {
             for (index, ip) in (0..).zip(&route.instance_ips) {
                 names.insert(InstanceName::format(&route.name, index), Ipv4Addr::from_bits(*ip));
             }
+        }
+        if !names.is_empty() {
+            names.insert(locks::HOSTNAME.to_owned(), VirtualIp::PROXY.address());
         }
         names
     }

@@ -1,7 +1,8 @@
 //! `berth proxy`: the service proxy, which an agent starts as a separate process (ADR 120).
 
+use berth_agent::runtime::locks::LockApi;
 use berth_daemon::{open_files, telemetry};
-use berth_proxy::Server;
+use berth_proxy::{Config, Server};
 use berth_types::encoding::stored;
 use berth_types::model::CertificateClaims;
 
@@ -9,7 +10,7 @@ use crate::failure::Failure;
 use crate::failure::exit::Exit;
 
 pub(crate) async fn run(settings: &str) -> Result<Exit, Failure> {
-    let config = serde_json::from_str(settings).map_err(|error| {
+    let config: Config = serde_json::from_str(settings).map_err(|error| {
         Failure::usage(format!(
             "cannot parse the proxy's settings: {error}; let `berth agent` start the proxy"
         ))
@@ -23,7 +24,13 @@ pub(crate) async fn run(settings: &str) -> Result<Exit, Failure> {
     }
     telemetry::init(&log).map_err(|error| Failure::other(error.to_string()))?;
     open_files::raise()?;
-    Server::start(config, read_serial).map_err(|error| Failure::other(error.to_string()))?.run().await;
+    let locks = LockApi::new(config.dir.clone(), config.keys.clone());
+    let server = Server::start(config, read_serial, Some(locks.clone()))
+        .map_err(|error| Failure::other(error.to_string()))?;
+    tokio::select! {
+        () = server.run() => {}
+        () = locks.run() => {}
+    }
     Ok(Exit::Ok)
 }
 

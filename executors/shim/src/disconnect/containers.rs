@@ -18,6 +18,7 @@ use nix::sys::signal::Signal;
 
 use crate::SHIM;
 use crate::disconnect::DisconnectTimeout;
+use crate::fence::try_lock;
 use crate::process::{Process, boot_id};
 use crate::record::{ContainerTimeout, Record};
 
@@ -56,12 +57,7 @@ pub fn is_monitored(dir: &Path) -> bool {
 
 /// Tries to take a lock. Returns `None` if another process holds it.
 fn lock(dir: &Path, name: &str) -> io::Result<Option<File>> {
-    let file = File::create(dir.join(name))?;
-    match file.try_lock() {
-        Ok(()) => Ok(Some(file)),
-        Err(fs::TryLockError::WouldBlock) => Ok(None),
-        Err(fs::TryLockError::Error(error)) => Err(error),
-    }
+    try_lock(File::create(dir.join(name))?)
 }
 
 /// Enforces all timeouts in `dir` until it has been empty for a while. If another monitor is already active,

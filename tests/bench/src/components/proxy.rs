@@ -172,7 +172,7 @@ impl Node {
             connections_per_tenant: CONNECTIONS_PER_TENANT,
             exit_with_stdin: false,
         };
-        runtime.spawn(runtime.block_on(async { Server::start(config, |_| Some(0)) })?.run());
+        runtime.spawn(runtime.block_on(async { Server::start(config, |_| Some(0), None) })?.run());
         Ok(Node { name, client: Client::new(dir), port, _runtime: runtime })
     }
 }
@@ -188,6 +188,7 @@ fn publish(nodes: &[Node], port: u16) -> Result<()> {
         address: None,
         virtual_ip: None,
         ports,
+        context: Default::default(),
     })?;
     let mut table = Table::default();
     for node in nodes {

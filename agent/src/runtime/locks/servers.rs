@@ -1,0 +1,261 @@
+//! The proxy's connections to the servers. Reads and renewals are hedged (Dean and Barroso, "The Tail at Scale"),
+//! because waiting for a frozen server to time out could cost a leader its lock.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use berth_proto::agent::locks_client::LocksClient;
+use berth_proto::agent::{
+    KvReadReply, KvReadRequest, KvWriteReply, KvWriteRequest, RenewSessionReply, RenewSessionRequest,
+};
+use berth_proto::bearer::Bearer;
+use berth_proto::convert::status;
+use berth_proto::v1::ErrorCode;
+use berth_tls::{Connector, Credentials, Dialer};
+use futures_util::future::select_all;
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Status};
+
+use super::Error;
+use crate::clock::{BootTime, Now};
+use crate::runtime::connection::renewal::servers_in;
+use crate::runtime::connection::restore::load_signed_epoch;
+use crate::runtime::connection::{ServerChannel, endpoint, is_local};
+
+/// How long a server has to answer before the next one is asked too.
+const HEDGE_DELAY: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Long enough for an election.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+const KEEPALIVE: Duration = Duration::from_secs(3);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// Further calls wait their turn. Together with [`WATCHES_MAX`], this stays within a server's limit for one node.
+const CALLS_MAX: usize = 256;
+/// Further blocking reads return after [`DEGRADED_WAIT`], which Consul's clients must expect anyway.
+const WATCHES_MAX: usize = 512;
+const DEGRADED_WAIT: Duration = Duration::from_secs(1);
+/// Any key would do, but one that does not exist is cheapest.
+const PROBE_KEY: &str = ".probe";
+
+type Client = LocksClient<ServerChannel>;
+
+#[derive(Debug)]
+pub(super) struct Renewal {
+    pub(super) sent: BootTime,
+    pub(super) reply: RenewSessionReply,
+}
+
+#[derive(Debug)]
+pub(super) struct Servers {
+    dir: PathBuf,
+    keys: Option<PathBuf>,
+    pool: Mutex<Pool>,
+    calls: Semaphore,
+    watches: Semaphore,
+}
+
+#[derive(Debug, Default)]
+struct Pool {
+    settings: Settings,
+    /// They connect on first use.
+    clients: BTreeMap<String, Client>,
+    /// The address of the server that answered last.
+    preferred: String,
+    last_error: Option<String>,
+}
+
+/// What the agent has saved. A change replaces all connections.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Settings {
+    addresses: Vec<String>,
+    certificate: Option<Vec<u8>>,
+    epoch: Option<String>,
+}
+
+impl Servers {
+    pub(super) fn new(dir: PathBuf, keys: Option<PathBuf>) -> Servers {
+        let (calls, watches) = (Semaphore::new(CALLS_MAX), Semaphore::new(WATCHES_MAX));
+        Servers { dir, keys, pool: Mutex::default(), calls, watches }
+    }
+
+    pub(super) async fn follow(&self) {
+        loop {
+            if let Err(error) = self.reload().await {
+                self.pool().last_error = Some(format!("cannot load the node's settings: {error}"));
+            }
+            sleep(RELOAD_INTERVAL).await;
+        }
+    }
+
+    async fn reload(&self) -> io::Result<()> {
+        let (dir, keys) = (self.dir.clone(), self.keys.clone());
+        let read = move || {
+            let keys =
+                keys.map(|keys| Credentials::open(&keys).map_err(io::Error::other)).transpose()?.flatten();
+            io::Result::Ok((servers_in(&dir)?, keys, dir.parent().map(load_signed_epoch).unwrap_or_default()))
+        };
+        let (addresses, keys, epoch) = spawn_blocking(read).await??;
+        let certificate = keys.as_ref().map(Credentials::certificate_der);
+        let settings = Settings { addresses, certificate, epoch: epoch.text() };
+        if self.pool().settings == settings {
+            return Ok(());
+        }
+        let dialer = match &keys {
+            Some(keys) => Dialer::trusting(keys.fingerprint(), Some(keys))?,
+            None if self.keys.is_some() => return Err(io::ErrorKind::NotFound.into()),
+            None => Dialer::Plain,
+        };
+        let mut bearer = Bearer::default();
+        bearer.epoch = epoch;
+        let connect = |address: &String| {
+            let endpoint = endpoint(address).ok()?.keep_alive_while_idle(true);
+            let endpoint = endpoint.http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE);
+            let channel = if is_local(address) {
+                endpoint.connect_lazy()
+            } else {
+                endpoint.connect_with_connector_lazy(Connector(dialer.clone()))
+            };
+            Some((address.clone(), LocksClient::with_interceptor(channel, bearer.clone())))
+        };
+        let mut pool = self.pool();
+        pool.clients = settings.addresses.iter().filter_map(connect).collect();
+        pool.settings = settings;
+        Ok(())
+    }
+
+    pub(super) async fn renew(&self, attempt: u64, session: u64) -> Result<Renewal, Error> {
+        self.hedge(|mut client| async move {
+            let sent = Now::read().boot;
+            Ok(Renewal {
+                sent,
+                reply: client.renew(RenewSessionRequest { attempt, session }).await?.into_inner(),
+            })
+        })
+        .await
+    }
+
+    pub(super) async fn read(&self, request: KvReadRequest) -> Result<KvReadReply, Error> {
+        if request.index > 0
+            && let Some(reply) = self.watch(request.clone()).await
+        {
+            return Ok(reply);
+        }
+        self.hedge(|mut client| {
+            let request = KvReadRequest { index: 0, wait_ms: 0, ..request.clone() };
+            async move { Ok(client.read(request).await?.into_inner()) }
+        })
+        .await
+    }
+
+    /// Makes a blocking read on one server. Returns `None` if an ordinary read must take its place.
+    async fn watch(&self, request: KvReadRequest) -> Option<KvReadReply> {
+        let wait = Duration::from_millis(request.wait_ms);
+        let Ok(_permit) = self.watches.try_acquire() else {
+            sleep(wait.min(DEGRADED_WAIT)).await;
+            return None;
+        };
+        let mut client = self.find_server(request.attempt).await.ok()?;
+        Some(timeout(wait + HEDGE_DELAY, client.read(request)).await.ok()?.ok()?.into_inner())
+    }
+
+    /// Sends a write once, because it is not idempotent.
+    pub(super) async fn write(&self, request: KvWriteRequest) -> Result<KvWriteReply, Error> {
+        let mut client = self.find_server(request.attempt).await?;
+        let _permit = self.calls.acquire().await;
+        match timeout(CALL_TIMEOUT, client.write(request)).await {
+            Ok(Ok(reply)) => Ok(reply.into_inner()),
+            Ok(Err(status)) if is_final(&status) || error_code(&status).is_some() => {
+                Err(Error::Rejected(status))
+            }
+            Ok(Err(status)) => Err(Error::OutcomeUnknown(status.message().to_owned())),
+            Err(_) => Err(Error::OutcomeUnknown("the server did not answer".to_owned())),
+        }
+    }
+
+    /// Returns a server that has just answered a read, and so can reach a quorum.
+    async fn find_server(&self, attempt: u64) -> Result<Client, Error> {
+        self.hedge(|mut client| async move {
+            client
+                .read(KvReadRequest { attempt, key: PROBE_KEY.to_owned(), ..KvReadRequest::default() })
+                .await?;
+            Ok(client)
+        })
+        .await
+    }
+
+    /// Makes an idempotent call on more and more servers, until one answers.
+    async fn hedge<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let race = async {
+            let mut calls = Vec::new();
+            for (position, address) in (0_u32..).zip(self.addresses().await) {
+                calls.push(Box::pin(self.retry(address, HEDGE_DELAY * position, &call)));
+            }
+            select_all(calls).await.0
+        };
+        timeout(CALL_TIMEOUT, race).await.unwrap_or_else(|_| {
+            Err(Error::Unavailable(self.pool().last_error.clone().unwrap_or_else(|| "timed out".to_owned())))
+        })
+    }
+
+    async fn retry<T, F>(
+        &self,
+        address: String,
+        delay: Duration,
+        call: &impl Fn(Client) -> F,
+    ) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        sleep(delay).await;
+        loop {
+            let client = self.pool().clients.get(&address).cloned();
+            if let Some(client) = client {
+                let _permit = self.calls.acquire().await;
+                match call(client).await {
+                    Ok(reply) => {
+                        let mut pool = self.pool();
+                        (pool.preferred, pool.last_error) = (address, None);
+                        return Ok(reply);
+                    }
+                    Err(status) if is_final(&status) => return Err(Error::Rejected(status)),
+                    Err(status) => self.pool().last_error = Some(status.message().to_owned()),
+                }
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Waits until there are addresses, and returns them with the preferred one first.
+    async fn addresses(&self) -> Vec<String> {
+        loop {
+            let mut addresses = self.pool().settings.addresses.clone();
+            if !addresses.is_empty() {
+                let pool = self.pool();
+                addresses.sort_by_key(|address| *address != pool.preferred);
+                return addresses;
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    fn pool(&self) -> MutexGuard<'_, Pool> {
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(super) fn error_code(status: &Status) -> Option<ErrorCode> {
+    status::from_status(status).map(|detail| detail.error())
+}
+
+/// Returns true if every server would give this answer.
+fn is_final(status: &Status) -> bool {
+    matches!(status.code(), Code::InvalidArgument | Code::NotFound)
+}

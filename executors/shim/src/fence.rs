@@ -1,0 +1,212 @@
+//! Kills the holder of a service's leader lock before its session can expire (ADR 124).
+//!
+//! The service proxy records a deadline on the boot clock, and extends it with each renewal. A watchdog process and a
+//! thread of the proxy both enforce it, so either can fail. They kill the task's init, which makes the kernel kill its
+//! PID namespace (pid_namespaces(7)). That involves neither the agent, nor the shim, nor the container engine.
+
+use std::fs::{self, DirBuilder, File, TryLockError};
+use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::mpsc::sync_channel;
+use std::time::Duration;
+use std::{io, thread};
+
+use nix::sys::signal::Signal;
+
+use crate::process::{Pidfd, Process, boot_id};
+use crate::record::{Error, Fields, Record};
+use crate::{SHIM, clock};
+
+/// Runs the shim as a watchdog. Followed by the directory of a fence.
+pub(crate) const WATCHDOG_FLAG: &str = "--fence";
+/// Created in the attempt's directory before its task is killed.
+pub const FENCED_FILE: &str = "fenced";
+/// Has a directory for each running task that has held a lock. It is on tmpfs, so a hung disk delays nothing.
+const ROOT: &str = "/run/berth-fences";
+const RECORD_FILE: &str = "fence.rec";
+/// Locked for as long as a watchdog process runs.
+const WATCHDOG_FILE: &str = "watchdog";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long [`FENCED_FILE`] may delay the kill.
+const DISK_TIMEOUT: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Deadline {
+    /// The session that holds the lock.
+    pub session: u64,
+    /// When the task is killed, in milliseconds since boot.
+    pub at_ms: u64,
+}
+
+/// The fence of one task. Its state is in files, which successive proxies share.
+#[derive(Debug, Clone)]
+pub struct Fence {
+    init: Process,
+    boot_id: String,
+    attempt_dir: PathBuf,
+}
+
+/// Exclusive access to a fence that is being enforced.
+#[derive(Debug)]
+pub struct FenceGuard {
+    record: FenceRecord,
+    _lock: File,
+}
+
+#[derive(Debug, Clone)]
+struct FenceRecord {
+    fence: Fence,
+    deadline: Option<Deadline>,
+}
+
+impl Fence {
+    /// Returns the fence of the task whose PID 1 is `init`, or an error if that process has exited.
+    pub fn of(init: Process, attempt_dir: PathBuf) -> io::Result<Fence> {
+        init.open()?;
+        Ok(Fence { init, boot_id: boot_id()?, attempt_dir })
+    }
+
+    /// Returns false if the fence was never locked, and so has no deadline.
+    pub fn exists(&self) -> bool {
+        self.dir().exists()
+    }
+
+    /// Starts the watchdog unless it is running. Returns `None` if someone else has the guard.
+    pub fn try_lock(&self) -> io::Result<Option<FenceGuard>> {
+        let dir = self.dir();
+        DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        let Some(lock) = try_lock(File::open(&dir)?)? else { return Ok(None) };
+        if !dir.join(RECORD_FILE).try_exists()? {
+            FenceRecord { fence: self.clone(), deadline: None }.save()?;
+        }
+        let record = FenceRecord::load(&dir)?;
+        record.ensure_watched()?;
+        Ok(Some(FenceGuard { record, _lock: lock }))
+    }
+
+    fn dir(&self) -> PathBuf {
+        Path::new(ROOT).join(format!("{}.{}.{}", self.init.pid, self.init.start_ticks, self.boot_id))
+    }
+
+    /// Opens the task's init. If that has exited, removes the fence and returns `NotFound`.
+    fn open(&self) -> io::Result<Pidfd> {
+        let init =
+            if self.boot_id == boot_id()? { self.init.open() } else { Err(io::ErrorKind::NotFound.into()) };
+        if init.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            let _ = fs::remove_dir_all(self.dir());
+        }
+        init
+    }
+}
+
+impl FenceGuard {
+    pub fn deadline(&self) -> Option<Deadline> {
+        self.record.deadline
+    }
+
+    /// Arms the fence, or disarms it with `None`.
+    pub fn set(mut self, deadline: Option<Deadline>) -> io::Result<()> {
+        self.record.deadline = deadline;
+        self.record.save()
+    }
+}
+
+/// Restarts the watchdogs on this host that have died, and removes the fences of tasks that have exited.
+pub fn recover() -> io::Result<()> {
+    let mut result = Ok(());
+    for entry in fs::read_dir(ROOT).into_iter().flatten().flatten() {
+        if let Err(error) = FenceRecord::load(&entry.path()).and_then(|record| record.ensure_watched())
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            result = Err(error);
+        }
+    }
+    result
+}
+
+pub(crate) fn run_watchdog(dir: &Path) -> io::Result<()> {
+    let record = FenceRecord::load(dir)?;
+    record.enforce(&record.fence.open()?);
+    Ok(())
+}
+
+impl FenceRecord {
+    fn load(dir: &Path) -> io::Result<FenceRecord> {
+        FenceRecord::decode(&fs::read(dir.join(RECORD_FILE))?).map_err(io::Error::other)
+    }
+
+    /// Replaces the file without fsync, because no task survives a reboot.
+    fn save(&self) -> io::Result<()> {
+        let path = self.fence.dir().join(RECORD_FILE);
+        let temporary = path.with_extension("tmp");
+        fs::write(&temporary, self.encode())?;
+        fs::rename(temporary, path)
+    }
+
+    fn ensure_watched(&self) -> io::Result<()> {
+        let dir = self.fence.dir();
+        let Some(lock) = try_lock(File::create(dir.join(WATCHDOG_FILE))?)? else { return Ok(()) };
+        let (record, init) = (self.clone(), self.fence.open()?);
+        let mut command = Command::new("/proc/self/exe");
+        command.arg0("berth").args([SHIM, WATCHDOG_FLAG]).arg(dir).env_clear().process_group(0);
+        let mut watchdog = command.stdin(lock).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        let enforce = move || {
+            record.enforce(&init);
+            watchdog.wait()
+        };
+        thread::Builder::new().name("fence".to_owned()).spawn(enforce).map(drop)
+    }
+
+    /// Returns when the task has exited or has been killed.
+    fn enforce(&self, init: &Pidfd) {
+        let (dir, mut deadline) = (self.fence.dir(), self.deadline);
+        while !init.exits_within(POLL_INTERVAL) {
+            // Reading the clock first keeps a pause from comparing an old deadline with a new time.
+            let now_ms = clock::boot_ms();
+            deadline = FenceRecord::load(&dir).map_or(deadline, |record| record.deadline);
+            if deadline.is_some_and(|deadline| deadline.at_ms <= now_ms) {
+                let (marker, (done, is_done)) = (self.fence.attempt_dir.join(FENCED_FILE), sync_channel(1));
+                let _ = thread::Builder::new().spawn(move || done.send(File::create(marker).is_ok()));
+                let _ = is_done.recv_timeout(DISK_TIMEOUT);
+                let _ = init.signal(Signal::SIGKILL as i32);
+                break;
+            }
+        }
+        let _ = fs::remove_dir_all(dir);
+    }
+}
+
+impl Record for FenceRecord {
+    const KIND: &'static str = "fence";
+
+    fn fields(&self) -> Fields {
+        let mut fields = Fields::default();
+        fields.put("init_pid", self.fence.init.pid);
+        fields.put("init_start", self.fence.init.start_ticks);
+        fields.put("boot", &self.fence.boot_id);
+        fields.put("dir", self.fence.attempt_dir.display());
+        fields.put_optional("session", self.deadline.map(|deadline| deadline.session));
+        fields.put_optional("at", self.deadline.map(|deadline| deadline.at_ms));
+        fields
+    }
+
+    fn from_fields(fields: &Fields) -> Result<Self, Error> {
+        let init = Process { pid: fields.require("init_pid")?, start_ticks: fields.require("init_start")? };
+        let deadline = fields.get("session")?.zip(fields.get("at")?);
+        Ok(FenceRecord {
+            fence: Fence { init, boot_id: fields.require("boot")?, attempt_dir: fields.require("dir")? },
+            deadline: deadline.map(|(session, at_ms)| Deadline { session, at_ms }),
+        })
+    }
+}
+
+/// Takes a flock(2) lock. Returns `None` if someone else holds it.
+pub(crate) fn try_lock(file: File) -> io::Result<Option<File>> {
+    match file.try_lock() {
+        Ok(()) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => Ok(None),
+        Err(TryLockError::Error(error)) => Err(error),
+    }
+}
