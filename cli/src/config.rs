@@ -2,6 +2,7 @@
 //! and `[log]`.
 
 mod agent;
+mod backup;
 mod python;
 mod server;
 mod sso;
@@ -63,6 +64,8 @@ impl Sections for Settings {
         ("server.ui_url", Kind::String),
         ("server.ui_certificate", Kind::String),
         ("server.ui_key", Kind::String),
+        ("server.backup.to", Kind::String),
+        ("server.backup.connection_file", Kind::String),
         ("server.sso.issuer", Kind::String),
         ("server.sso.client_id", Kind::String),
         ("server.sso.client_secret_file", Kind::String),
@@ -130,6 +133,9 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
     }
     if let Err((key, message)) = server.sso.check() {
         report(key, Some(message));
+    }
+    if let Err((key, message)) = server.backup.check() {
+        report(key, Some(message.to_owned()));
     }
     report("server.election_timeout", server.raft().err());
     let message =

@@ -116,6 +116,7 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
         channels: config.channels.clone(),
         providers: config.providers.clone(),
         ui_url: config.ui_url.clone(),
+        backup: config.backup.load()?,
         sso: config.sso.load()?,
         logs: config.logs().map_err(|(key, reason)| Failure::usage(format!("{key}: {reason}")))?,
     };

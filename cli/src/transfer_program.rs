@@ -31,12 +31,15 @@ pub(crate) fn local_dir() -> Result<PathBuf, Failure> {
 /// Symlinks the local connections that `locations` refer to into `dir`. They are linked instead of copied, so
 /// that a killed transfer leaves no credentials behind.
 pub(crate) fn link_connections(locations: &[&str], dir: &Path) -> Result<(), Failure> {
-    let addresses = locations.iter().filter_map(|location| location.split_once("://"));
-    addresses
-        .filter(|(scheme, _)| Store::from_scheme(scheme).is_some())
-        .filter_map(|(scheme, rest)| Some((scheme, rest.split('/').next()?)))
-        .filter(|(_, name)| !name.is_empty())
-        .try_for_each(|(scheme, name)| link_connection(name, Some(scheme), dir))
+    let mut connections = locations.iter().copied().filter_map(connection_of);
+    connections.try_for_each(|(scheme, name)| link_connection(name, Some(scheme), dir))
+}
+
+/// Returns the scheme and the connection name of a location, if it has a connection.
+pub(crate) fn connection_of(location: &str) -> Option<(&str, &str)> {
+    let (scheme, rest) = location.split_once("://")?;
+    let name = rest.split('/').next()?;
+    (Store::from_scheme(scheme).is_some() && !name.is_empty()).then_some((scheme, name))
 }
 
 /// The flags of `berth connection set` that a connection for URLs with this scheme needs.

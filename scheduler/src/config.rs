@@ -11,6 +11,7 @@ use berth_types::id::ClusterId;
 
 use crate::auth::sso;
 use crate::raft_log::rate_limit::RateLimit;
+use crate::recovery::scheduled_backups;
 use crate::{leader, logs};
 
 #[derive(Debug, Clone)]
@@ -44,6 +45,8 @@ pub struct Config {
     pub providers: Option<PathBuf>,
     /// The URL of the web UI, such as `https://berth.example.org`. If set, notifications include links.
     pub ui_url: Option<String>,
+    /// Enables scheduled backups.
+    pub backup: Option<scheduled_backups::Config>,
     /// Enables single sign-on.
     pub sso: Option<sso::Config>,
     /// Retention and rate limits for task logs.

@@ -1,7 +1,8 @@
 //! Disaster recovery: the backup file format, restoring a cluster into a new epoch, and fencing off the servers of the
-//! previous epoch (`docs/adr/0030`). Also skipping a poison entry (`docs/adr/0077`).
+//! previous epoch (`docs/adr/0030`). Also scheduled backups, and skipping a poison entry (`docs/adr/0077`).
 
 pub mod backup;
 pub mod epoch_fencing;
 pub mod restore;
+pub mod scheduled_backups;
 pub mod skip_entry;

@@ -47,7 +47,8 @@ use crate::notifier::{ChannelsInSpecs, Notifier};
 use crate::raft_log::Log;
 use crate::raft_log::state_machine::ClusterStateMachine;
 use crate::raft_log::views::Publisher;
-use crate::recovery::{epoch_fencing, restore};
+use crate::recovery::scheduled_backups::ScheduledBackups;
+use crate::recovery::{backup, epoch_fencing, restore};
 use crate::standby::LagMonitor;
 use crate::{logs, metrics};
 use peer_handler::PeerHandler;
@@ -250,6 +251,13 @@ impl Server {
         tasks.spawn_until_stop("notifier", OnFailure::StopProcess, notifier.run());
         let autoscaler = Autoscaler::new(log.clone(), config.providers.clone());
         tasks.spawn_until_stop("autoscaler", OnFailure::StopProcess, autoscaler.run());
+        let source = backup::Source {
+            log: log.clone(),
+            blobs: blobs.clone(),
+            keys: keys.clone(),
+            stop: tasks.token(),
+        };
+        let backup_alarm = ScheduledBackups::spawn(config.backup, &config.data_dir, source, registry, &tasks);
         let (rejections, token_use) = (Rejections::new(registry), TokenUse::default());
         tasks.spawn_until_stop("rejections", OnFailure::StopProcess, rejections.clone().run(log.clone()));
         tasks.spawn_until_stop("token-use", OnFailure::StopProcess, token_use.clone().run(log.clone()));
@@ -270,6 +278,7 @@ impl Server {
             channels: config.channels,
             channels_in_specs: ChannelsInSpecs::default(),
             providers: config.providers,
+            backup_alarm,
             insecure: config.insecure,
             keys: keys.clone(),
             task_logs: logs.start(&log, vault.clone(), registry, &tasks),

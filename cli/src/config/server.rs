@@ -12,6 +12,7 @@ use berth_scheduler::logs;
 use berth_types::resources::MEMORY;
 use serde::{Deserialize, Serialize};
 
+use super::backup::Backup;
 use super::sso::Sso;
 use crate::args::duration::DurationArg;
 use crate::daemons::join::{JoinToken, MEMBER};
@@ -76,6 +77,7 @@ pub(crate) struct Server {
     pub(crate) tenant_log_quota: String,
     /// Per-tenant limit on log ingestion, in bytes per second. Excess output is buffered on the nodes.
     pub(crate) tenant_log_rate: String,
+    pub(crate) backup: Backup,
     pub(crate) sso: Sso,
 }
 
@@ -149,6 +151,7 @@ impl Default for Server {
             max_log_size: units::exact(MEMORY, logs.limits.total),
             tenant_log_quota: units::exact(MEMORY, logs.limits.per_group),
             tenant_log_rate: units::exact(MEMORY, logs.rate),
+            backup: Backup::default(),
             sso: Sso::default(),
         }
     }

@@ -10,8 +10,9 @@ use crate::config::Settings;
 use crate::session::local_socket;
 
 /// Each section, and the source file that defines its struct.
-const SECTIONS: [(&str, &str); 6] = [
+const SECTIONS: [(&str, &str); 7] = [
     ("server", include_str!("../config/server.rs")),
+    ("server.backup", include_str!("../config/backup.rs")),
     ("server.sso", include_str!("../config/sso.rs")),
     ("agent", include_str!("../config/agent.rs")),
     ("agent.python", include_str!("../config/python.rs")),

@@ -274,6 +274,10 @@ pub enum Command {
     },
     /// Records that these tokens were just used.
     RecordTokenUse(Vec<TokenHash>),
+    /// Starts the series of scheduled backups, unless the cluster has one.
+    StartBackups,
+    /// Records that a scheduled backup with every change before this time has been stored.
+    RecordBackup(Timestamp),
     /// Raises the cluster's feature level. The server that proposes this command has already checked that
     /// every member supports the new level.
     RaiseLevel(u32),
@@ -384,6 +388,8 @@ canonical!(enum Command {
     243: CordonNode { 1: node },
     300: WriteKv { 1: attempt, 2: write },
     301: ExpireSessions(sessions),
+    360: StartBackups,
+    361: RecordBackup(as_of),
 });
 
 /// A request to create a token. It contains only the hash of the secret.

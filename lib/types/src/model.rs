@@ -29,8 +29,8 @@ pub use access::{
 pub use batch::{Backfill, Batch, BatchState, BatchWork, DateState, Repair};
 pub use blob::{BlobHolder, BlobRecord};
 pub use cluster::{
-    ClockHistory, Counters, Header, MaintenanceWindow, Promotion, RecoveryState, ReplayedRun, RequestRecord,
-    Restore, RestorePhase, Retention, STOP_AFTER_S, SkippedEntry, TimeGap, UserIds,
+    BackupSeries, ClockHistory, Counters, Header, MaintenanceWindow, Promotion, RecoveryState, ReplayedRun,
+    RequestRecord, Restore, RestorePhase, Retention, STOP_AFTER_S, SkippedEntry, TimeGap, UserIds,
 };
 pub use control::{ChildStop, ControlAttempt, ControlSubject, Decision};
 pub use identity::{

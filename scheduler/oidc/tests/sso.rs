@@ -163,6 +163,7 @@ fn server_config(issuer: &Issuer) -> config::Config {
         rate_limit: Default::default(),
         channels: None,
         providers: None,
+        backup: None,
         ui_url: None,
         sso: Some(sso::Config { provider, rules, token_lifetime: LIFETIME }),
         logs: Default::default(),

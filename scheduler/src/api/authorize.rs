@@ -254,6 +254,8 @@ pub struct Subsystems {
     pub channels_in_specs: ChannelsInSpecs,
     /// Path of the file that defines the autoscaling providers of pools.
     pub providers: Option<PathBuf>,
+    /// The warning for operators while scheduled backups fail or are overdue.
+    pub backup_alarm: watch::Receiver<Option<String>>,
     /// Whether unauthenticated callers have full access.
     pub insecure: bool,
     pub keys: Option<Arc<Credentials>>,

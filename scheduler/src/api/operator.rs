@@ -335,6 +335,7 @@ impl Operator for Api {
             (AlarmKind::ClockSkew, clock),
             (AlarmKind::TimeAhead, log.time_ahead_alarm()),
             (AlarmKind::DiskLow, disk),
+            (AlarmKind::BackupFailing, server.backup_alarm.borrow().clone()),
             (AlarmKind::AuthDisabled, auth_disabled),
         ];
         let (alarm_kinds, alarms) = others

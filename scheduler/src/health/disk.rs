@@ -1,6 +1,6 @@
 //! Monitors the free space on the disk of the data directory.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use berth_daemon::metrics::Gauge;
@@ -61,11 +61,8 @@ impl DiskMonitor {
     }
 
     fn check(&self) {
-        let (free, total) = match statvfs(&self.dir) {
-            Ok(disk) => (
-                disk.blocks_available().saturating_mul(disk.fragment_size()),
-                disk.blocks().saturating_mul(disk.fragment_size()),
-            ),
+        let (free, total) = match measure(&self.dir) {
+            Ok(bytes) => bytes,
             Err(error) => {
                 tracing::error!(dir = %self.dir.display(), %error, "cannot read free disk space");
                 return;
@@ -84,4 +81,11 @@ impl DiskMonitor {
             Some(alarm) => tracing::error!(%dir, free_mib, "{alarm}"),
         }
     }
+}
+
+/// Returns the free and the total bytes of the disk that holds `path`.
+pub(crate) fn measure(path: &Path) -> nix::Result<(u64, u64)> {
+    let disk = statvfs(path)?;
+    let bytes = |blocks: u64| blocks.saturating_mul(disk.fragment_size());
+    Ok((bytes(disk.blocks_available()), bytes(disk.blocks())))
 }

@@ -232,6 +232,8 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         | Command::ReencryptSecrets(_)
         | Command::Emit(_)
         | Command::RecordTokenUse(_)
+        | Command::StartBackups
+        | Command::RecordBackup(_)
         | Command::RecordDeliveries(_) => return None,
     })
 }

@@ -109,6 +109,8 @@ impl DiskSpace {
             | Command::CreateToken(_)
             | Command::RevokeToken { .. }
             | Command::RecordTokenUse(_)
+            | Command::StartBackups
+            | Command::RecordBackup(_)
             | Command::RequireAuth
             | Command::RecordRecoveredAttempts(_)
             | Command::Resume { .. }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read, Write};
 use std::iter;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use berth_raft::entry::EntryId;
@@ -21,8 +22,12 @@ use berth_types::blob::{Blob, BlobKey, Hasher};
 use berth_types::encoding::{level, stored};
 use berth_types::id::TenantHandle;
 use serde::{Deserialize, Serialize};
+use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
 
-use crate::blobs::Disk;
+use crate::blobs::{self, BlobStore, Disk};
+use crate::raft_log::Log;
+use crate::raft_log::views::View;
 
 const MAGIC: &[u8] = b"berth backup 1\n";
 /// Sanity limit on the size of one piece of a backup file, far above any real size.
@@ -119,8 +124,19 @@ impl Backup {
             .count()
     }
 
+    /// Returns the warning about [`Backup::missing_blobs`], if there are any.
+    pub fn warning(&self) -> Option<String> {
+        let missing = self.missing_blobs();
+        (missing > 0).then(|| {
+            format!(
+                "the backup lacks {missing} uploaded files or large outputs that no server could provide; apply the \
+                 affected jobs again"
+            )
+        })
+    }
+
     /// Passes the bytes of the file to `send`, piece by piece. A blob is left out if `open` returns `None`.
-    pub(crate) fn write<R: Read>(
+    fn write<R: Read>(
         &self,
         mut open: impl FnMut(BlobKey) -> io::Result<Option<R>>,
         mut send: impl FnMut(Vec<u8>) -> io::Result<()>,
@@ -176,6 +192,39 @@ impl Backup {
                 Ok(Backup { blobs, ..Backup::new(metadata, State::from_tables(tables)) })
             }
         }
+    }
+}
+
+/// The parts of a running server that a backup is taken from.
+#[derive(Debug, Clone)]
+pub(crate) struct Source {
+    pub(crate) log: Log,
+    pub(crate) blobs: BlobStore,
+    pub(crate) keys: Option<Arc<Credentials>>,
+    pub(crate) stop: CancellationToken,
+}
+
+impl Source {
+    /// Passes a backup of `view` to `send`, piece by piece. With `stale_ok`, it leaves out the blobs that only
+    /// unreachable servers have. Must run on the blocking thread pool.
+    pub(crate) fn write(
+        &self,
+        view: &View,
+        stale_ok: bool,
+        send: impl FnMut(Vec<u8>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let (node, runtime) = (self.log.node(), Handle::current());
+        let members = node.status().borrow().membership.clone();
+        let metadata = Metadata::new(node.identity(), view.applied, &members, self.keys.as_deref());
+        let fetch = |key| runtime.block_on(self.stop.run_until_cancelled(self.blobs.open_verified(key)));
+        let open = |key| match fetch(key).ok_or_else(|| io::Error::other("this server is shutting down"))? {
+            Ok(file) => Ok(Some(file)),
+            // A blob that is gone must not prevent all backups. Whoever reads this one reports it.
+            Err(blobs::Error::NotFound(_) | blobs::Error::Lost(_)) => Ok(None),
+            Err(blobs::Error::Unavailable) if stale_ok => Ok(None),
+            Err(error) => Err(io::Error::other(error)),
+        };
+        Backup::new(metadata, view.state.clone()).write(open, send)
     }
 }
 

@@ -9,6 +9,7 @@
 
 mod access;
 mod advance;
+mod backup;
 mod blob;
 mod budget;
 mod clock;
@@ -228,6 +229,8 @@ impl<'a> Change<'a> {
                 self.revoke_token_only(&tenant, &name)
             }
             Command::RecordTokenUse(tokens) => Ok(self.record_token_use(&tokens)),
+            Command::StartBackups => Ok(self.start_backups()),
+            Command::RecordBackup(as_of) => Ok(self.record_backup(as_of)),
             Command::RecordRecoveredAttempts(traces) => self.store_recovered_attempts(traces),
             Command::Resume { force, catch_up } => self.resume(force, catch_up),
             Command::Adopt => Ok(self.adopt_all()),

@@ -61,6 +61,7 @@ fn config(dir: &tempfile::TempDir) -> Config {
         rate_limit: RateLimit::default(),
         channels: None,
         providers: None,
+        backup: None,
         ui_url: None,
         sso: None,
         logs: Default::default(),

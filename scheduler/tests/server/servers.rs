@@ -64,6 +64,7 @@ fn config(data_dir: PathBuf, peer_listen: SocketAddr, bootstrap: Bootstrap) -> C
         rate_limit: RateLimit::default(),
         channels: None,
         providers: None,
+        backup: None,
         ui_url: None,
         sso: None,
         logs: Default::default(),

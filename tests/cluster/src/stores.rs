@@ -1,5 +1,6 @@
 //! Transfers between real stores, run as jobs.
 
+mod cluster_backups;
 mod connections;
 mod examples;
 mod node_policy;

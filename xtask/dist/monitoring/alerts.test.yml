@@ -43,6 +43,19 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'berth_backup_interval_seconds{cluster="healthy"}', values: 600x60 }
+      - { series: 'berth_backup_newest_timestamp_seconds{cluster="healthy"}', values: 0+50x60 }
+      - { series: 'berth_backup_interval_seconds{cluster="disabled"}', values: 0+0x60 }
+      - { series: 'berth_backup_newest_timestamp_seconds{cluster="disabled"}', values: 0+0x60 }
+      - { series: 'berth_backup_interval_seconds{cluster="faulty"}', values: 600x60 }
+      - { series: 'berth_backup_newest_timestamp_seconds{cluster="faulty"}', values: 60x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthBackupTooOld",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
       - { series: 'berth_scheduler_nearly_full_tenants{cluster="healthy"}', values: 0+0x60 }
       - { series: 'berth_scheduler_nearly_full_tenants{cluster="faulty"}', values: 1x60 }
     promql_expr_test:

@@ -57,6 +57,16 @@ groups:
           summary: The restored cluster is paused until `berth operator resume` is run.
           runbook: docs/alerts/BerthAwaitingResume.md
 
+      - alert: BerthBackupTooOld
+        expr: >-
+          time() - max by (cluster) (berth_backup_newest_timestamp_seconds)
+          > 2 * max by (cluster) (berth_backup_interval_seconds > 0)
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: No scheduled backup has been stored for two intervals.
+          runbook: docs/alerts/BerthBackupTooOld.md
+
       - alert: BerthServerDiskLow
         expr: berth_scheduler_disk_shortage_level == 1
         for: 5m

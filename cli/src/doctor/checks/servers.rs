@@ -111,6 +111,7 @@ fn check_and_remedy(kind: AlarmKind) -> (&'static str, &'static str) {
             "fenced",
             "restore the connection to the standby site, or follow docs/guides/disaster-recovery.md",
         ),
+        AlarmKind::BackupFailing => ("backup_failing", "follow docs/alerts/BerthBackupTooOld.md"),
         AlarmKind::DiskLow => ("disk_low", "free up or add disk space, but do not delete any Raft log files"),
         AlarmKind::ClockSkew => {
             ("clock_skew", "synchronize the clock with NTP, and follow docs/alerts/BerthClockSkew.md")

@@ -31,6 +31,8 @@ pub struct Header {
     /// Whether every request needs a certificate or token. This overrides the servers' own settings.
     pub auth_required: bool,
     pub restore: Option<Restore>,
+    /// `None` until a leader has scheduled backups configured.
+    pub backups: Option<BackupSeries>,
     /// The most recent timestamp that was assigned to a dataset's time window record or to a trigger event.
     /// These timestamps order changes, so a clock reset does not move them back.
     pub data_time: Timestamp,
@@ -53,6 +55,7 @@ canonical!(Header {
     7: restore,
     20: clock,
     21: ad_hoc_date,
+    36: backups,
     40: data_time,
     45: state_memory,
     46: blob_space,
@@ -60,6 +63,17 @@ canonical!(Header {
     60: user_ids,
     61: auth_required,
 });
+
+/// The scheduled backups of a cluster and of the clusters that are restored from it (`docs/adr/0128`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct BackupSeries {
+    /// Distinguishes clusters with the same ID, so that one that starts empty never deletes an earlier one's backups.
+    pub id: u64,
+    /// The newest stored backup has every change before this time.
+    pub newest: Option<Timestamp>,
+}
+
+canonical!(BackupSeries { 1: id, 2: newest });
 
 /// The discontinuities of cluster time (`docs/adr/0081`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

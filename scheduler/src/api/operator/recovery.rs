@@ -12,7 +12,6 @@ use berth_state::forecast::{self, DivergedJob, PendingRun, SkippedTimes};
 use berth_types::command::Command;
 use berth_types::model::{RecoveryState, RestorePhase, Token};
 use berth_types::time::{Millis, Timestamp};
-use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
 use tokio_stream::wrappers::ReceiverStream;
@@ -23,9 +22,8 @@ use crate::api::{
     Api, ReplyStream, Subsystems, error_status, failed, invalid, parse_idempotency_key, require_leader,
 };
 use crate::auth::Resource;
-use crate::blobs;
 use crate::raft_log::audit::audit_event;
-use crate::recovery::backup::{Backup, Metadata};
+use crate::recovery::backup;
 
 /// Maximum number of backup chunks buffered for the client. Encoding pauses while the buffer is full.
 const CHUNK_BUFFER: usize = 2;
@@ -43,34 +41,26 @@ impl Recovery for Api {
         request: Request<v1::SaveSnapshotRequest>,
     ) -> Result<Response<Self::SaveSnapshotStream>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
-        let Subsystems { log, keys, .. } = admitted.server;
+        let Subsystems { log, keys, blobs, tasks, .. } = admitted.server;
         // Skip the audit event if there is no leader to commit it. The backup must still succeed, because a
         // leaderless cluster is when it is needed most.
         if !request.stale_ok || log.node().status().borrow().leader.is_some() {
             admitted.audit_completed(audit_event("", "save snapshot", "", [])).await;
         }
         let view = admitted.read(request.stale_ok).await?;
-        let (identity, members) = (log.node().identity(), log.node().status().borrow().membership.clone());
-        let backup =
-            Backup::new(Metadata::new(identity, view.applied, &members, keys.as_deref()), view.state.clone());
+        let source = backup::Source {
+            log: log.clone(),
+            blobs: blobs.clone(),
+            keys: keys.clone(),
+            stop: tasks.token(),
+        };
         let (pieces, queue) = mpsc::channel(CHUNK_BUFFER);
-        let (store, runtime) = (admitted.server.blobs.clone(), Handle::current());
-        let stop = admitted.server.tasks.token();
         spawn_blocking(move || {
-            let fetch = |key| runtime.block_on(stop.run_until_cancelled(store.open_verified(key)));
-            let open =
-                |key| match fetch(key).ok_or_else(|| io::Error::other("this server is shutting down"))? {
-                    Ok(file) => Ok(Some(file)),
-                    // A blob that is gone must not prevent all backups. Whoever reads this one reports it.
-                    Err(blobs::Error::NotFound(_) | blobs::Error::Lost(_)) => Ok(None),
-                    Err(blobs::Error::Unavailable) if request.stale_ok => Ok(None),
-                    Err(error) => Err(io::Error::other(error)),
-                };
             let send = |data: Vec<u8>| {
                 let sent = pieces.blocking_send(Ok(v1::BackupChunk { data: data.into() }));
                 sent.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))
             };
-            if let Err(error) = backup.write(open, send) {
+            if let Err(error) = source.write(&view, request.stale_ok, send) {
                 // This fails only if the client has gone away.
                 let _ = pieces.blocking_send(Err(error_status(
                     ErrorCode::NotReady,

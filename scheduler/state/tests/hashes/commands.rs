@@ -107,6 +107,8 @@ pub(crate) fn add(hashes: &mut Hashes) {
             }),
         ),
         ("record-token-use", Command::RecordTokenUse(vec![TokenHash(1), TokenHash(2)])),
+        ("start-backups", Command::StartBackups),
+        ("record-backup", Command::RecordBackup(Timestamp(7))),
         ("raise-level", Command::RaiseLevel(2)),
         ("reset-clock", Command::ResetClock(Timestamp(7))),
         ("reserve-blobs", Command::ReserveBlobs { tenant: "t".into(), blobs: vec![Blob::of(b"x")] }),

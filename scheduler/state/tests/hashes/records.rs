@@ -559,5 +559,6 @@ fn a_header() -> Header {
         },
         state_memory: None,
         blob_space: None,
+        backups: None,
     }
 }

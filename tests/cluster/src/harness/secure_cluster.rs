@@ -25,13 +25,22 @@ pub(crate) struct SecureServer {
 
 impl SecureServer {
     pub(crate) async fn start(cluster: &Cluster) -> Result<SecureServer> {
+        SecureServer::start_with(cluster, &[]).await
+    }
+
+    /// Starts the server with settings from environment variables.
+    pub(crate) async fn start_with(cluster: &Cluster, variables: &[(&str, &str)]) -> Result<SecureServer> {
         let dir = cluster.directory("secure")?;
         let (socket, port) = (dir.join("server.sock"), ports::free().to_string());
         let ui = ports::free().to_string();
         let mut command = programs::command("berth");
         command.args(["server", "--listen", &port, "--ui-listen", &ui, "--peer-listen", "127.0.0.1:0"]);
         command.args(["--metrics-listen", "127.0.0.1:0"]).arg("--socket").arg(&socket);
-        command.arg("--data-dir").arg(dir.join("server")).stdout(Stdio::null());
+        command
+            .arg("--data-dir")
+            .arg(dir.join("server"))
+            .envs(variables.iter().copied())
+            .stdout(Stdio::null());
         let server = Daemon::start("the secure server", &mut command, &dir.join("server.log"))?;
         let socket = format!("unix:{}", socket.display());
         let secure = SecureServer { dir, socket, port, ui, daemon: server };

@@ -170,6 +170,7 @@ async fn take_snapshot(cluster: &Cluster) -> Result<()> {
         rate_limit: Default::default(),
         channels: None,
         providers: None,
+        backup: None,
     };
     let (tasks, registry) = (Tasks::new(), Registry::new());
     let server = Server::start(config, &tasks, &registry, &Health::new()).await?;

@@ -93,12 +93,8 @@ async fn save(session: &Session, path: &Path, stale: bool) -> Result<Backup, Fai
 }
 
 pub(super) fn warn_of_missing_blobs(session: &Session, backup: &Backup) {
-    let missing = backup.missing_blobs();
-    if missing > 0 {
-        session.output.warn(&format!(
-            "the backup lacks {missing} uploaded files or large outputs that no server could provide; apply the \
-             affected jobs again"
-        ));
+    if let Some(warning) = backup.warning() {
+        session.output.warn(&warning);
     }
 }
 

@@ -177,6 +177,9 @@ fn rewind_header(tables: &mut Tables, shift: Shift) {
     let header = &mut tables.header;
     header.clock.rewound = header.clock.rewound + shift.by;
     header.ad_hoc_date = header.ad_hoc_date.min(shift.to);
+    if let Some(series) = &mut header.backups {
+        series.newest = series.newest.map(|at| shift.event(at));
+    }
     if let Some(window) = &mut header.maintenance {
         window.until = shift.counted_from(window.started, window.until);
         window.announced = shift.counted_from(window.started, window.announced);

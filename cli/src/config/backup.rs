@@ -1,0 +1,117 @@
+//! The `[server.backup]` section.
+
+use std::fs::File;
+use std::path::{self, Path, PathBuf};
+use std::time::Duration;
+
+use berth_scheduler::recovery::scheduled_backups::{Config, Connection};
+use berth_transfer_spec::Store;
+use serde::{Deserialize, Serialize};
+
+use crate::args::duration::DurationArg;
+use crate::failure::Failure;
+use crate::transfer_program::{self, connection_of};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Backup {
+    /// Directory for scheduled backups, as an absolute path or a URI such as `s3://CONNECTION/BUCKET/berth/`.
+    /// Setting it enables them. Use the same value on all servers.
+    pub(crate) to: Option<String>,
+    /// File with the connection that `to` names, as written by `berth connection set --local`.
+    pub(crate) connection_file: Option<PathBuf>,
+    /// Time between backups, from 1s to 7d.
+    pub(crate) interval: DurationArg,
+    /// Number of backups to retain, from 1 to 1000.
+    pub(crate) generations: u32,
+}
+
+impl Default for Backup {
+    fn default() -> Backup {
+        Backup { to: None, connection_file: None, interval: DurationArg::from_secs(3600), generations: 48 }
+    }
+}
+
+impl Backup {
+    /// Checks the settings without reading any file. On failure, returns the invalid key and the reason.
+    pub(crate) fn check(&self) -> Result<(), (&'static str, &'static str)> {
+        if *self == Backup::default() {
+            return Ok(());
+        }
+        let to = self.to.as_deref().ok_or(("server.backup.to", "scheduled backups require this setting"))?;
+        let has_connection = connection_of(to).is_some();
+        let is_usable =
+            Store::of(to).is_some_and(Store::has_files) && (has_connection || Path::new(to).is_absolute());
+        if !is_usable || !to.ends_with('/') {
+            return Err((
+                "server.backup.to",
+                "use an absolute path or an az, s3, gs, sftp or hdfs URI that ends in `/`",
+            ));
+        }
+        if has_connection != self.connection_file.is_some() {
+            return Err((
+                "server.backup.connection_file",
+                "set it if `to` is a URI, and omit it if `to` is a path",
+            ));
+        }
+        // Agents retain the attempt records that a restore needs for seven days.
+        if !(Duration::from_secs(1)..=Duration::from_secs(7 * 86_400)).contains(&self.interval.get()) {
+            return Err(("server.backup.interval", "use a value from 1s to 7d"));
+        }
+        if !(1..=1000).contains(&self.generations) {
+            return Err(("server.backup.generations", "use a value from 1 to 1000"));
+        }
+        Ok(())
+    }
+
+    /// Returns the server's configuration, or `None` if scheduled backups are disabled. A missing file is an error
+    /// at startup, because a follower would otherwise only find out after a failover.
+    pub(crate) fn load(&self) -> Result<Option<Config>, Failure> {
+        let Some(to) = &self.to else { return Ok(None) };
+        let connection = connection_of(to).zip(self.connection_file.as_deref()).map(|((_, name), path)| {
+            let file = File::open(path).and_then(|_| path::absolute(path)).map_err(|error| {
+                Failure::usage(format!(
+                    "server.backup.connection_file: cannot read {}: {error}",
+                    path.display()
+                ))
+            });
+            file.map(|file| Connection { name: name.to_owned(), file })
+        });
+        Ok(Some(Config {
+            to: to.clone(),
+            connection: connection.transpose()?,
+            interval: self.interval.millis(),
+            generations: self.generations,
+            program: transfer_program::require()?,
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_incomplete_or_unusable_settings() {
+        for (text, expected) in [
+            ("", None),
+            ("to = '/mnt/b/'", None),
+            ("to = 's3://c/b/'\nconnection_file = 'c'", None),
+            ("interval = '5m'", Some("to")),
+            ("to = 'b/'", Some("to")),
+            ("to = '/mnt/b'", Some("to")),
+            ("to = 'pg://c/t/'\nconnection_file = 'c'", Some("to")),
+            ("to = 's3://c/b/'", Some("connection_file")),
+            ("to = '/mnt/b/'\nconnection_file = 'c'", Some("connection_file")),
+            ("to = '/mnt/b/'\ninterval = '8d'", Some("interval")),
+            ("to = '/mnt/b/'\ngenerations = 0", Some("generations")),
+        ] {
+            let checked = toml::from_str::<Backup>(text).unwrap().check();
+            assert_eq!(
+                checked.err().map(|(key, _)| key.trim_start_matches("server.backup.")),
+                expected,
+                "{text}"
+            );
+        }
+    }
+}

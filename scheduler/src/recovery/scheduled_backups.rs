@@ -1,0 +1,248 @@
+//! Scheduled backups of the cluster (`docs/adr/0128`). The leader writes a backup file to its data directory and
+//! verifies it. `berth-transfer` then stores it as a generation, and deletes the expired ones.
+
+use std::env;
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{OpenOptionsExt as _, symlink};
+use std::path::{self, Path, PathBuf};
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use berth_daemon::metrics::{Gauge, Registry};
+use berth_daemon::tasks::{OnFailure, Tasks};
+use berth_types::assignment::format_setting;
+use berth_types::command::Command;
+use berth_types::model::BackupSeries;
+use berth_types::time::{Millis, Timestamp};
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
+
+use super::backup::{Backup, Source};
+use crate::health::disk;
+use crate::raft_log::disk_space::DiskSpace;
+use crate::raft_log::views::View;
+use crate::raft_log::{Deadlines, Request};
+
+/// The subdirectory of the data directory that holds a backup until it is stored.
+const STAGING_DIR: &str = "backup-staging";
+/// The only file of each generation.
+const FILE_NAME: &str = "berth.backup";
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The delay after a failed backup, unless the configured interval is shorter.
+const RETRY_DELAY: Millis = Millis::from_secs(60);
+/// Ends a transfer that hangs, for example on a network file system.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The destination directory, as an absolute path or a URI.
+    pub to: String,
+    /// The connection that `to` names.
+    pub connection: Option<Connection>,
+    pub interval: Millis,
+    /// The number of backups to retain.
+    pub generations: u32,
+    /// The path of `berth-transfer`.
+    pub program: PathBuf,
+}
+
+#[derive(Debug, Clone)]
+pub struct Connection {
+    pub name: String,
+    /// The absolute path of its settings. They are read for each backup, so credentials can be rotated.
+    pub file: PathBuf,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("{0}")]
+    Log(String),
+    #[error("cannot stage the file in the data directory: {0}")]
+    Stage(#[from] io::Error),
+    #[error("cannot run berth-transfer: {0}")]
+    Run(#[source] io::Error),
+    #[error("{0}")]
+    Transfer(String),
+}
+
+#[derive(Debug)]
+pub(crate) struct ScheduledBackups {
+    config: Config,
+    source: Source,
+    staging: PathBuf,
+    /// What went wrong with this server's latest backup, until another server has stored one.
+    problem: watch::Sender<Option<String>>,
+}
+
+impl ScheduledBackups {
+    /// Starts taking backups if they are configured, and returns the alarm for operators.
+    pub(crate) fn spawn(
+        config: Option<Config>,
+        data_dir: &Path,
+        source: Source,
+        registry: &Registry,
+        tasks: &Tasks,
+    ) -> watch::Receiver<Option<String>> {
+        let metrics = registry.component("backup");
+        let interval = metrics.gauge(
+            "interval_seconds",
+            "Interval of scheduled backups, or 0 if this server has none configured",
+        );
+        let newest = metrics.gauge(
+            "newest_timestamp_seconds",
+            "Unix time of the state in the newest scheduled backup, or 0 if there is none",
+        );
+        let (alarm, receiver) = watch::channel(None);
+        if let Some(config) = config {
+            interval.set((config.interval.0 / 1000).cast_signed());
+            let staging = data_dir.join(STAGING_DIR);
+            let backups = ScheduledBackups { config, source, staging, problem: watch::Sender::default() };
+            tasks.spawn_until_stop("backups", OnFailure::StopProcess, async move {
+                tokio::join!(Box::pin(backups.run()), backups.monitor(&alarm, &newest));
+            });
+        }
+        receiver
+    }
+
+    /// A backup that has started continues after a leader change, so frequent elections cannot prevent all backups.
+    async fn run(&self) {
+        self.clear_staging().await;
+        let mut known = self.series();
+        loop {
+            sleep(POLL_INTERVAL).await;
+            if self.series() != known {
+                self.problem.send_replace(None);
+            }
+            if !self.is_due() {
+                continue;
+            }
+            let result = self.back_up().await;
+            self.clear_staging().await;
+            known = self.series();
+            let has_failed = result.is_err();
+            let problem =
+                result.unwrap_or_else(|error| Some(format!("cannot back up to {}: {error}", self.config.to)));
+            self.problem.send_replace(problem.inspect(|problem| tracing::error!("{problem}")));
+            if has_failed {
+                sleep(RETRY_DELAY.min(self.config.interval).into()).await;
+            }
+        }
+    }
+
+    /// Runs on every server, because the leader may lack the settings.
+    async fn monitor(&self, alarm: &watch::Sender<Option<String>>, metric: &Gauge) {
+        let started = Instant::now();
+        loop {
+            let newest = self.series().and_then(|series| series.newest);
+            metric.set(newest.map_or(0, |at| (at.0 / 1000).cast_signed()));
+            let age = self.age().map_or_else(|| started.elapsed(), Duration::from);
+            let overdue = (age / 2 > Duration::from(self.config.interval)).then(|| match newest {
+                Some(at) => format!("scheduled backups are overdue: the newest is from {}", at.rfc3339()),
+                None => "scheduled backups are overdue: none has been stored".to_owned(),
+            });
+            alarm.send_replace(self.problem.borrow().clone().or(overdue));
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn series(&self) -> Option<BackupSeries> {
+        self.source.log.latest().state.tables().header.backups
+    }
+
+    fn age(&self) -> Option<Millis> {
+        let log = &self.source.log;
+        Some(log.clocks().cluster_time(&log.latest().state).since(self.series()?.newest?))
+    }
+
+    /// A restored cluster expires no backup before it is resumed, because the operator may still want another one.
+    fn is_due(&self) -> bool {
+        let log = &self.source.log;
+        log.is_leader()
+            && !log.latest().state.is_frozen()
+            && self.age().is_none_or(|age| age >= self.config.interval)
+    }
+
+    /// Stores a backup. Returns a warning if it is incomplete.
+    async fn back_up(&self) -> Result<Option<String>, Error> {
+        let log = &self.source.log;
+        if self.series().is_none() {
+            self.commit(Command::StartBackups).await?;
+        }
+        let as_of = log.clocks().cluster_time(&log.latest().state);
+        let view = log.read(false).await.map_err(|error| Error::Log(error.message))?;
+        let (config, source, dir) = (self.config.clone(), self.source.clone(), self.staging.clone());
+        let staged = spawn_blocking(move || stage(&config, &source, &view, &dir)).await;
+        let warning = staged.map_err(io::Error::other)??;
+        let summary = self.transfer(as_of).await?;
+        self.commit(Command::RecordBackup(as_of)).await?;
+        tracing::info!(to = self.config.to, summary, "backup stored");
+        Ok(warning)
+    }
+
+    async fn commit(&self, command: Command) -> Result<(), Error> {
+        let written = self.source.log.write(Deadlines::from_now(), Request::from_leader(command)).await;
+        written.map(drop).map_err(|error| Error::Log(error.message))
+    }
+
+    /// Runs the staged transfer, and returns its summary.
+    async fn transfer(&self, as_of: Timestamp) -> Result<String, Error> {
+        let dir = path::absolute(&self.staging)?;
+        let mut command = tokio::process::Command::new(&self.config.program);
+        command.arg(&dir).current_dir(&dir).stdin(Stdio::null()).kill_on_drop(true);
+        // Credential providers need the environment, but the server's own variables may contain its join token.
+        command
+            .env_clear()
+            .envs(env::vars_os().filter(|(name, _)| !name.as_encoded_bytes().starts_with(b"BERTH_")));
+        // Date the generation by its state, so that a former leader's late backup does not become the latest.
+        command.env("BERTH_LOGICAL_DATE", as_of.rfc3339());
+        let output = timeout(TRANSFER_TIMEOUT, command.output()).await;
+        let output =
+            output.map_err(|_| Error::Transfer("the transfer timed out".to_owned()))?.map_err(Error::Run)?;
+        let message = String::from_utf8_lossy(&output.stderr).trim().replace('\n', "; ");
+        if output.status.success() {
+            Ok(message)
+        } else {
+            Err(Error::Transfer(format!("{message} ({})", output.status)))
+        }
+    }
+
+    async fn clear_staging(&self) {
+        let dir = self.staging.clone();
+        if let Ok(Err(error)) = spawn_blocking(move || fs::remove_dir_all(dir)).await
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(dir = %self.staging.display(), %error, "cannot delete a staged backup");
+        }
+    }
+}
+
+/// Writes a verified backup and the spec of its transfer to `dir`. Returns a warning if the backup is incomplete.
+fn stage(config: &Config, source: &Source, view: &View, dir: &Path) -> io::Result<Option<String>> {
+    // Retention applies to the generations with the same `from`, so it identifies the series and not the server.
+    let series = view.state.tables().header.backups.map_or(0, |series| series.id);
+    let from = format!("{}-{series}/", source.log.node().identity().cluster);
+    fs::create_dir_all(dir.join(&from))?;
+    let path = dir.join(FILE_NAME);
+    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&path)?;
+    source.write(view, false, |piece| {
+        let (free, total) = disk::measure(dir)?;
+        if DiskSpace::of(free.saturating_sub(piece.len() as u64), total) != DiskSpace::Enough {
+            return Err(io::Error::other("it would leave less than 10% of the disk free; add disk space"));
+        }
+        file.write_all(&piece)
+    })?;
+    let backup = Backup::read(File::open(&path)?, None).map_err(io::Error::other)?;
+    // A transfer that has outlived a killed server must never find a partial file.
+    fs::rename(path, dir.join(&from).join(FILE_NAME))?;
+
+    let generations = config.generations.to_string();
+    let spec =
+        [("from", &*from), ("to", &*config.to), ("generations", &*generations), ("verify", "read_back")];
+    fs::write(dir.join("order"), spec.map(|(name, value)| format_setting(name, value)).concat())?;
+    if let Some(Connection { name, file }) = &config.connection {
+        symlink(file, dir.join(format!("{name}.connection")))?;
+    }
+    Ok(backup.warning())
+}

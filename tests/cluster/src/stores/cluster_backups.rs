@@ -1,0 +1,159 @@
+//! Scheduled backups of the cluster's own state.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Result, ensure};
+use serde_json::Value;
+
+use super::transfers::StoreServer;
+use crate::cli::command_line::check_output;
+use crate::harness::cluster::{Cluster, with_cluster};
+use crate::harness::ports;
+use crate::harness::secure_cluster::SecureServer;
+use crate::harness::waiting::{eventually, observe};
+use crate::observability::endpoints;
+
+const LOCATION: &str = "az://lake/backups/berth/";
+const JOB: &str = "apiVersion: berth/v1
+kind: Job
+name: check
+upload: code
+tasks:
+  - name: check
+    env: { PASSWORD: { secret: password } }
+    exec: { command: [sh, '${upload.dir}/check.sh'] }
+";
+
+#[test]
+fn restores_jobs_secrets_and_uploads_from_an_object_store() {
+    with_cluster(0, async |cluster| {
+        let Some(store) = StoreServer::azurite(cluster.path()).await? else { return Ok(()) };
+        let run = |server: &SecureServer, line: &str| {
+            check_output(&server.local(&Vec::from_iter(line.split(' ')))?, 0, &[])
+        };
+        let mut server = SecureServer::start(cluster).await?;
+        let dir = server.dir.clone();
+        store.connect(&server, &["--local"])?;
+        fs::create_dir(dir.join("code"))?;
+        fs::write(dir.join("code/check.sh"), "test \"$PASSWORD\" = swordfish")?;
+        fs::write(dir.join("check.yaml"), JOB)?;
+        fs::write(dir.join("password"), "swordfish")?;
+        let mut command = server.command(&server.socket);
+        command.args(["secret", "set", "password"]).stdin(fs::File::open(dir.join("password"))?);
+        check_output(&command.output()?, 0, &[])?;
+        run(&server, "job apply check.yaml")?;
+        server.daemon.stop().await?;
+
+        let connection = dir.join(".config/berth/connections/lake").display().to_string();
+        let mut settings =
+            vec![("BERTH_SERVER_BACKUP_TO", LOCATION), ("BERTH_SERVER_BACKUP_CONNECTION_FILE", &*connection)];
+        let generations = |server: &SecureServer| -> Result<usize> {
+            let output = server.local(&["transfer", "generations", LOCATION, "-o", "json"])?;
+            Ok(serde_json::from_slice::<Value>(&output.stdout)?["generations"].as_array().map_or(0, Vec::len))
+        };
+        let mut server = SecureServer::start_with(cluster, &settings).await?;
+        eventually("a backup", || Ok(generations(&server)? == 1)).await?;
+        server.daemon.kill()?;
+        fs::rename(dir.join("server/keys"), dir.join("keys"))?;
+        fs::remove_dir_all(dir.join("server"))?;
+        fs::remove_dir_all(dir.join("code"))?;
+
+        run(&server, &format!("cp --restore {LOCATION} fetched/"))?;
+        let flags = format!("--keys keys --data-dir server --peer-listen {} --yes", ports::free());
+        run(&server, &format!("operator snapshot restore fetched/berth.backup {flags}"))?;
+        settings.push(("BERTH_SERVER_BACKUP_INTERVAL", "1s"));
+        let server = SecureServer::start_with(cluster, &settings).await?;
+        observe(2, || {
+            ensure!(generations(&server)? == 1, "a backup was taken before `resume`");
+            Ok(())
+        })
+        .await?;
+        run(&server, "operator resume --yes")?;
+        let _node = server.node("a").await?;
+        run(&server, "job run check --wait")?;
+        eventually("a backup of the restored cluster", || Ok(generations(&server)? > 1)).await
+    });
+}
+
+#[test]
+fn schedule_and_retention_survive_failures() {
+    with_cluster(3, async |cluster| {
+        let disk = cluster.path().join("disk");
+        let to = disk.join("backups/");
+        let has_alarm = |cluster: &Cluster, text: &str| -> Result<bool> {
+            Ok(String::from_utf8(cluster.berth(&["operator", "status"])?.stdout)?.contains(text))
+        };
+        fs::write(&disk, "not a directory")?;
+        stop_all(cluster)?;
+        start_all(cluster, &to, "1s")?;
+        eventually("the leader's alarm", || has_alarm(cluster, "cannot back up to")).await?;
+        eventually("the followers' alarm", || has_alarm(cluster, "backups are overdue")).await?;
+        fs::remove_file(&disk)?;
+        eventually("the alarm to clear", || Ok(!has_alarm(cluster, "cannot back up to")?)).await?;
+        eventually("two backups", || Ok(manifests(&to)?.len() == 2)).await?;
+
+        let leader = cluster.leader().await?;
+        cluster.kill_server(leader)?;
+        wait_until_expired(&to, &manifests(&to)?).await?;
+
+        // The next leader knows that no backup is due.
+        stop_all(cluster)?;
+        start_all(cluster, &to, "1h")?;
+        cluster.wait_for_convergence().await?;
+        for server in &cluster.servers {
+            let is_unknown = || {
+                Ok::<_, anyhow::Error>(
+                    endpoints::get(server.metrics, "/metrics")?
+                        .contains("berth_backup_newest_timestamp_seconds 0"),
+                )
+            };
+            eventually("the time of the newest backup", || Ok(!is_unknown()?)).await?;
+        }
+        eventually("retention", || Ok(manifests(&to)?.len() == 2)).await?;
+        let kept = manifests(&to)?;
+        observe(2, || {
+            ensure!(manifests(&to)? == kept, "a backup was taken early");
+            Ok(())
+        })
+        .await?;
+
+        // These servers have the same cluster ID, but no state.
+        stop_all(cluster)?;
+        cluster.servers.iter().try_for_each(|server| fs::remove_dir_all(&server.data_dir))?;
+        start_all(cluster, &to, "1s")?;
+        eventually("a backup of the empty cluster", || Ok(!manifests(&to)?.is_subset(&kept))).await?;
+        wait_until_expired(&to, &(&manifests(&to)? - &kept)).await?;
+        ensure!(kept.is_subset(&manifests(&to)?), "an empty cluster deleted its predecessor's backups");
+        Ok(())
+    });
+}
+
+fn stop_all(cluster: &mut Cluster) -> Result<()> {
+    cluster
+        .servers
+        .iter_mut()
+        .filter_map(|server| server.daemon.take())
+        .try_for_each(|mut daemon| daemon.kill())
+}
+
+fn start_all(cluster: &mut Cluster, to: &Path, interval: &str) -> Result<()> {
+    (0..cluster.servers.len()).try_for_each(|at| {
+        cluster.servers[at].env = vec![
+            ("BERTH_SERVER_BACKUP_TO", to.into()),
+            ("BERTH_SERVER_BACKUP_INTERVAL", interval.into()),
+            ("BERTH_SERVER_BACKUP_GENERATIONS", "2".into()),
+        ];
+        cluster.start_server(at)
+    })
+}
+
+fn manifests(location: &Path) -> Result<BTreeSet<PathBuf>> {
+    let paths = fs::read_dir(location.join("generations"))?.flatten().map(|entry| entry.path());
+    Ok(paths.filter(|path| path.extension().is_some_and(|extension| extension == "ndjson")).collect())
+}
+
+async fn wait_until_expired(location: &Path, older: &BTreeSet<PathBuf>) -> Result<()> {
+    eventually("older backups to expire", || Ok(manifests(location)?.is_disjoint(older))).await
+}
