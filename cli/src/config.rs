@@ -169,6 +169,11 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
     report("agent.pool", invalid.map(|_| format!("a pool name must have {}", NameKind::Object.rule())));
     report("agent.servers", agent.servers.is_empty().then(|| "at least one server is required".to_owned()));
     report("agent.executors", unknown_executor(agent));
+    // The list has to fit in a node attribute.
+    report(
+        "policy.publish_ports",
+        (policy.publish_ports.len() > 256).then(|| "must have at most 256 entries; use ranges".to_owned()),
+    );
     report("policy.identities", invalid_identity(policy));
     report(
         "policy.cloud_endpoints",

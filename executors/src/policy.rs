@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use berth_types::job_spec::{Permission, SecurityOptions};
+use berth_types::model::NodeFacts;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use containers::ImageAccess;
@@ -108,7 +109,10 @@ impl Policy {
             .flat_map(|allowed_settings| allowed_settings.permissions())
             .chain(network)
             .chain(ports);
-        allowed.map(|permission| (permission.attribute(), "yes".to_owned())).collect()
+        let ranges: Vec<String> =
+            self.publishable_ports().into_iter().map(|range| PortRange(range).into()).collect();
+        let published = (!ranges.is_empty()).then(|| (NodeFacts::PUBLISH_PORTS.to_owned(), ranges.join(",")));
+        allowed.map(|permission| (permission.attribute(), "yes".to_owned())).chain(published).collect()
     }
 
     /// Returns the reason to reject a task with these security settings, or `None` if they are allowed.

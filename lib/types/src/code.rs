@@ -164,6 +164,10 @@ codes! {
     Borrowing = "E411", "service uses borrowed capacity",
         "Other tenants can preempt instances beyond the guarantee. Ask an operator to raise it with \
             `berth tenant apply`. This is only a warning.";
+    /// A setting of a service depends on something that nodes do not provide.
+    NodeSupport = "E412", "setting has no effect on these nodes",
+        "A published port needs a node that lists it in `policy.publish_ports`, and `recycle.memory` needs nodes with \
+            cgroups. This is only a warning.";
     /// The server encountered a bug. The message contains an ID that also appears in the server's log.
     Internal = "E500", "internal server error",
         "Report this as a bug, and include the error ID from the message and the server log lines \
@@ -208,7 +212,12 @@ impl Code {
     pub fn severity(self) -> Severity {
         if matches!(
             self,
-            Code::LiteralSecret | Code::Injection | Code::LocalTime | Code::QuotaQueued | Code::Borrowing
+            Code::LiteralSecret
+                | Code::Injection
+                | Code::LocalTime
+                | Code::QuotaQueued
+                | Code::Borrowing
+                | Code::NodeSupport
         ) {
             Severity::Warning
         } else {

@@ -48,7 +48,7 @@ pub(crate) fn violations(state: &State, spec: &JobSpec) -> (Vec<FieldViolation>,
     violations.extend(missing_secret(state, &spec.tenant, spec));
     violations.extend(references::missing_semaphore(state, spec));
     violations.extend(references::warnings(state, tenant, spec));
-    violations.extend(services::warning(state, tenant, spec));
+    violations.extend(services::warnings(state, tenant, spec));
     violations.extend(templates::violations(state, tenant, spec));
     let known = state.job_named(tenant, &spec.name);
     let changes = known.is_none_or(|job| !state.job(job).enabled || state.spec_of(job) != *spec);

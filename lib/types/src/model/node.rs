@@ -98,6 +98,19 @@ canonical!(NodeFacts {
 });
 
 impl NodeFacts {
+    /// The attribute with the ports that the node's policy lets services publish, as in `443-443,8000-8999`.
+    pub const PUBLISH_PORTS: &'static str = "allows.publish_ports";
+
+    /// Returns whether the node listens on `port` if a service publishes it.
+    pub fn can_publish(&self, port: u16) -> bool {
+        let parse = |range: &str| {
+            let (first, last) = range.split_once('-')?;
+            Some(first.parse::<u16>().ok()?..=last.parse().ok()?)
+        };
+        let ranges = self.attributes.get(NodeFacts::PUBLISH_PORTS).map_or("", String::as_str);
+        ranges.split(',').filter_map(parse).any(|range| range.contains(&port))
+    }
+
     /// Returns whether a tenant's tasks may run here. `path` has the names of the tenant and its ancestors.
     pub fn admits_tenant<'a>(&self, mut path: impl Iterator<Item = &'a str>) -> bool {
         self.tenants.is_empty() || path.any(|name| self.tenants.contains(name))

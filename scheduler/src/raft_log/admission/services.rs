@@ -1,21 +1,68 @@
-//! Warns about services that depend on borrowed capacity.
+//! Warns about services that depend on borrowed capacity, or on something that the nodes do not provide.
 
 use berth_proto::v1::{FieldViolation, Severity};
 use berth_state::State;
 use berth_types::code::Code;
 use berth_types::id::TenantHandle;
 use berth_types::job_spec::{JobSpec, Replicas, TaskSpec};
+use berth_types::model::{Isolation, Node};
 
 use super::violation;
 
-/// Returns the warning for a spec at its largest number of instances.
-pub(super) fn warning(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Option<FieldViolation> {
-    let instances = match &spec.service.as_ref()?.replicas {
+/// Returns the warnings for a spec at its largest number of instances, on any of the nodes.
+pub(super) fn warnings(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Vec<FieldViolation> {
+    let Some((service, task)) = spec.service.as_ref().zip(spec.instance_task()) else { return Vec::new() };
+    let instances = match &service.replicas {
         Replicas::PerNode => u32::try_from(state.index().nodes.len()).unwrap_or(u32::MAX),
         replicas => replicas.max(),
     };
-    let message = borrowing(state, tenant, &spec.name, spec.instance_task()?, instances)?;
-    Some(violation("tasks[0].resources".to_owned(), Code::Borrowing, message, "", Severity::Warning))
+    let found = [
+        ("tasks[0].resources", Code::Borrowing, borrowing(state, tenant, &spec.name, task, instances)),
+        ("ports", Code::NodeSupport, closed_ports(state, tenant, spec)),
+        ("recycle.memory", Code::NodeSupport, unmeasured_memory(task, nodes_of(state, tenant))),
+    ];
+    found
+        .into_iter()
+        .filter_map(|(path, code, message)| {
+            Some(violation(path.to_owned(), code, message?, "", Severity::Warning))
+        })
+        .collect()
+}
+
+/// Returns the nodes that accept a tenant, including lost ones, which may return.
+fn nodes_of(state: &State, tenant: TenantHandle) -> impl Iterator<Item = &Node> {
+    let nodes = state.index().nodes.values().map(move |node| state.node(*node));
+    nodes.filter(move |node| state.may_run_on(tenant, node))
+}
+
+/// Returns a message if the service publishes ports that no node listens on.
+pub(crate) fn closed_ports(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Option<String> {
+    let is_closed = |port: &u16| !nodes_of(state, tenant).any(|node| node.facts.can_publish(*port));
+    let closed: Vec<u16> = spec.published_ports().map(|(_, port)| port).filter(is_closed).collect();
+    (!closed.is_empty()).then(|| {
+        format!(
+            "no node listens on the published ports {closed:?}; ask an operator to add them to `publish_ports` in a \
+             node's policy"
+        )
+    })
+}
+
+/// Returns a message if one of `nodes` cannot enforce the task's `recycle.memory`.
+pub(crate) fn unmeasured_memory<'a>(
+    task: &TaskSpec,
+    mut nodes: impl Iterator<Item = &'a Node>,
+) -> Option<String> {
+    task.service.as_ref()?.recycle_memory?;
+    let executor = task.program.executor()?;
+    let node = nodes.find(|node| {
+        let status = node.facts.executors.get(&executor);
+        status.is_some_and(|status| status.ready && status.missing.contains(&Isolation::Cgroups))
+    })?;
+    Some(format!(
+        "`recycle.memory` has no effect on nodes without cgroups, such as {}; use `recycle.age`, or keep the service \
+         off those nodes",
+        node.name
+    ))
 }
 
 /// Returns a message if the service `name`, together with its tenant's other services, exceeds the tenant's
@@ -52,4 +99,33 @@ pub(crate) fn borrowing(
             state.tenant(tenant).name
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_state::testing::Cluster;
+    use berth_types::command::Command;
+    use berth_types::fixtures::test_node;
+    use berth_types::model::NodeFacts;
+
+    use super::*;
+
+    #[test]
+    fn warns_about_settings_that_nodes_do_not_support() {
+        let text = "apiVersion: berth/v1\nkind: Service\nname: web\nexec: { command: [web] }\n\
+                    resources: { memory: 1Gi }\nrecycle: { memory: 900Mi }\nports: { http: { port: 80, publish: 8443 } }";
+        let (spec, _) = berth_spec::parse(text.as_bytes(), "web").unwrap();
+        for (ports, missing, expected) in [
+            ("443-443,8000-8443", None, None),
+            ("443-443,8000-8442", None, Some("ports")),
+            ("8443-8443", Some(Isolation::Cgroups), Some("recycle.memory")),
+        ] {
+            let (mut cluster, mut node) = (Cluster::new(), test_node("n"));
+            node.facts.attributes.insert(NodeFacts::PUBLISH_PORTS.to_owned(), ports.to_owned());
+            node.facts.executors.values_mut().for_each(|status| status.missing.extend(missing));
+            cluster.execute(Command::RegisterNode(node));
+            let found = warnings(&cluster.state, cluster.state.tenant_named("default").unwrap(), &spec);
+            assert_eq!(Vec::from_iter(found.iter().map(|warning| &*warning.path)), expected.as_slice());
+        }
+    }
 }
