@@ -31,6 +31,8 @@ pub const UNIT_MAX: usize = 24;
 pub const NOTE_MAX: usize = 300;
 /// Maximum number of metrics per task. Additional ones are dropped.
 const METRICS_MAX: usize = 20;
+/// An extra metric that counts the dropped values, so that the loss shows wherever the others do.
+const DROPPED_METRIC: &str = "berth_dropped_metric_values_total";
 /// Maximum length in bytes of a metric's name.
 const METRIC_NAME_MAX: usize = 64;
 /// Minimum interval between writes of the progress file.
@@ -93,6 +95,13 @@ impl Progress {
     /// Reads the latest progress of the attempt in `dir`, or returns `None` if it has reported none.
     pub fn load(dir: &Path) -> Option<Progress> {
         Progress::read(&dir.join(PROGRESS_FILE)).ok().flatten()
+    }
+
+    fn count_dropped_value(&mut self) {
+        match self.metrics.iter_mut().find(|(name, _)| name == DROPPED_METRIC) {
+            Some((_, count)) => *count = count.parse::<u64>().unwrap_or(0).saturating_add(1).to_string(),
+            None => self.metrics.push((DROPPED_METRIC.to_owned(), "1".to_owned())),
+        }
     }
 }
 
@@ -302,7 +311,7 @@ impl Tracker {
             match current.metrics.iter().position(|(key, _)| *key == name) {
                 Some(at) => current.metrics[at].1 = value,
                 None if current.metrics.len() < METRICS_MAX => current.metrics.push((name, value)),
-                None => {}
+                None => current.count_dropped_value(),
             }
         }
         self.dirty = true;

@@ -60,7 +60,8 @@ fn record_round_trips_within_limits() {
     tracker.save(dir.path(), false);
     let read = Progress::load(dir.path()).unwrap();
     assert_eq!(read, tracker.current);
-    assert_eq!((read.metrics.len(), read.note.len(), read.unit.as_str()), (METRICS_MAX, NOTE_MAX, "rows"));
+    assert_eq!((read.note.len(), read.unit.as_str()), (NOTE_MAX, "rows"));
+    assert_eq!(read.metrics[METRICS_MAX..], [(DROPPED_METRIC.to_owned(), "20".to_owned())]);
     tracker.apply(update("2/2"));
     tracker.save(dir.path(), false);
     assert_eq!(Progress::load(dir.path()).unwrap().done, 1, "writes are limited to one per second");
