@@ -235,7 +235,7 @@ impl<'a> ServiceSnapshot<'a> {
         ));
         warnings.extend(admission::services::closed_ports(state, job.tenant, self.spec));
         let nodes =
-            self.status.instances.iter().filter_map(|instance| state.tables().nodes.get(&instance.node?));
+            self.status.instances.iter().filter_map(|instance| state.tables().nodes.get(instance.node?));
         warnings.extend(admission::services::unmeasured_memory(self.task, nodes));
         warnings.extend(self.status.blocked.clone());
         warnings.extend(self.vacant_lock().map(|lock| {

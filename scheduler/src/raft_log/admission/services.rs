@@ -53,7 +53,7 @@ pub(crate) fn unmeasured_memory<'a>(
     mut nodes: impl Iterator<Item = &'a Node>,
 ) -> Option<String> {
     task.service.as_ref()?.recycle_memory?;
-    let executor = task.program.executor()?;
+    let executor = task.executor()?;
     let node = nodes.find(|node| {
         let status = node.facts.executors.get(&executor);
         status.is_some_and(|status| status.ready && status.missing.contains(&Isolation::Cgroups))
@@ -106,7 +106,7 @@ mod tests {
     use berth_state::testing::Cluster;
     use berth_types::command::Command;
     use berth_types::fixtures::test_node;
-    use berth_types::model::NodeFacts;
+    use berth_types::model::{ExecutorStatus, NodeFacts};
 
     use super::*;
 
@@ -122,7 +122,9 @@ mod tests {
         ] {
             let (mut cluster, mut node) = (Cluster::new(), test_node("n"));
             node.facts.attributes.insert(NodeFacts::PUBLISH_PORTS.to_owned(), ports.to_owned());
-            node.facts.executors.values_mut().for_each(|status| status.missing.extend(missing));
+            let status =
+                ExecutorStatus { ready: true, detail: String::new(), missing: missing.into_iter().collect() };
+            node.facts.executors.insert(spec.tasks[0].executor().unwrap(), status);
             cluster.execute(Command::RegisterNode(node));
             let found = warnings(&cluster.state, cluster.state.tenant_named("default").unwrap(), &spec);
             assert_eq!(Vec::from_iter(found.iter().map(|warning| &*warning.path)), expected.as_slice());

@@ -19,11 +19,10 @@ const LOCATION: &str = "az://lake/backups/berth/";
 const JOB: &str = "apiVersion: berth/v1
 kind: Job
 name: check
-upload: code
 tasks:
   - name: check
     env: { PASSWORD: { secret: password } }
-    exec: { command: [sh, '${upload.dir}/check.sh'] }
+    exec: { command: [sh, '${spec.dir}/check.sh'] }
 ";
 
 #[test]
@@ -38,12 +37,12 @@ fn restores_jobs_secrets_and_uploads_from_an_object_store() {
         store.connect(&server, &["--local"])?;
         fs::create_dir(dir.join("code"))?;
         fs::write(dir.join("code/check.sh"), "test \"$PASSWORD\" = swordfish")?;
-        fs::write(dir.join("check.yaml"), JOB)?;
+        fs::write(dir.join("code/check.yaml"), JOB)?;
         fs::write(dir.join("password"), "swordfish")?;
         let mut command = server.command(&server.socket);
         command.args(["secret", "set", "password"]).stdin(fs::File::open(dir.join("password"))?);
         check_output(&command.output()?, 0, &[])?;
-        run(&server, "job apply check.yaml")?;
+        run(&server, "job apply code/check.yaml --upload")?;
         server.daemon.stop().await?;
 
         let connection = dir.join(".config/berth/connections/lake").display().to_string();
