@@ -161,9 +161,9 @@ impl Monitor {
                     "cannot measure memory for `recycle.memory`"
                 );
             }
-            let is_over = memory.zip(limit).is_some_and(|(memory, limit)| memory > limit);
+            let exceeds_limit = memory.zip(limit).is_some_and(|(memory, limit)| memory > limit);
             self.sample.send_modify(|sample| {
-                *sample = Sample { cpu_milli, metrics, over_memory: sample.over_memory || is_over };
+                *sample = Sample { cpu_milli, metrics, over_memory: sample.over_memory || exceeds_limit };
             });
             sleep(if limit.is_some() { MEMORY_SAMPLE_INTERVAL } else { SAMPLE_INTERVAL }).await;
         }

@@ -133,7 +133,7 @@ impl<'a> StepOutput<'a> {
     /// Returns the size of an array that has one task per value.
     pub(crate) fn array_size(self) -> Result<usize, Error> {
         self.check_key()?;
-        // Other schedulers fan out over JSON lists, so this is far more often a mistake than a single item.
+        // Other schedulers fan out over JSON lists, so this is far more often an error than a single item.
         if !self.is_array()
             && let Ok(Segment { inline: [only], .. }) = self.of_task(0)
             && only.starts_with('[')

@@ -175,9 +175,9 @@ impl<'a> Quota<'a> {
         requested: u64,
     ) -> Option<Excess<'a>> {
         let check = |owner, limit: (u64, Rule), used: u64, unlent: u64, growth: u64| {
-            let is_over = used.saturating_add(requested) > limit.0
+            let exceeds_limit = used.saturating_add(requested) > limit.0
                 || (growth > 0 && used.saturating_add(unlent).saturating_add(growth) > limit.0);
-            is_over.then(|| Excess {
+            exceeds_limit.then(|| Excess {
                 used,
                 unlent,
                 ..self.new_excess(owner, limit.0, limit.1, name, requested)

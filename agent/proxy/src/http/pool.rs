@@ -171,7 +171,7 @@ impl Checkout {
         &self.connection.lease
     }
 
-    /// Returns the connection to its pool once the exchange is over. An upload can outlast its response.
+    /// Returns the connection to its pool once the exchange has finished. An upload can outlast its response.
     pub(super) fn release(mut self) {
         if self.connection.sender.is_ready() {
             self.put_back();

@@ -1,6 +1,6 @@
 //! What a proxy knows about a peer that it calls: whether it answers, and which of its tasks are draining.
 //!
-//! This comes from the peer itself, so it does not depend on the servers or on a current table. A notice that is late
+//! This comes from the peer itself, so it does not depend on the servers or on a current table. A late announcement
 //! only prolongs a drain, because the peer waits for its tunnels to close.
 
 use std::collections::BTreeSet;

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn reports_mistakes() {
+    fn reports_errors() {
         for (task, expected) in [
             ("wait: 20", "a duration with a unit"),
             ("wait: 1.5 hours", "a duration with a unit"),

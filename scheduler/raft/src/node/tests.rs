@@ -399,7 +399,7 @@ async fn assert_rollback_detected(was_leader: bool, files: &[&str]) {
     let error = again().await.err().unwrap();
     let corrupt = matches!(error, StartError::Recovery(recovery::Error::Log(log::Error::Corrupt { .. })));
     assert!(corrupt, "{error}");
-    propose(&running, "and the others go on").await;
+    propose(&running, "and the others continue").await;
     stop_all(running).await;
 }
 

@@ -181,8 +181,8 @@ impl<'a> ServiceSnapshot<'a> {
                 if version == rollout.version =>
             {
                 let is_reverted = rollout.state == RolloutState::Reverted && !is_draining;
-                let is_over = is_reverted || self.crash_loop().is_some();
-                return if is_over { ("failed", self.update_failure()) } else { ("pending", None) };
+                let has_finished = is_reverted || self.crash_loop().is_some();
+                return if has_finished { ("failed", self.update_failure()) } else { ("pending", None) };
             }
             // Unrelated replacements, such as recycling, may keep the service from ever settling.
             (Some(_), RolloutState::Done) if self.status.ready >= self.status.desired && !is_draining => {

@@ -96,7 +96,10 @@ pub(crate) fn add(hashes: &mut Hashes) {
         ("hold", Command::SetMaintenance { duration: Some(Millis(7_200_000)) }),
         ("apply-tenant notify", Command::ApplyTenant(tenant_with_notifications())),
         ("note-deliveries", Command::RecordDeliveries(deliveries())),
-        ("retry-notices", Command::RetryNotifications(vec![NotificationHandle(1), NotificationHandle(2)])),
+        (
+            "retry-notifications",
+            Command::RetryNotifications(vec![NotificationHandle(1), NotificationHandle(2)]),
+        ),
         ("test-channel", Command::TestChannel { channel: "ops".into(), tenant: "acme".into() }),
         (
             "set-keep",

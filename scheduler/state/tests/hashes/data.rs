@@ -29,7 +29,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     let (at, job) = (Timestamp(1), JobHandle(1));
     hashes.add("inbox", &EventQueue { first: 1, first_waiting: 2, next: 3, due: Some(at) });
     hashes.add(
-        "arrival",
+        "trigger-event",
         &TriggerEvent {
             name: "n".into(),
             id: "i".into(),

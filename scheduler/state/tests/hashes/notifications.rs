@@ -13,14 +13,14 @@ use crate::records::{RUN_ID, a_job, a_tenant};
 use crate::{Hashes, specs};
 
 pub(crate) fn add(hashes: &mut Hashes) {
-    hashes.add("notice", &a_notification());
+    hashes.add("notification", &a_notification());
     let at = Timestamp(9);
     let states = [
         NotificationState::Delivered { at },
         NotificationState::Abandoned { at },
         NotificationState::Waiting { at },
     ];
-    hashes.add_all("notice-state", &states);
+    hashes.add_all("notification-state", &states);
     hashes.add_all("news", &events());
     hashes.add("timer deadline", &Timer::Deadline(RunHandle(1)));
     hashes.add("timer missing", &Timer::Missing { job: JobHandle(1), logical_date: Timestamp(2) });
@@ -28,10 +28,10 @@ pub(crate) fn add(hashes: &mut Hashes) {
     hashes.add("failing", &failing());
     hashes.add("job failing", &Job { failing: Some(Arc::new(failing())), ..a_job() });
     hashes.add("tenant notify", &Tenant { notify: specs::notify(), ..a_tenant() });
-    hashes.add("counters notice", &Counters { notification: 1, ..Counters::default() });
+    hashes.add("counters notification", &Counters { notification: 1, ..Counters::default() });
     let mut tables = Tables::new();
     tables.notifications.insert(NotificationHandle(1), Arc::new(a_notification()));
-    hashes.0.insert("tables notices".into(), tables.hash());
+    hashes.0.insert("tables notifications".into(), tables.hash());
 }
 
 fn failing() -> FailureStreak {

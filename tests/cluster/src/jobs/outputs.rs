@@ -60,7 +60,7 @@ const FAN_OUT: &str = r#"
     exec: { command: [sh, -ex, run.sh] }
 "#;
 
-const MISTAKES: &str = r#"
+const INVALID_OUTPUTS: &str = r#"
   - { name: link, exec: { command: [sh, -c, 'ln -s /etc/passwd link; echo "k<link" > $BERTH_OUTPUT'] } }
   - { name: parent, exec: { command: [sh, -c, 'echo "k<../output" > $BERTH_OUTPUT'] } }
   - { name: fifo, exec: { command: [sh, -c, 'mkfifo fifo; echo "k<fifo" > $BERTH_OUTPUT'] } }
@@ -119,7 +119,7 @@ fn files_and_large_lists_pass_between_nodes() {
 #[test]
 fn hostile_files_and_misused_lists_fail_with_a_reason() {
     with_cluster(1, async |cluster| {
-        prepare(cluster, &["a"], MISTAKES).await?;
+        prepare(cluster, &["a"], INVALID_OUTPUTS).await?;
         check_output(&cluster.berth(&["job", "run", "job.yaml", "--wait"])?, 20, &[])?;
         let reasons = [
             "`link` points outside",

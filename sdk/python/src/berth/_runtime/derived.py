@@ -66,7 +66,7 @@ def _suffixes(use: str, value: Any, operand: Any, files: Files) -> list[str]:
         if not isinstance(value, (list, tuple, range)) and getattr(value, "ndim", None) != 1:
             raise TypeError(f"`map` requires a list, not {type(value).__name__}")
         stored = [files.store(item, _ITEM_BYTES_MAX) for item in value]
-        # The servers take a lone JSON list for the mistake of writing all items on one line.
+        # The servers reject a lone JSON list, which usually means that all items are on one line.
         return [f'={{"$list":{stored[0][1:]}}}'] if len(stored) == 1 and stored[0][1] == "[" else stored
     if use == "comparable":
         # The servers compare encoded items, and a subclass such as `numpy.str_` has another encoding.
