@@ -21,6 +21,13 @@ fn defaults_and_member_flags_are_valid() {
 }
 
 #[test]
+fn standby_requires_a_join_token() {
+    let standby = || Flag::new("server.standby", "--standby", true);
+    assert!(loaded(vec![standby()]).unwrap_err().to_string().contains("join-token"));
+    loaded(vec![standby(), Flag::new("server.join", "--join", "a:1/berth_x")]).unwrap();
+}
+
+#[test]
 fn public_listener_requires_tls_or_insecure() {
     let listen = || Flag::new("server.listen", "--listen", "0.0.0.0:7070");
     // A new single-server cluster uses TLS; one started from a member list does not.

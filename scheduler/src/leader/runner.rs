@@ -16,8 +16,7 @@ use std::time::{Duration, Instant};
 
 use berth_daemon::metrics::Registry;
 use berth_daemon::tasks::Tasks;
-use berth_proto::agent;
-use berth_proto::agent::ServerAddress;
+use berth_proto::agent::{self, ServerAddress};
 use berth_raft::entry::EntryId;
 use berth_types::command::Command;
 use berth_types::command::reply::Applied;

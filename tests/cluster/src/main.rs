@@ -14,6 +14,7 @@ mod nodes;
 mod observability;
 mod security;
 mod services;
+mod standby;
 mod stores;
 mod upgrade;
 #[path = "../../../executors/tests/support/hung_engine.rs"]

@@ -163,6 +163,15 @@ tests:
 
   - interval: 1m
     input_series:
+      - { series: 'berth_scheduler_standby_lag_seconds{cluster="healthy"}', values: 1x59 90 }
+      - { series: 'berth_scheduler_standby_lag_seconds{cluster="faulty"}', values: 0+60x60 }
+    promql_expr_test:
+      - expr: count by (cluster) (ALERTS{alertname="BerthStandbyLagging",alertstate="firing"})
+        eval_time: 1h
+        exp_samples: [{ labels: '{cluster="faulty"}', value: 1 }]
+
+  - interval: 1m
+    input_series:
       - { series: 'berth_raft_unreachable_peers{cluster="healthy"}', values: 1x60 }
       - { series: 'berth_raft_unhealthy_members{cluster="healthy"}', values: 1x60 }
       - { series: 'berth_raft_unreachable_peers{cluster="faulty"}', values: 1x60 }

@@ -38,7 +38,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: A server's log does not advance, so the cluster tolerates one failure fewer.
+          summary: A server's log does not advance, so the cluster has one copy fewer.
           runbook: docs/alerts/BerthMemberUnhealthy.md
 
       - alert: BerthPeerUnreachable
@@ -48,6 +48,14 @@ groups:
         annotations:
           summary: Server {{ $labels.instance }} cannot connect to a server that is not reported as unhealthy.
           runbook: docs/alerts/BerthPeerUnreachable.md
+
+      - alert: BerthStandbyLagging
+        expr: max by (cluster) (berth_scheduler_standby_lag_seconds) > 60
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: A standby is more than a minute behind, so losing the active site could lose that much work.
+          runbook: docs/alerts/BerthStandbyLagging.md
 
       - alert: BerthAwaitingResume
         expr: max by (cluster) (berth_scheduler_pending_resumes and berth_scheduler_leading_servers == 1) > 0

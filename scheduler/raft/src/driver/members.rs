@@ -288,7 +288,11 @@ impl<O> Driver<O> {
         let since = |id| self.members.caught_up_since.get(&id).copied().unwrap_or(self.tick);
         self.members.caught_up_since = caught_up.map(|id| (id, since(id))).collect();
         let wait = u64::from(self.settings.election_ticks) * 2;
-        self.members.caught_up_since.iter().find(|(_, since)| self.tick - **since >= wait).map(|(id, _)| *id)
+        // A member counts as live for a while after it has died, so require a response after the wait and the last step.
+        let Members { caught_up_since, last_contact, last_step, .. } = &self.members;
+        caught_up_since
+            .iter()
+            .find_map(|(id, since)| (*last_contact.get(id)? >= (since + wait).max(*last_step)).then_some(*id))
     }
 
     /// Returns the next standby to lose its vote, if the active site can form a quorum alone. Dead ones go first,

@@ -9,6 +9,8 @@ use crate::membership::Suffrage;
 use crate::sim::cluster::{Cluster, FaultRates};
 use crate::storage::snapshots::Manifest;
 
+mod switchover;
+
 const NO_FAULTS: FaultRates = FaultRates { loss: 0, crash: 0, partition: 0, ignores_fsync: false };
 const FAULTS: FaultRates = FaultRates { loss: 20, crash: 3, partition: 2, ignores_fsync: false };
 

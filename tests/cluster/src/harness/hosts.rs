@@ -43,9 +43,13 @@ impl Hosts {
     }
 
     pub(crate) fn server(&self, host: u32, join: Option<&str>) -> Result<Daemon> {
+        self.server_with_flags(host, join, &[])
+    }
+
+    pub(crate) fn server_with_flags(&self, host: u32, join: Option<&str>, flags: &[&str]) -> Result<Daemon> {
         let (name, dir) = (format!("s{host}"), &self.dir);
         let mut command = self.network.command_on(host, programs::program("berth"));
-        command.args(["server", "--address", &address(host), "--metrics-listen", "127.0.0.1:0"]);
+        command.args(["server", "--address", &address(host), "--metrics-listen", "127.0.0.1:0"]).args(flags);
         command.arg("--data-dir").arg(dir.join(&name)).arg("--socket").arg(dir.join(format!("{name}.sock")));
         command.args(join.iter().flat_map(|join| ["--join", join])).envs(self.daemon_env.clone());
         Daemon::start(&name, &mut command, &dir.join(format!("{name}.log")))
@@ -111,7 +115,7 @@ impl Hosts {
                 &self.run_local(host, &["operator", "members", "-o", "json"])?.stdout,
             )?;
             let members = output["members"].as_array().context("members")?;
-            let is_voter = |member: &&Value| member["role"] != "learner";
+            let is_voter = |member: &&Value| member["role"] == "leader" || member["role"] == "voter";
             let found: Vec<u64> =
                 members.iter().filter(is_voter).filter_map(|member| member["id"].as_u64()).collect();
             Ok(found == ids)

@@ -17,8 +17,8 @@ use crate::harness::programs;
 pub(crate) const CLIENT: Ipv4Addr = Ipv4Addr::new(10, 99, 0, 254);
 pub(crate) const BRIDGE: &str = "lan";
 /// Servers run on the hosts before this one, and agents on the rest.
-pub(crate) const FIRST_AGENT: u32 = 6;
-const HOSTS: u32 = 9;
+pub(crate) const FIRST_AGENT: u32 = 7;
+const HOSTS: u32 = 10;
 
 pub(crate) fn address(host: u32) -> String {
     format!("10.99.0.{host}")

@@ -76,7 +76,7 @@ impl SwitchOver {
             let text = format!("waiting for {}", berth_spec::escape(&progress.waiting_for));
             if started.elapsed() >= self.wait.get() {
                 let message = format!("the switchover is still {text}");
-                return Err(Failure::new(Exit::Unavailable, None, message)
+                return Err(Failure::new(Exit::TimedOut, None, message)
                     .help(format!("check `berth operator members`, and run `{resume}` to keep waiting")));
             }
             if text != shown {

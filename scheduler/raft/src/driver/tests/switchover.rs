@@ -1,0 +1,78 @@
+use super::{FAULTS, NO_FAULTS, seed_count};
+use crate::driver::{ChangeError, ChangeRequest, Response};
+use crate::membership::MemberId;
+use crate::sim::cluster::Cluster;
+
+/// Returns a cluster with `size` voters, followed by as many standbys.
+fn two_sites(seed: u64, size: u64) -> Cluster {
+    let mut cluster = Cluster::new(seed, size);
+    cluster.run(3_000, &NO_FAULTS, true);
+    for id in size + 1..=2 * size {
+        let address = format!("member-{id}:1");
+        assert_eq!(request(&mut cluster, ChangeRequest::AddStandby { address }), Ok(()));
+        cluster.join(id);
+        cluster.run(3_000, &NO_FAULTS, false);
+    }
+    cluster
+}
+
+fn request(cluster: &mut Cluster, change: ChangeRequest) -> Result<(), ChangeError> {
+    cluster.change(change);
+    cluster.run(200, &NO_FAULTS, true);
+    match cluster.changes.pop() {
+        Some(Response::Change { result, .. }) => result.map(drop),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn switch_over(cluster: &mut Cluster, to: &[MemberId]) -> Result<(), ChangeError> {
+    request(cluster, ChangeRequest::SwitchOver { to: to.iter().copied().collect() })
+}
+
+fn voters(cluster: &mut Cluster) -> Vec<MemberId> {
+    let (leader, _) = cluster.leader().unwrap();
+    cluster.member(leader).status().membership.voters().collect()
+}
+
+#[test]
+fn commits_continue_without_the_standbys() {
+    let mut cluster = two_sites(1, 3);
+    assert_eq!(voters(&mut cluster), [1, 2, 3]);
+    (4..=6).for_each(|id| cluster.crash(id, 60_000));
+    cluster.run(2_000, &NO_FAULTS, false);
+    let before = cluster.acked.len();
+    assert_eq!(switch_over(&mut cluster, &[4, 5, 6]), Err(ChangeError::NotCaughtUp { id: 4 }));
+    assert_eq!(switch_over(&mut cluster, &[9]), Err(ChangeError::NoSuchMember { id: 9 }));
+    assert_eq!(switch_over(&mut cluster, &[]), Err(ChangeError::NoActiveMember));
+    assert!(cluster.acked.len() > before);
+}
+
+#[test]
+fn completes_after_a_leader_crash_at_any_step() {
+    for seed in 0..seed_count(3, 6, 300) {
+        println!("seed {seed}");
+        let size = if seed % 3 == 0 { 1 } else { 3 };
+        let mut cluster = two_sites(seed, size);
+        let to = Vec::from_iter(size + 1..=2 * size);
+        assert_eq!(switch_over(&mut cluster, &to), Ok(()));
+        cluster.run(800 + seed * 130 % 1_210, &NO_FAULTS, true);
+        if let Some((leader, _)) = cluster.leader() {
+            cluster.crash(leader, 2_000);
+        }
+        cluster.run(5_000, &FAULTS, true);
+        cluster.heal_and_check();
+        assert_eq!(voters(&mut cluster), to);
+    }
+}
+
+#[test]
+fn former_voters_stay_if_the_new_site_fails_and_the_switchover_can_be_reversed() {
+    let mut cluster = two_sites(2, 3);
+    assert_eq!(switch_over(&mut cluster, &[4, 5, 6]), Ok(()));
+    (5..=6).for_each(|id| cluster.crash(id, 60_000));
+    cluster.run(5_000, &NO_FAULTS, true);
+    assert_eq!(voters(&mut cluster), [1, 2, 3, 4]);
+    assert_eq!(switch_over(&mut cluster, &[1, 2, 3]), Ok(()));
+    cluster.heal_and_check();
+    assert_eq!(voters(&mut cluster), [1, 2, 3]);
+}

@@ -1,0 +1,3 @@
+//! A cluster with a standby site.
+
+mod switchover;
