@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::KEYS_REMAIN;
+use super::promote::{FenceAfter, Promote};
 use crate::args::duration::DurationArg;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -26,6 +27,10 @@ pub(crate) struct Standby {
 enum Action {
     /// Make the standbys the voters and the voters standbys, without losing data; both sites must be up
     SwitchOver(SwitchOver),
+    /// After the loss of the active site, list the work whose outcome is unknown and continue on a standby
+    Promote(Promote),
+    /// Make the active site stop serving when no standby has responded for some time, so that a promotion is safe
+    FenceAfter(FenceAfter),
     /// Remove standbys, which revokes their certificates
     Remove(Remove),
 }
@@ -59,6 +64,8 @@ impl Standby {
                 session.output.data(|| view::standbys(&site), || json::render(&site))
             }
             Some(Action::SwitchOver(command)) => command.run(session, client).await,
+            Some(Action::Promote(command)) => command.run(session, client).await,
+            Some(Action::FenceAfter(command)) => command.run(session, client).await,
             Some(Action::Remove(command)) => command.run(session, client).await,
         }
     }
