@@ -4,19 +4,20 @@ pub(crate) mod durations;
 
 use std::process::Command;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 
 use crate::command::{cargo, program, run as run_command};
 use crate::host::Host;
 use crate::setup::{Environment, Lifetime, Prerequisite};
 use crate::{connect, workspace};
 
-const BENCHMARKS: [&str; 15] = [
+const BENCHMARKS: [&str; 16] = [
     "all",
     "array",
     "group",
     "cluster",
     "transfers",
+    "failover",
     "fires",
     "footprint",
     "launch",
@@ -38,6 +39,10 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
         Some(name) => bail!("unknown benchmark `{name}`; choose one of {}", BENCHMARKS.join(", ")),
         None => bail!("specify a benchmark: {}", BENCHMARKS.join(", ")),
     };
+    if name == "failover" {
+        ensure!(arguments.len() == 1, "the benchmark `failover` has no options");
+        return measure_failover();
+    }
     let (build, arguments): (Vec<&str>, Vec<&str>) =
         arguments.iter().partition(|argument| name == "all" && **argument == "--build");
     if !build.is_empty() {
@@ -63,6 +68,18 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     run_command(
         program(&workspace::target().join("release/berth-bench")).args(arguments).envs(environment.variables),
     )
+}
+
+/// This benchmark is part of the cluster tests, because it needs their simulated hosts.
+fn measure_failover() -> Result<()> {
+    use Prerequisite::{Etcd, Patroni, Postgres, ServiceTools, SystemTools};
+    let mut environment = Environment::new(Host::detect(false), Lifetime::Scoped);
+    ensure!(environment.host.is_root, "cannot create network namespaces; run this benchmark as root");
+    for prerequisite in [SystemTools, ServiceTools, Postgres, Patroni, Etcd] {
+        environment.provide(prerequisite)?;
+    }
+    let mut test = cargo(&["test", "--workspace", "--test", "cluster", "services::databases::benchmark::"]);
+    run_command(test.args(["--", "--ignored", "--nocapture", "--test-threads=1"]).envs(environment.variables))
 }
 
 pub(crate) fn simulate(arguments: &[&str]) -> Result<()> {

@@ -31,7 +31,11 @@ pub(crate) enum Prerequisite {
     SystemTools,
     Docker,
     Postgres,
+    Patroni,
+    Etcd,
     MariaDb,
+    /// The programs that back up and restore MariaDB.
+    MariaDbClients,
     /// Microsoft's mock of SQL Server.
     MockMssql,
     MongoDb,
@@ -146,6 +150,9 @@ impl Environment {
             PackagingTools => return dist::require(host, true),
             Uv => ("BERTH_TEST_UV", uv(host)?),
             Postgres => ("BERTH_TEST_POSTGRES", stores::postgres(host)?),
+            Patroni => ("BERTH_TEST_PATRONI", patroni(host)?),
+            Etcd => ("BERTH_TEST_ETCD", packages::conda(host, &["etcd=3.4"])?.join("bin/etcd")),
+            MariaDbClients => return host.require(&[("mariadb-dump", "mariadb-client")]),
             MariaDb => ("BERTH_TEST_MARIADB", stores::mariadb(host)?),
             Kafka => ("BERTH_TEST_KAFKA", stores::kafka(host)?),
             MockMssql => ("BERTH_TEST_MOCK_MSSQL", stores::mock_mssql(host)?),
@@ -230,12 +237,29 @@ fn oidc_provider(host: &Host) -> Result<PathBuf> {
 fn uv(host: &Host) -> Result<PathBuf> {
     const PACKAGE: &str = "uv==0.13.15";
     Venv::require(host)?;
-    // A sandbox does not see interpreters under a home directory.
-    if !Path::new("/usr/bin/python3").exists() {
-        host.install("the system's Python", &["python3"])?;
-    }
+    system_python(host)?;
     let install = |dir: &Path| Venv::named("uv")?.install(&["--target", &dir.to_string_lossy(), PACKAGE]);
     Ok(packages::cached("uv", PACKAGE, install)?.join("bin"))
+}
+
+/// Installs Patroni for the system's Python, and returns the directory to add to `PYTHONPATH`.
+fn patroni(host: &Host) -> Result<PathBuf> {
+    const PACKAGE: &str = "patroni[consul,etcd3,psycopg2-binary]==4.1.6";
+    host.require(&[("pgrep", "procps")])?;
+    Venv::require(host)?;
+    let install = ["--python", system_python(host)?, "install", PACKAGE, "--target"];
+    packages::cached("patroni", PACKAGE, |dir| {
+        quiet(Venv::named("patroni")?.command("pip", &install).arg(dir)).map(drop)
+    })
+}
+
+/// Returns an interpreter that tasks can use. A sandbox does not see those under a home directory.
+fn system_python(host: &Host) -> Result<&'static str> {
+    const PATH: &str = "/usr/bin/python3";
+    if !Path::new(PATH).exists() {
+        host.install("the system's Python", &["python3"])?;
+    }
+    Ok(PATH)
 }
 
 /// `cargo xtask setup`: prepares for running `cargo test` directly.

@@ -4,6 +4,7 @@
 //! `BERTH_TEST_SIZE=long`, the tests repeat their steps more often and observe for longer.
 
 mod app;
+mod databases;
 mod discovery;
 mod examples;
 mod faults;

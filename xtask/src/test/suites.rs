@@ -189,6 +189,16 @@ pub(super) const SUITES: &[Suite] = &[
         )],
     },
     Suite {
+        name: "databases",
+        about: "PostgreSQL with Patroni under faults and write load, and MariaDB, with their backups",
+        steps: &[tests(
+            "databases",
+            &[ServiceTools, Postgres, Patroni, MariaDb, MariaDbClients, Azurite],
+            "cluster",
+            &["services::databases::"],
+        )],
+    },
+    Suite {
         name: "services",
         about: "services on six simulated hosts, with wrk, Docker, tcpdump and Prometheus",
         steps: &[tests("services", &[ServiceTools, Docker, Prometheus], "cluster", &["services::"])],

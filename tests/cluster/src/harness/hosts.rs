@@ -71,6 +71,7 @@ impl Hosts {
         command
             .env("BERTH_AGENT_CGROUP", self.cgroup(name))
             .env("BERTH_AGENT_EXECUTORS", "exec")
+            .env("BERTH_AGENT_ATTRIBUTES", format!(r#"{{ zone = "{name}" }}"#))
             .env("BERTH_AGENT_CPU", "1")
             .env("BERTH_POLICY_WRITABLE_PATHS", self.dir.join("work"));
         command.args(join.iter().flat_map(|join| ["--join", join])).envs(self.daemon_env.clone());

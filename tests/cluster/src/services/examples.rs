@@ -13,7 +13,7 @@ use crate::harness::programs;
 use crate::harness::waiting::eventually;
 
 /// Copies an example into the tenant's directory, with the tenant's port and with `tools` in place of `/opt`.
-fn copy_example(tenant: &Tenant, name: &str) -> Result<()> {
+pub(super) fn copy_example(tenant: &Tenant, name: &str) -> Result<()> {
     fs::create_dir(tenant.dir.join(name))?;
     for file in programs::repository().join("examples/services").join(name).read_dir()? {
         let file = file?;

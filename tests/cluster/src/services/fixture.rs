@@ -73,7 +73,7 @@ pub(super) fn with_containers(
 pub(super) fn required(variable: &str) -> Option<OsString> {
     let value = env::var_os(variable);
     if value.is_none() {
-        eprintln!("SKIPPED: run `cargo xtask setup services service-examples` and set {variable}");
+        eprintln!("SKIPPED: run `cargo xtask setup services service-examples databases` and set {variable}");
     }
     value
 }

@@ -20,9 +20,9 @@ use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
 use crate::harness::{ports, programs};
 
-pub(super) const ACCOUNT: &str = "devstoreaccount1";
+pub(crate) const ACCOUNT: &str = "devstoreaccount1";
 /// Azurite's well-known account key.
-pub(super) const KEY: &str =
+pub(crate) const KEY: &str =
     "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1SZFPTOtr/KBHBeksoGMGw==";
 /// Timeout for a transfer. Long enough for a lost node's lease to expire.
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);

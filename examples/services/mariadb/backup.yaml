@@ -1,0 +1,13 @@
+# Dumps the database `app` every night, and keeps the last 14 dumps.
+apiVersion: berth/v1
+kind: Job
+name: maria-backup
+schedule: { cron: "0 2 * * *" }
+tasks:
+  - name: dump
+    transfer:
+      from: pipe:mariadb-dump --no-defaults --host=maria --user=replicator --single-transaction --routines --events app | gzip
+      to: az://lake/backup/maria/
+      generations: 14
+    env: { MYSQL_PWD: { secret: maria-replication-password } }
+    retry: { max_attempts: 5, backoff: { initial: 10s } }

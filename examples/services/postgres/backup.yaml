@@ -1,0 +1,11 @@
+# Dumps the database `app` every night, and keeps the last 14 dumps.
+apiVersion: berth/v1
+kind: Job
+name: db-backup
+schedule: { cron: "0 2 * * *" }
+tasks:
+  - name: dump
+    transfer: { from: "pipe:pg_dump --format=custom app", to: az://lake/backup/db/, generations: 14 }
+    env: { PGHOST: db-leader, PGUSER: postgres, PGPASSWORD: { secret: db-password } }
+    # A failover closes the connection.
+    retry: { max_attempts: 5, backoff: { initial: 10s } }

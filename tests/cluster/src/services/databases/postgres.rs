@@ -1,0 +1,120 @@
+//! Failover, planned changes, backups and the remote replica of the PostgreSQL example.
+
+use anyhow::{Context as _, ensure};
+
+use super::patroni::{Database, Fault, INSTANCES, LEADER, SPEC, now, with_example};
+use super::{edit, start_blob_store};
+use crate::cli::command_line::check_output;
+use crate::harness::waiting::{eventually, observe};
+use crate::services::fixture::required;
+use crate::size;
+
+#[test]
+fn faults_lose_no_commit_and_never_cause_two_primaries() {
+    with_example(async |tenant| {
+        let database = Database::start(tenant, Some(LEADER)).await?;
+        let round =
+            [Fault::KillPrimary, Fault::PartitionPrimary, Fault::FreezePatroni, Fault::KillLeaderServer];
+        let rounds = (0..size(1, 10)).flat_map(|_| round);
+        for fault in [Fault::KillPostmaster, Fault::FreezePatroniAndKillAgent].into_iter().chain(rounds) {
+            let pause = database.survive(fault).await.with_context(|| format!("{fault:?}"))?;
+            println!(
+                "{fault:?}: writes paused for {pause:.1} s; {} commits so far",
+                database.history()?.commits().count()
+            );
+            database.check()?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn switchover_update_and_drain_each_change_the_primary_once() {
+    with_example(async |tenant| {
+        let database = Database::start(tenant, Some(LEADER)).await?;
+        let replica = || {
+            let primary = database.primary()?;
+            INSTANCES.into_iter().find(|name| *name != primary).context("no replica")
+        };
+        let check = async |what: &str, start: f64, changes: usize| {
+            database.settle().await?;
+            println!(
+                "{what}: writes paused for {:.1} s",
+                database.history()?.longest_pause(Some(LEADER), start)
+            );
+            let primaries = database.primaries()?;
+            ensure!(primaries.len() == changes + 1, "{what}: {primaries:?}");
+            ensure!(tenant.json("service show db")?["leader"]["instance"] == primaries[changes]);
+            for _ in INSTANCES {
+                ensure!(database.query("db-replicas", "SELECT pg_is_in_recovery()")? == "t");
+            }
+            database.check()
+        };
+
+        let (start, candidate) = (now(), replica()?);
+        database.patronictl("db-0", &format!("switchover --candidate {candidate} --force"))?;
+        check("switchover", start, 1).await?;
+        ensure!(database.primary()? == candidate);
+
+        let start = now();
+        edit(tenant, SPEC, "{ unix_socket", "{ work_mem: 8MB, unix_socket")?;
+        tenant.berth(&format!("service apply {SPEC}"))?;
+        check("update", start, 2).await?;
+        for instance in INSTANCES {
+            ensure!(database.query(instance, "SHOW work_mem")? == "8MB");
+        }
+
+        let (start, primary) = (now(), database.primary()?);
+        let (first, second) = (database.node_of(replica()?)?, database.node_of(&primary)?);
+        tenant.berth(&format!("node drain {first}"))?;
+        tenant.berth(&format!("node drain {second}"))?;
+        tenant.berth(&format!("node drain {first} --wait"))?;
+        observe(size(5, 60), || {
+            ensure!(database.psql(&primary, "host=127.0.0.1", "SELECT pg_is_in_recovery()")? == "f");
+            Ok(())
+        })
+        .await?;
+        database.wait_for_commit(None).await?;
+        tenant.berth(&format!("node undrain {first}"))?;
+        tenant.berth(&format!("node drain {second} --wait"))?;
+        database.wait_for_commit(Some(&primary)).await?;
+        tenant.berth(&format!("node undrain {second}"))?;
+        check("drains", start, 3).await
+    });
+}
+
+#[test]
+fn remote_replica_and_backup_outlive_the_service() {
+    let Some(azurite) = required("BERTH_TEST_AZURITE") else { return };
+    with_example(async |tenant| {
+        let _store = start_blob_store(tenant, &azurite).await?;
+        let database = Database::start(tenant, Some(LEADER)).await?;
+        edit(tenant, "postgres/remote.yaml", "zone == remote", "zone == c")?;
+        tenant.berth("service apply postgres/remote.yaml")?;
+        let backed_up = database.history()?;
+        tenant.berth("job apply postgres/backup.yaml")?;
+        tenant.berth("job run db-backup --wait")?;
+
+        database.survive(Fault::KillPrimary).await?;
+        let (replicated, remote) = (database.history()?, "host=db-remote-leader dbname=app");
+        eventually("the remote replica", || database.check_rows(&replicated, remote).map(|()| true)).await?;
+        let mode = "SELECT sync_state FROM pg_stat_replication WHERE application_name = 'db-remote-0'";
+        ensure!(database.query(LEADER, mode)? == "async");
+
+        tenant.berth("service stop db")?;
+        ensure!(database.query("db-remote-leader", "SELECT pg_is_in_recovery()")? == "t");
+        database.patronictl("db-remote-0", "promote-cluster --force")?;
+        database.query("db-remote-leader", "INSERT INTO commits VALUES ('promoted')")?;
+        database.check_rows(&replicated, remote)?;
+
+        tenant.berth("service delete db")?;
+        for volume in INSTANCES {
+            tenant.berth(&format!("volume delete {volume}"))?;
+        }
+        tenant.berth(&format!("service apply {SPEC}"))?;
+        let restore = "job run postgres/restore.yaml -p database=app --wait";
+        tenant.berth(restore)?;
+        check_output(&tenant.command(restore).output()?, 20, &["already exists"])?;
+        database.check_rows(&backed_up, "host=db-leader dbname=app")
+    });
+}
