@@ -37,6 +37,18 @@ describe("a cluster with three servers", () => {
     }
   });
 
+  it("shows the lag of a standby, and that it is down", async () => {
+    const standby = await cluster.addServer({ standby: true });
+    await until("a lag", async () => (await cluster.rest("GET", "standbys")).items[0]?.blob_lag_ms > 0);
+    const table = (await suite.visit("servers")).getByRole("table", { name: "Standbys" });
+    await waitForText(table, /reachable.*\d\s?m?s/s);
+    standby.child.kill("SIGKILL");
+    await waitForText(table, "unreachable");
+    await cluster.rest("DELETE", "members/4");
+    const { waiting_for } = await cluster.rest("POST", "standbys/switch-over", { to: [1, 2, 3] });
+    assert.equal(waiting_for, null);
+  });
+
   it("follows a log across a leader failover, and warns when its own server is down", async () => {
     const run = await submitGatedRun("death");
     const { client_address } = (await members()).find(({ role }) => role === "leader");

@@ -114,7 +114,7 @@ export class Cluster {
       },
     };
     if (this.servers.length) flags.join = (await this.berth("operator join-token server")).join;
-    const args = Object.entries(flags).map(([name, value]) => `--${name}=${value}`);
+    const args = Object.entries(flags).map(([name, value]) => (value === true ? `--${name}` : `--${name}=${value}`));
     server.child = (await this.start(["server", ...args], /web UI started/)).child;
     this.servers.push(server);
     this.url ??= server.url;
