@@ -8,6 +8,7 @@ mod databases;
 mod discovery;
 mod examples;
 mod faults;
+mod fencing;
 mod fixture;
 mod health;
 mod lease;

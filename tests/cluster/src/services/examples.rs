@@ -49,6 +49,27 @@ fn web_application_survives_an_update_and_a_rollback() {
 }
 
 #[test]
+fn elected_command_runs_on_one_instance_and_moves_in_a_restart() {
+    with_tenant(Lease::shared, async |tenant| {
+        copy_example(tenant, "election")?;
+        let is_ticking = |pid: &u32| {
+            fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| line.starts_with(b"sh\0-c"))
+        };
+        for command in ["service apply election/ticker.yaml --upload", "service restart ticker"] {
+            tenant.berth(command)?;
+            eventually("ticks from only the leader", || {
+                let status = tenant.json("service show ticker")?;
+                let leader = status["leader"]["instance"].as_str().unwrap_or("nobody");
+                let ticking = tenant.processes()?.into_iter().filter(is_ticking).count();
+                Ok(ticking == 1 && tenant.berth("logs ticker")?.contains(&format!("tick from {leader}")))
+            })
+            .await?;
+        }
+        tenant.berth("service stop ticker").map(drop)
+    });
+}
+
+#[test]
 fn opensearch_keeps_its_data_through_a_rolling_restart() {
     let Some(distribution) = required("BERTH_TEST_OPENSEARCH") else { return };
     with_tenant(Lease::exclusive, async |tenant| {
