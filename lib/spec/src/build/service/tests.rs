@@ -94,7 +94,7 @@ fn options_that_cannot_work_in_a_service_are_rejected_at_their_line() {
         ("ports: { a: 1 }\nnetwork: none", "cannot be reached"),
         ("recycle: { memory: 1Gi }", "below the memory limit"),
         ("recycle: { cron: '61 * * * *' }", "61"),
-        ("leader: { lock: '' }", "key"),
+        ("leader: { lock: /l }", "leading slash"),
         ("leader: { lock: l }\nnetwork: host", "an address of its own"),
         ("leader: { lock: l, publish: { b: 2 } }\nports: { a: 1 }", "no port is named `b`"),
         ("leader: { lock: l, publish_replicas: { a: 2 } }\nports: { a: { port: 1, publish: 2 } }", "2 twice"),

@@ -12,6 +12,7 @@ use crate::job_spec::{
     RunServices, SCALE_WINDOWS_MAX, ScaleTarget, ServicePort, ServiceSpec, ServiceTask, TEXT_BYTES_MAX,
     TaskRole, TaskSpec, Tenancy, Trigger, UpdatePolicy, VolumeMount, limits,
 };
+use crate::kv::{KEY_BYTES_MAX, is_valid_key};
 use crate::name::{NAME_MAX, NameKind, is_env_name};
 use crate::resources::MEMORY;
 
@@ -217,7 +218,13 @@ fn check_service(job: &JobSpec, service: &ServiceSpec) -> Checked {
 
 fn check_leader(leader: &Leader, task: &TaskSpec, process: &ServiceTask) -> Checked {
     let Leader { lock, publish, publish_replicas } = leader;
-    ensure("leader.lock", !lock.is_empty(), "must name a key")?;
+    ensure(
+        "leader.lock",
+        is_valid_key(lock),
+        format_args!(
+            "expected a key of 1 to {KEY_BYTES_MAX} bytes, without control characters or a leading slash"
+        ),
+    )?;
     let too_long = Leader::host_names(&task.name).into_iter().find(|name| name.len() > NAME_MAX);
     no_error(
         "leader",
