@@ -11,10 +11,16 @@ export const readiness = ({ ready, desired }) => html`<span class="usage">
   <span class="bar"><span class="good" style=${{ width: percent(ready, desired) }} /></span>
 </span>`;
 
-export const ports = (service) =>
-  service.ports
-    .map(({ name, port, publish }) => `${name} ${port}${publish ? ` (published on ${publish})` : ""}`)
-    .join(", ");
+function describePort({ name, port, publish, publish_leader, publish_replicas }) {
+  const published = [
+    publish && `published on ${publish}`,
+    publish_leader && `leader published on ${publish_leader}`,
+    publish_replicas && `replicas published on ${publish_replicas}`,
+  ].filter(Boolean);
+  return published.length ? `${name} ${port} (${published.join(", ")})` : `${name} ${port}`;
+}
+
+export const ports = (service) => service.ports.map(describePort).join(", ");
 
 const link = ({ tenant, name }) => html`<${JobName} tenant=${tenant} job=${name} href=${serviceLink(tenant, name)} />`;
 const ownership = ({ owner, labels }) => html`<bdi>${owner}</bdi> <${Labels} of=${labels} section="services" />`;

@@ -117,6 +117,11 @@ class Service:
         """The unfinished instances. Pass the `run` of one to `Client.logs`."""
         return list(self.view.instances)
 
+    @property
+    def leader(self) -> str | None:
+        """The name of the instance that holds `leader.lock`, such as `db-1`."""
+        return self.view.leader.instance or None
+
 
 def format_reason(reason: EndReason) -> str:
     if reason.kind == EndReason.KIND_FAILED_EXIT:
