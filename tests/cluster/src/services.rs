@@ -11,6 +11,7 @@ mod faults;
 mod fencing;
 mod fixture;
 mod health;
+mod leader;
 mod lease;
 mod load;
 mod prometheus;

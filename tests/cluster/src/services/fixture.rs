@@ -85,10 +85,15 @@ pub(super) fn stdout_of(command: &mut Command) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
+/// Returns a port that no other test publishes.
+pub(super) fn unused_port() -> u16 {
+    static NEXT_PORT: AtomicU16 = AtomicU16::new(PUBLISHED_PORTS.start);
+    NEXT_PORT.fetch_add(1, Ordering::Relaxed)
+}
+
 impl Tenant {
     pub(super) fn create(site: &Arc<Lease>) -> Result<Tenant> {
-        static NEXT_PORT: AtomicU16 = AtomicU16::new(PUBLISHED_PORTS.start);
-        let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
+        let port = unused_port();
         let name = format!("t{port}");
         let dir = site.path("work").join(&name);
         create_writable_dir(&dir)?;

@@ -3,6 +3,7 @@
 mod commands;
 mod discovery;
 mod failures;
+mod leader;
 mod random;
 mod updates;
 
@@ -125,7 +126,7 @@ impl World {
             self.cluster.advance_all();
             let (ready, live) = self.extremes;
             self.extremes = (ready.min(self.status().ready), live.max(self.attempts().len()));
-            if self.status().instances.iter().any(|instance| self.react(instance)) {
+            if leader::elect(self) || self.status().instances.iter().any(|instance| self.react(instance)) {
                 continue;
             }
             if self.cluster.now == until {

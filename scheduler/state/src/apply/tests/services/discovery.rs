@@ -61,6 +61,23 @@ fn names_and_published_ports_must_not_collide() {
 }
 
 #[test]
+fn the_names_and_published_ports_of_a_leader_must_not_collide() {
+    let mut world = World::new(1, web("v1", 1));
+    let before = addresses(&world);
+    let mut spec = published(leader::with_leader(web("v1", 1)));
+    Arc::make_mut(spec.tasks[0].service.as_mut().unwrap()).ports[0].publish = None;
+    world.deploy(with(spec, |service| {
+        service.leader.as_mut().unwrap().publish = [("http".into(), 8443)].into()
+    }));
+    assert_eq!(addresses(&world), before);
+    assert_rejected(&mut world, named("api", published(web("v1", 0))), "service `web` already publishes");
+    assert_rejected(&mut world, named("web-replicas", web("v1", 0)), "also a name of service `web`");
+    world.apply(named("db-leader", web("v1", 0)));
+    world.apply(named("db", web("v1", 0)));
+    assert_rejected(&mut world, named("db", leader::with_leader(web("v1", 0))), "service `db-leader` has");
+}
+
+#[test]
 fn deleting_a_service_frees_its_addresses() {
     let large =
         |number| named(&format!("s{number}"), with(web("v1", 0), |spec| spec.replicas = Replicas::PerNode));

@@ -67,6 +67,10 @@ fn op() -> impl Strategy<Value = Op> {
 fn spec(label: &str, kind: Kind, per_node: bool) -> JobSpec {
     let mut spec = web(label, 3);
     Arc::make_mut(spec.tasks[0].service.as_mut().unwrap()).health.start_timeout = Millis::from_secs(30);
+    // Updates also add and remove the leader.
+    if label != "v2" {
+        spec = leader::with_leader(spec);
+    }
     if per_node {
         spec = with(spec, |service| service.replicas = Replicas::PerNode);
     }
