@@ -30,7 +30,7 @@ usage: cargo xtask COMMAND
   guest [--test NAME | PROGRAM] [ARG..]
                              run the cgroup v2 tests, another test target or PROGRAM in a QEMU guest
   sim --seeds N [--seed S] [--seconds T] [--scenario NAME] [--verbose 1]
-                             run the simulator; NAME is any, agent-churn, schedule-churn, wrong-clocks,
+                             run the simulator; NAME is any, agent-churn, schedule-churn, standby, wrong-clocks,
                              slow-disks, services or lying-disks; --verbose prints every event
   bench NAME [--short]       run a benchmark in a release build; without a name, list them
   bench all [--build] [--keep]

@@ -24,7 +24,6 @@ use berth_types::time::Timestamp;
 
 use crate::agent::connection::{Up, address};
 use crate::runtime::events::{Event, Generation};
-use crate::server::SERVERS;
 use crate::simulation::{EPOCH, Simulation};
 
 pub(crate) const AGENTS: usize = 5;
@@ -147,11 +146,11 @@ impl Agent {
         }
     }
 
-    fn config(&self) -> Config {
+    fn config(&self, servers: u64) -> Config {
         Config {
             node: self.name.clone(),
             version: "0.1.0".to_owned(),
-            servers: (1..=SERVERS).map(address).collect(),
+            servers: (1..=servers).map(address).collect(),
             incarnation: u128::from(self.seed) << 64 | u128::from(self.generation),
             new_journal_id: JournalId(u128::from(self.seed) << 64 | self.journals),
             boot_id: format!("boot-{}", self.boots),
@@ -184,9 +183,9 @@ impl Agent {
         self.journals += 1;
     }
 
-    fn open(&self, now: u64) -> Result<(Process, u64), String> {
+    fn open(&self, now: u64, servers: u64) -> Result<(Process, u64), String> {
         let failed = |error| format!("{} cannot recover from its journal: {error}", self.name);
-        let opened = Recovery::open(self.config(), self.disk.clone()).map_err(failed)?;
+        let opened = Recovery::open(self.config(servers), self.disk.clone()).map_err(failed)?;
         let (sink, events) = sync_channel(EVENTS_MAX);
         let mut executor = FakeExecutor::simulated(self.world.clone(), sink);
         let found = executor.recover(opened.launches(ExecutorKind::Fake));
@@ -220,7 +219,7 @@ impl Simulation {
         if agent.generation > 1 {
             agent.unsupervised.push((agent.down_since, now));
         }
-        match agent.open(now) {
+        match agent.open(now, self.options.servers()) {
             Ok((process, running)) => {
                 agent.up = Some(process);
                 let generation = agent.generation;

@@ -27,7 +27,6 @@ use crate::options::Options;
 use crate::runtime::events::Event;
 use crate::runtime::network::Endpoint;
 use crate::runtime::random::Random;
-use crate::server::SERVERS;
 use crate::simulation::{EPOCH, Simulation};
 
 /// The client fails over to another server after this long without a response.
@@ -387,8 +386,8 @@ impl Simulation {
         let retry = &mut self.client.pending[request].retry;
         let options = RetryOptions {
             leader,
-            next: retry.server() % SERVERS + 1,
-            servers: usize::from(u8::try_from(SERVERS).expect("there are few servers")),
+            next: retry.server() % self.options.servers() + 1,
+            servers: usize::from(u8::try_from(self.options.servers()).expect("there are few servers")),
         };
         let pause = retry.fail_over(failure, options, remaining, chance);
         self.retry_request(request, pause);

@@ -71,6 +71,11 @@ counts! {
     /// Periods in which a server's wall clock was wrong.
     wrong_clocks,
     lost_nodes,
+    /// Completed switchovers to the standby site.
+    switchovers,
+    promotions,
+    /// Scheduled times that ran at the active site without reaching the promoted standby.
+    unreplicated_fires,
     /// Task retries after a failure.
     retries,
     requests,

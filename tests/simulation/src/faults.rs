@@ -5,7 +5,6 @@ use crate::options::Options;
 use crate::runtime::events::Event;
 use crate::runtime::network::{Endpoint, Partition};
 use crate::runtime::random::Random;
-use crate::server::SERVERS;
 use crate::simulation::Simulation;
 use berth_agent::supervisor;
 use berth_raft::driver::Input;
@@ -54,6 +53,7 @@ pub(crate) struct Faults {
     random: Random,
     disk: Random,
     timing: Random,
+    servers: u64,
     /// All servers' disks are slow until this time.
     slow_until: u64,
     slow_fsync_ms: u64,
@@ -76,6 +76,7 @@ impl Faults {
             random: Random::new(options.seed, "faults"),
             disk: Random::new(options.seed, "disk"),
             timing: Random::new(options.seed, "timing"),
+            servers: options.servers(),
             slow_until: 0,
             slow_fsync_ms: 0,
         }
@@ -166,7 +167,7 @@ impl Faults {
     }
 
     fn pick_server(&mut self) -> u64 {
-        self.random.between(1, SERVERS)
+        self.random.between(1, self.servers)
     }
 
     fn pick_agent(&mut self) -> usize {
@@ -175,7 +176,7 @@ impl Faults {
 
     fn pick_partition(&mut self) -> Partition {
         let server = self.pick_server();
-        let other = server % SERVERS + 1;
+        let other = server % self.servers + 1;
         let agent = Endpoint::Agent(self.pick_agent());
         match self.random.below(8) {
             0 => Partition::Outbound(Endpoint::Server(server)),
@@ -226,7 +227,7 @@ impl Simulation {
             }
             Fault::Pause => self.pause_random_process(),
             Fault::Transfer => {
-                let leaders = (1..=SERVERS).filter(|id| {
+                let leaders = (1..=self.options.servers()).filter(|id| {
                     let up = self.servers[usize::try_from(id - 1).expect("server IDs are small")].up.as_ref();
                     up.is_some_and(|running| running.leader.is_some())
                 });
@@ -328,7 +329,7 @@ impl Simulation {
         self.quiet = true;
         self.network.heal_all();
         self.faults.slow_until = 0;
-        for id in 1..=SERVERS {
+        for id in 1..=self.options.servers() {
             self.correct_clock(id);
             let lies = self.options.disks_lie;
             let server = self.server(id);

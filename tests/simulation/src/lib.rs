@@ -24,6 +24,7 @@ pub mod options;
 mod runtime;
 mod server;
 pub mod simulation;
+mod sites;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 

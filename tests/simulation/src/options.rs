@@ -5,6 +5,7 @@ use std::fmt;
 use berth_raft::config::Settings;
 
 use crate::runtime::random::Random;
+use crate::server::SERVERS;
 
 /// The parameters of one simulation. Times are in simulated milliseconds, and each `_every` field is the mean
 /// interval between two events.
@@ -71,6 +72,8 @@ pub struct Options {
     pub batching_threshold: usize,
     /// Makes idle nodes send fewer heartbeats, as in a large cluster.
     pub idle_heartbeats: bool,
+    /// Whether a second site joins as standbys.
+    pub standby_site: bool,
 }
 
 impl Options {
@@ -84,6 +87,7 @@ impl Options {
             seconds,
             quiet_max: 300_000,
             disks_lie: false,
+            standby_site: false,
             delay_max: random.pick(&[3, 10, 25, 60]),
             loss_per_mille: random.pick(&[0, 5, 20]),
             write_max: random.pick(&[4, 10, 25]),
@@ -118,6 +122,10 @@ impl Options {
         }
     }
 
+    pub(crate) fn servers(&self) -> u64 {
+        if self.standby_site { 2 * SERVERS } else { SERVERS }
+    }
+
     /// Adjusts the options for a scenario.
     pub fn with(self, scenario: Scenario) -> Options {
         match scenario {
@@ -137,6 +145,7 @@ impl Options {
             Scenario::ScheduleChurn => {
                 Options { request_every: 250, schedules_per_mille: 700, scenario, ..self }
             }
+            Scenario::Standby => Options { standby_site: true, schedules_per_mille: 400, scenario, ..self },
             Scenario::WrongClocks => Options {
                 wrong_clock_every: 3_000,
                 transfer_every: 8_000,
@@ -167,6 +176,8 @@ pub enum Scenario {
     AgentChurn,
     /// Schedules change frequently, close to their scheduled times.
     ScheduleChurn,
+    /// The cluster has a standby site. It switches over, and standbys are promoted while the sites are partitioned.
+    Standby,
     /// One server almost always has a wrong wall clock, and leadership changes frequently.
     WrongClocks,
     /// On all servers, fsyncs take 0.6 to 1.5 s for almost the entire simulation.
@@ -184,6 +195,7 @@ impl Scenario {
             Scenario::Any,
             Scenario::AgentChurn,
             Scenario::ScheduleChurn,
+            Scenario::Standby,
             Scenario::WrongClocks,
             Scenario::SlowDisks,
             Scenario::Services,
@@ -198,6 +210,7 @@ impl Scenario {
             Scenario::Any => "any",
             Scenario::AgentChurn => "agent-churn",
             Scenario::ScheduleChurn => "schedule-churn",
+            Scenario::Standby => "standby",
             Scenario::WrongClocks => "wrong-clocks",
             Scenario::SlowDisks => "slow-disks",
             Scenario::Services => "services",

@@ -31,6 +31,7 @@ use crate::runtime::network::Endpoint;
 use crate::server::leader::AgentEvent;
 use crate::simulation::Simulation;
 
+/// The number of servers at each site.
 pub(crate) const SERVERS: u64 = 3;
 pub(crate) const CLUSTER: id::ClusterId = id::ClusterId(7);
 /// The Raft tick interval.
@@ -141,6 +142,8 @@ impl Server {
         let identity = Identity { cluster: ClusterId(CLUSTER.0), member: self.id, incarnation: self.id };
         let birth = if self.bootstrapped {
             StartMode::Existing
+        } else if self.id > SERVERS {
+            StartMode::Join { identity }
         } else {
             StartMode::Bootstrap { identity, membership }
         };

@@ -16,7 +16,8 @@ use crate::faults::{FAULTS, Fault, Faults};
 use crate::options::Options;
 use crate::runtime::events::{Event, EventQueue, Trace};
 use crate::runtime::network::Network;
-use crate::server::{SERVERS, Server};
+use crate::server::Server;
+use crate::sites::Sites;
 
 /// The wall clock time at which a simulation starts, in milliseconds since the Unix epoch: 30 seconds before
 /// DST ends in Europe and an hour repeats.
@@ -44,6 +45,7 @@ pub struct Simulation {
     pub(crate) agents: Vec<Agent>,
     pub(crate) connections: Vec<Connection>,
     pub(crate) client: Client,
+    pub(crate) sites: Sites,
     pub(crate) history: SharedHistory,
     pub(crate) trace: Trace,
     pub(crate) counts: Counts,
@@ -62,7 +64,8 @@ impl Simulation {
     pub fn new(options: Options) -> Simulation {
         let mut faults = Faults::new(&options);
         let skew = options.skew_max;
-        let servers = (1..=SERVERS).map(|id| Server::new(id, &options, faults.skew(skew))).collect();
+        let servers =
+            (1..=options.servers()).map(|id| Server::new(id, &options, faults.skew(skew))).collect();
         let agents = (0..AGENTS).map(|number| Agent::new(number, options.seed, faults.skew(skew))).collect();
         Simulation {
             now: 0,
@@ -73,6 +76,7 @@ impl Simulation {
             agents,
             connections: Vec::new(),
             client: Client::new(&options),
+            sites: Sites::new(&options),
             history: SharedHistory::new(History::new(options.verbose)),
             trace: Trace::new(),
             counts: Counts::default(),
@@ -93,13 +97,16 @@ impl Simulation {
 
     /// Runs to completion. On a violation, returns its time and description.
     pub(crate) fn run(mut self) -> Result<Report, (u64, String)> {
-        for id in 1..=SERVERS {
+        for id in 1..=self.options.servers() {
             self.start_server(id);
         }
         for agent in 0..AGENTS {
             self.start_agent(agent);
         }
         self.start_client();
+        if self.options.standby_site {
+            self.events.schedule(0, Event::Sites);
+        }
         self.events.schedule(self.options.seconds * 1_000, Event::Quiet);
         for fault in FAULTS.into_iter().chain(self.options.services.then_some(Fault::HealthChange)) {
             self.schedule_fault(fault);
@@ -194,6 +201,7 @@ impl Simulation {
                 self.on_request_timeout(request, try_number)
             }
             Event::Fault(fault) => self.on_fault(fault),
+            Event::Sites => self.on_sites_tick(),
             Event::Heal(partition) => self.network.heal(partition),
             Event::Quiet => {
                 self.heal_faults();
@@ -230,6 +238,7 @@ impl Simulation {
         self.schedules_stopped
             && self.client.services == Phase::Absent
             && self.client.is_idle()
+            && self.are_sites_settled()
             && self.is_idle()
     }
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use berth_simulation::{self as sim, Counts, Options, Scenario};
 
-const USAGE: &str = "usage: sim --seeds N [--seed S] [--seconds T] [--scenario any|agent-churn|schedule-churn|wrong-clocks|slow-disks|services|lying-disks] [--verbose 1]";
+const USAGE: &str = "usage: sim --seeds N [--seed S] [--seconds T] [--scenario any|agent-churn|schedule-churn|standby|wrong-clocks|slow-disks|services|lying-disks] [--verbose 1]";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

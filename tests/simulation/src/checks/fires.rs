@@ -14,7 +14,7 @@ use berth_types::time::Timestamp;
 #[derive(Debug, Default)]
 pub(crate) struct Fires {
     decided: BTreeSet<(JobHandle, Timestamp)>,
-    runs: BTreeSet<(JobHandle, Timestamp)>,
+    pub(crate) runs: BTreeSet<(JobHandle, Timestamp)>,
     plans: ScheduleCache,
 }
 

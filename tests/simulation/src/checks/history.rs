@@ -38,7 +38,7 @@ pub(crate) struct History {
     /// The state after the last entry that any member applied.
     latest: State,
     leaders: BTreeMap<u64, u64>,
-    fires: Fires,
+    pub(crate) fires: Fires,
     pub(crate) services: Services,
     counts: Counts,
     violation: Option<String>,

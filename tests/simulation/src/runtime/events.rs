@@ -148,6 +148,8 @@ pub(crate) enum Event {
     Quiet,
     /// The simulation checks whether all work has finished.
     CheckIdle,
+    /// The operator of a cluster with two sites gets a turn.
+    Sites,
 }
 
 impl Event {
@@ -184,6 +186,7 @@ impl Event {
             | Event::Fault(_)
             | Event::Heal(_)
             | Event::Quiet
+            | Event::Sites
             | Event::CheckIdle => None,
         }
     }
@@ -234,6 +237,7 @@ impl Event {
             Event::Heal(partition) => 2_400 + (partition << 32),
             Event::Quiet => 2_500,
             Event::CheckIdle => 2_600,
+            Event::Sites => 3_500,
         }
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::options::Options;
 use crate::runtime::random::Random;
+use crate::server::SERVERS;
 
 /// A network endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,6 +29,8 @@ pub(crate) enum Partition {
     OneWay(Endpoint, Endpoint),
     /// Drops traffic between two endpoints in both directions.
     Between(Endpoint, Endpoint),
+    /// Separates the servers of the two sites.
+    Sites,
 }
 
 impl Partition {
@@ -42,6 +45,9 @@ impl Partition {
                     false
                 }
             },
+            Partition::Sites => {
+                matches!((from, to), (Endpoint::Server(a), Endpoint::Server(b)) if (a > SERVERS) != (b > SERVERS))
+            }
             Partition::OneWay(a, b) => from == a && to == b,
             Partition::Between(a, b) => (from, to) == (a, b) || (from, to) == (b, a),
         }

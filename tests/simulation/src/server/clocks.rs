@@ -6,7 +6,6 @@ use berth_types::time::Timestamp;
 
 use crate::runtime::events::{Event, Generation};
 use crate::runtime::network::Endpoint;
-use crate::server::SERVERS;
 use crate::simulation::Simulation;
 
 /// The interval between clock polls.
@@ -33,10 +32,9 @@ impl Simulation {
     }
 
     pub(crate) fn on_clock_poll(&mut self, id: u64, generation: Generation) {
-        if self.running(id, generation).is_none() {
-            return;
-        }
-        for peer in (1..=SERVERS).filter(|peer| *peer != id) {
+        let Some(running) = self.running(id, generation) else { return };
+        let membership = running.member.status().membership.clone();
+        for peer in membership.active().filter(|peer| *peer != id) {
             let (here, there) = (Endpoint::Server(id), Endpoint::Server(peer));
             let cut = self.network.is_partitioned(here, there) || self.network.is_partitioned(there, here);
             let unavailable = self.server(peer).up.is_none() || self.server(peer).paused_until > self.now;

@@ -106,6 +106,19 @@ fn wrong_wall_clock_does_not_fire_early_or_advance_state_time() {
 }
 
 #[test]
+fn switchovers_lose_nothing_and_promotions_repeat_no_scheduled_time() {
+    let seeds = size(1, 50, 500);
+    let counts = run_scenario(Scenario::Standby, seeds);
+    assert!(counts.switchovers >= seeds.div_ceil(2), "only {} switchovers", counts.switchovers);
+    assert!(counts.promotions >= seeds.div_ceil(2), "only {} promotions", counts.promotions);
+    assert!(
+        counts.unreplicated_fires >= seeds.div_ceil(2),
+        "only {} fires were at risk",
+        counts.unreplicated_fires
+    );
+}
+
+#[test]
 fn elects_and_commits_in_batches_with_slow_disks() {
     let seeds = size(2, 20, 200);
     let counts = run_scenario(Scenario::SlowDisks, seeds);

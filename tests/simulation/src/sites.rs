@@ -1,0 +1,178 @@
+//! The operator of a cluster with a standby site, who alternates between switchovers and promotions.
+//!
+//! A promotion works on a copy of the standby's state and has no agents. That is the worst case, because no node
+//! reports what the other site has run. The copy is then discarded, and the fenced site must recover.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use berth_calendar::ScheduleCache;
+use berth_raft::driver::{ChangeRequest, Input, Status, fence_wait};
+use berth_state::forecast::simulate;
+use berth_state::{State, due, invariants};
+use berth_types::command::Command;
+use berth_types::model::RunCause;
+use berth_types::time::{Millis, Timestamp};
+
+use crate::options::Options;
+use crate::runtime::events::Event;
+use crate::runtime::network::Partition;
+use crate::runtime::random::Random;
+use crate::server::Running;
+use crate::simulation::{EPOCH, Simulation};
+
+const TICK_MS: u64 = 250;
+const FENCE_AFTER_MS: u32 = 5_000;
+/// How long the partition lasts after the promoted standby has resumed.
+const OBSERVATION_MS: u64 = 3_000;
+
+#[derive(Debug)]
+pub(crate) struct Sites {
+    random: Random,
+    phase: Phase,
+    /// The members that voted after the last completed switchover.
+    voters: BTreeSet<u64>,
+}
+
+#[derive(Debug)]
+enum Phase {
+    /// Adds the standbys and sets `fence_after` if necessary, then requests a switchover.
+    Connected,
+    /// The switchover may still be in progress when the sites are partitioned.
+    Switching {
+        partition_at: u64,
+    },
+    Partitioned {
+        partition: u64,
+        promoted: Box<State>,
+        resume_at: u64,
+    },
+}
+
+impl Sites {
+    pub(crate) fn new(options: &Options) -> Sites {
+        Sites { random: Random::new(options.seed, "sites"), phase: Phase::Connected, voters: BTreeSet::new() }
+    }
+}
+
+impl Simulation {
+    pub(crate) fn on_sites_tick(&mut self) {
+        self.events.schedule(self.now + TICK_MS, Event::Sites);
+        self.count_switchover();
+        self.sites.phase = match std::mem::replace(&mut self.sites.phase, Phase::Connected) {
+            Phase::Connected => self.request_next_change(),
+            Phase::Switching { .. } | Phase::Partitioned { .. } if self.quiet => Phase::Connected,
+            phase @ Phase::Switching { partition_at } if self.now >= partition_at => {
+                self.promote().unwrap_or(phase)
+            }
+            Phase::Partitioned { partition, promoted, resume_at }
+                if self.now >= resume_at + OBSERVATION_MS =>
+            {
+                if let Err(message) = self.check_promotion(*promoted, resume_at) {
+                    self.fail(message);
+                }
+                self.network.heal(partition);
+                Phase::Connected
+            }
+            phase @ Phase::Partitioned { resume_at, .. } if self.now >= resume_at => {
+                if let Some((id, _)) = self.serving_leader() {
+                    self.fail(format!("server {id} is still serving after a promoted standby has resumed"));
+                }
+                phase
+            }
+            phase @ (Phase::Switching { .. } | Phase::Partitioned { .. }) => phase,
+        };
+    }
+
+    pub(crate) fn are_sites_settled(&self) -> bool {
+        self.awake_servers().all(|(_, running)| !running.member.status().membership.is_switching_over())
+    }
+
+    fn awake_servers(&self) -> impl Iterator<Item = (u64, &Running)> {
+        let awake = self.servers.iter().filter(|server| server.paused_until < self.now);
+        awake.filter_map(|server| Some((server.id, server.up.as_ref()?)))
+    }
+
+    fn serving_leader(&self) -> Option<(u64, Status)> {
+        let leaders = self.awake_servers().filter(|(_, running)| running.leader.is_some());
+        leaders
+            .map(|(id, running)| (id, running.member.status().clone()))
+            .max_by_key(|(_, status)| status.term)
+    }
+
+    fn count_switchover(&mut self) {
+        if let Some((_, Status { membership, .. })) = self.serving_leader()
+            && !membership.is_switching_over()
+        {
+            let before = std::mem::replace(&mut self.sites.voters, membership.voters().collect());
+            self.counts.switchovers +=
+                u64::from(!before.is_empty() && before.is_disjoint(&self.sites.voters));
+        }
+    }
+
+    fn request_next_change(&mut self) -> Phase {
+        let Some((leader, Status { membership, .. })) = self.serving_leader() else {
+            return Phase::Connected;
+        };
+        let change = if membership.next_id() <= self.options.servers() {
+            ChangeRequest::AddStandby { address: format!("member-{}:1", membership.next_id()) }
+        } else if self.quiet {
+            return Phase::Connected;
+        } else if membership.fence_after().is_none() {
+            ChangeRequest::SetFenceAfter { millis: Some(FENCE_AFTER_MS) }
+        } else if membership.is_switching_over() {
+            return Phase::Switching { partition_at: self.now + self.sites.random.below(15_000) };
+        } else {
+            ChangeRequest::SwitchOver { to: membership.standbys().collect() }
+        };
+        self.history.lock().log_event(|| format!("operator: {change:?}"));
+        if let Some(running) = &mut self.server(leader).up {
+            running.member.step(Input::Change { request: 0, change });
+        }
+        self.drive(leader);
+        Phase::Connected
+    }
+
+    /// Partitions the sites and promotes a standby at once, which leaves the other site the longest lease.
+    fn promote(&mut self) -> Option<Phase> {
+        let (leader, Status { membership, .. }) = self.serving_leader()?;
+        let candidates = self.awake_servers().filter(|(id, running)| {
+            membership.other_site(leader).any(|other| other == *id)
+                && running.member.status().membership.may_take_over(*id)
+        });
+        let (id, standby) = candidates.max_by_key(|(_, running)| running.member.status().last)?;
+        let fence_after: Duration = standby.member.status().membership.fence_after()?;
+        let promoted = Box::new(standby.views.latest().state.clone().promoted(2, Some(fence_after.into())));
+        self.history.lock().log_event(|| format!("the sites are partitioned, and server {id} is promoted"));
+        let resume_at = self.now + Millis::from(fence_wait(fence_after)).0;
+        Some(Phase::Partitioned { partition: self.network.partition(Partition::Sites), promoted, resume_at })
+    }
+
+    /// Resumes the promoted state, fires its schedules until now, and compares its runs with the other site's.
+    fn check_promotion(&mut self, mut state: State, resume_at: u64) -> Result<(), String> {
+        let (before, resumed) = (state.clone(), Timestamp(EPOCH + resume_at));
+        simulate(&mut state, Command::Resume { force: true, catch_up: false }, resumed);
+        while let Some(command) = due::adoption(&state, berth_calendar::format_date) {
+            simulate(&mut state, command, resumed);
+        }
+        let mut calendar = ScheduleCache::default();
+        for now in (resume_at..=self.now).step_by(1_000).map(|at| Timestamp(EPOCH + at)) {
+            let fires = due::fires(&state, &mut calendar, now, usize::MAX);
+            simulate(&mut state, Command::Fire(fires), now);
+        }
+        invariants::check(&state).map_err(|violation| format!("after a promotion: {violation}"))?;
+        let history = self.history.lock();
+        let elsewhere = &history.fires.runs;
+        for (handle, run) in state.tables().runs.iter() {
+            let has_fired =
+                matches!(run.cause, RunCause::Schedule { .. }) && before.tables().runs.get(handle).is_none();
+            if has_fired && elsewhere.contains(&(run.job, run.logical_date)) {
+                return Err(format!("{:?} ran for {:?} at both sites", run.job, run.logical_date));
+            }
+        }
+        self.counts.promotions += 1;
+        self.counts.unreplicated_fires +=
+            elsewhere.iter().filter(|(_, at)| *at > before.time()).count() as u64;
+        Ok(())
+    }
+}
