@@ -3,7 +3,7 @@
 //! An index has one instance, or two during a replacement. The rule keeps no memory of its own, so a replacement
 //! whose cause disappears, because an update is reverted or a node returns, is simply withdrawn.
 //!
-//! A ready leader is replaced after the others, so that its lock passes to an instance that stays (ADR 125).
+//! A working leader is replaced after the others, so that its lock passes to an instance that stays (ADR 125).
 
 use berth_types::id::RunHandle;
 use berth_types::model::ReplaceCause;
@@ -64,12 +64,18 @@ pub(crate) fn plan(wanted: &[u32], instances: &[InstanceStatus], max_parallel: u
     }
     due.sort_by_key(|(cause, instance)| (instance.is_ready(), *cause, instance.run));
     for (cause, old) in due {
-        // An instance that is running out of memory cannot wait.
-        if old.leader && old.is_ready() && cause != ReplaceCause::Memory {
+        // A leader that is broken or running out of memory cannot wait.
+        let is_working = old.is_ready() || (old.phase == Phase::Unready && !old.overdue);
+        if old.leader && is_working && cause != ReplaceCause::Memory {
             if instances.iter().any(|other| precedes_leader(other, cause)) {
                 continue;
             }
-            if budget.in_use > usize::from(old.holds_budget) {
+            // The successors of broken instances hold no budget, but must also show that the version works.
+            let is_unproven =
+                |other: &InstanceStatus| !other.outdated && !other.proven && !other.is_draining();
+            if budget.in_use > usize::from(old.holds_budget)
+                || (cause == ReplaceCause::Update && instances.iter().any(is_unproven))
+            {
                 // Later causes wait too, or they could keep the budget in use forever.
                 break;
             }

@@ -97,6 +97,7 @@ fn addresses_follow_the_lock_and_an_update_moves_it_once() {
         let name = format!("web-{}", Connection::open(tenant, "a", leader_port)?.index()?);
         let status = tenant.status()?;
         ensure!(status["leader"]["instance"] == name && status["leader"]["elections"] == 3, "{status}");
-        Ok(())
+        let is_recorded = || Ok(tenant.berth("search changed")?.matches("leader changed: web-").count() == 3);
+        eventually("the events", is_recorded).await
     });
 }

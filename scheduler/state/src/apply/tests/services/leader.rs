@@ -55,9 +55,20 @@ fn updates_and_restarts_move_the_leader_once() {
 #[test]
 fn a_bad_version_never_reaches_the_leader() {
     let mut world = World::new(3, database("v1"));
+    // Broken instances are replaced without budget.
+    world.is_backend_down = true;
+    for attempt in world.attempts().split_off(1) {
+        world.cluster.end(attempt, EndReason::FailedExit(1));
+    }
     let before = leadership(&world);
-    world.deploy(with(database("hangs"), |service| service.update.max_parallel = 3));
-    assert_eq!((world.rollout(), leadership(&world)), (RolloutState::Paused, before));
+    for label in ["v2", "v3"] {
+        world.apply(with(database(label), |service| service.update.max_parallel = 3));
+        world.set_ready(before.holder.unwrap(), false);
+        world.run_for(20);
+        world.set_ready(before.holder.unwrap(), true);
+        world.run_for(400);
+        assert_eq!((world.rollout(), leadership(&world)), (RolloutState::Paused, before));
+    }
 }
 
 #[test]
