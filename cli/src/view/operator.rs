@@ -50,6 +50,9 @@ pub(crate) fn standbys(site: &StandbysReply) -> String {
         ]);
     }
     let mut text = table.render();
+    if let Some(duration) = site.fence_after_ms.map(units::duration) {
+        text.push_str(&format!("\nthe cluster stops serving if no standby responds for {duration}\n"));
+    }
     if site.switching_over {
         text.push_str(&format!("\na switchover to {} is in progress\n", member_ids(&site.active)));
     }

@@ -172,7 +172,9 @@ impl Operator for Api {
         request: Request<v1::StandbysRequest>,
     ) -> Result<Response<v1::StandbysReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
-        admitted.read(request.stale_ok).await?;
+        // A fenced leader serves no reads, but the operator needs this list to remove the standbys.
+        let status = admitted.server.log.node().status().borrow().clone();
+        admitted.read(request.stale_ok || (status.fenced && status.leader.is_some())).await?;
         Ok(Response::new(standby::list(admitted.server).await))
     }
 

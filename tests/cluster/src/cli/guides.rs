@@ -73,6 +73,11 @@ fn backup_guide() {
 }
 
 #[test]
+fn standby_drill() {
+    run_standalone(&["guides/standby-drill.md"]);
+}
+
+#[test]
 fn every_guide_with_console_blocks_has_a_test() {
     for entry in fs::read_dir(programs::repository().join("docs/guides")).unwrap() {
         let entry = entry.unwrap();

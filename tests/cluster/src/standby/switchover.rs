@@ -1,67 +1,38 @@
 //! Replication to the standby site, and planned switchovers.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::{Client, Config, HostKey};
-use berth_types::time::Millis;
 use serde_json::Value;
 
+use super::{CONFLICT, check_tasks_kept_running, lines, start_work, ticks};
 use crate::cli::command_line::check_output;
 use crate::harness::network::address;
 use crate::harness::sites::{EAST, Site, Sites, WEST, with_sites};
-use crate::harness::specs;
 use crate::harness::waiting::{TIMEOUT, eventually, until};
 use crate::size;
-
-/// The exit code of a conflict.
-const CONFLICT: i32 = 6;
 
 /// The stages share one cluster, because six servers take long to join.
 #[test]
 fn standbys_report_their_lag_and_take_over_without_loss() {
     with_sites(async |sites| {
-        start_work(sites).await?;
+        start_work(sites, 1).await?;
         for round in 0..size(1, 5) {
             for site in [WEST, EAST] {
                 switch_over(sites, site, &format!("round {round} to {}", site.agent)).await?;
             }
         }
         check_each_time_ran_once(sites).await?;
-        check_tasks_kept_running(sites)?;
+        check_tasks_kept_running(sites, 1)?;
         joining_cannot_impersonate_a_standby(sites).await?;
         lag_grows_in_a_partition(sites).await?;
         check_output(&sites.berth(1, "operator standby remove 2")?, CONFLICT, &["not a standby"])?;
         check_output(&sites.berth(1, "operator standby remove --all")?, 0, &["4,5,6"])?;
         check_output(&sites.berth(1, "operator standby switch-over")?, CONFLICT, &["no standbys"])
     });
-}
-
-/// Starts a job that fires every second, and a long task at each site.
-async fn start_work(sites: &Sites) -> Result<()> {
-    let (dir, work) = (&sites.hosts.dir, sites.hosts.dir.join("work"));
-    for file in ["ticks", "starts"] {
-        // Each run has a different user ID.
-        fs::write(work.join(file), "")?;
-        fs::set_permissions(work.join(file), fs::Permissions::from_mode(0o666))?;
-    }
-    let work = work.display();
-    let mut tick = specs::shell("tick", 1, "10m", &format!("echo $BERTH_LOGICAL_DATE >> {work}/ticks"))?;
-    tick.schedule = Some(specs::every_without_gaps(Millis(1000)));
-    let script = format!("cd {work}; echo >> starts; until [ -e done ]; do sleep 1; done");
-    fs::write(dir.join("tick.yaml"), berth_spec::to_yaml(&tick))?;
-    fs::write(dir.join("long.yaml"), berth_spec::to_yaml(&specs::shell("long", 2, "600m", &script)?))?;
-    sites.json(1, "job apply tick.yaml")?;
-    sites.json(1, "job run long.yaml")?;
-    eventually("the tasks", || Ok(lines(sites, "starts")?.len() == 2 && !lines(sites, "ticks")?.is_empty()))
-        .await
-}
-
-fn lines(sites: &Sites, file: &str) -> Result<Vec<String>> {
-    Ok(fs::read_to_string(sites.hosts.dir.join("work").join(file))?.lines().map(str::to_owned).collect())
 }
 
 async fn switch_over(sites: &Sites, to: Site, blob: &str) -> Result<()> {
@@ -96,25 +67,12 @@ fn count_copies(sites: &Sites, site: Site, content: &str) -> Result<usize> {
 async fn check_each_time_ran_once(sites: &Sites) -> Result<()> {
     sites.json(1, "job pause tick")?;
     eventually("one run per scheduled time", || {
-        let mut seconds = Vec::new();
-        for line in lines(sites, "ticks")? {
-            seconds.push(line.parse::<jiff::Timestamp>()?.as_second());
-        }
+        let mut seconds = Vec::from_iter(ticks(sites)?.iter().map(|(date, _)| date.as_second()));
         seconds.sort_unstable();
         ensure!(seconds.windows(2).all(|pair| pair[1] - pair[0] == 1), "{seconds:?}");
         Ok(true)
     })
     .await
-}
-
-/// Checks that the tasks survived: they started once, and can still succeed.
-fn check_tasks_kept_running(sites: &Sites) -> Result<()> {
-    fs::write(sites.hosts.dir.join("work/done"), "")?;
-    let runs = sites.json(1, "run list --job long")?;
-    let run = runs["runs"][0]["id"].as_str().context("no run")?;
-    check_output(&sites.berth(1, &format!("run wait {run}"))?, 0, &[])?;
-    ensure!(lines(sites, "starts")?.len() == 2, "a task was restarted");
-    Ok(())
 }
 
 async fn joining_cannot_impersonate_a_standby(sites: &Sites) -> Result<()> {

@@ -1,0 +1,78 @@
+//! The promotion of a standby while the active site is cut off but still running.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context as _, Result, ensure};
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::{CONFLICT, check_tasks_kept_running, start_work, ticks};
+use crate::cli::command_line::check_output;
+use crate::harness::network::address;
+use crate::harness::sites::{EAST, Sites, WEST, with_sites};
+use crate::harness::waiting::{TIMEOUT, eventually};
+
+#[test]
+fn promotion_fences_the_former_site_and_repeats_no_scheduled_time() {
+    with_sites(async |sites| {
+        eventually("the lease", || Ok(sites.berth(1, "operator standby fence-after 5s")?.status.success()))
+            .await?;
+        let created = sites.json(1, "token create oncall --role operator")?;
+        let token = created["token"].as_str().context("no token")?;
+        start_work(sites, 2).await?;
+        check_output(&sites.berth(1, "operator standby promote --yes")?, CONFLICT, &["not a standby"])?;
+        check_output(&sites.berth(4, "operator standby promote --yes")?, CONFLICT, &["still responds"])?;
+
+        // Standby 4 would win a tie, so leave it behind.
+        sites.servers.remove(&4);
+        sites.json(1, "semaphore set replicated 1")?;
+        wait_until_lag_covers(sites, Timestamp::now()).await?;
+        sites.partition()?;
+        let partitioned = Timestamp::now();
+        sites.start_server(4, None)?;
+        eventually("a run in the east", || Ok(!ticks_after(sites, partitioned)?.is_empty())).await?;
+
+        let arguments =
+            Vec::from_iter("operator standby promote --yes --force --wait-for-nodes 0s -o json".split(' '));
+        let output = sites.hosts.run_remote(&format!("{}:7070", address(4)), token, &arguments)?;
+        check_output(&output, 0, &[])?;
+        let plan: Value = serde_json::from_slice(&output.stdout)?;
+        let resumed = Timestamp::now();
+        ensure!(plan["disconnected_nodes"].to_string().contains(EAST.agent), "{plan}");
+        ensure!(plan["pending_runs"].to_string().contains("long"), "{plan}");
+        ensure!(plan["promotion"]["skipped"][0]["job"] == "tick", "{plan}");
+        let is_promoted =
+            |host: &u32| sites.servers[host].log().is_ok_and(|log| log.contains("promoted this"));
+        let promoted =
+            [5, 6].into_iter().find(is_promoted).context("a standby with a shorter log was promoted")?;
+        check_output(&sites.berth(promoted, "semaphore list")?, 0, &["replicated"])?;
+        eventually("a run in the west", || Ok(!ticks_after(sites, resumed)?.is_empty())).await?;
+        check_output(&sites.berth(1, "operator status")?, 0, &["this server is fenced"])?;
+
+        sites.heal()?;
+        for (_, server) in sites.servers.iter_mut().filter(|(host, _)| **host != promoted) {
+            server.wait_for_exit(TIMEOUT).await?;
+            ensure!(server.log()?.contains("restored without this server"));
+        }
+        sites.hosts.wait_for_nodes(promoted, &[EAST.agent, WEST.agent]).await?;
+        check_tasks_kept_running(sites, promoted)?;
+        let ticks = ticks_after(sites, partitioned)?;
+        ensure!(BTreeSet::from_iter(&ticks).len() == ticks.len(), "a time fired at both sites: {ticks:?}");
+        Ok(())
+    });
+}
+
+/// Waits until some standby's reported lag promises that it has everything from before `time`.
+async fn wait_until_lag_covers(sites: &Sites, time: Timestamp) -> Result<()> {
+    eventually("the lag", || {
+        let age = Timestamp::now().as_millisecond() - time.as_millisecond();
+        let site = sites.json(1, "operator standby")?;
+        let standbys = site["items"].as_array().context("no standbys")?;
+        Ok(standbys.iter().filter_map(|standby| standby["lag_ms"].as_i64()).any(|lag| lag < age))
+    })
+    .await
+}
+
+fn ticks_after(sites: &Sites, time: Timestamp) -> Result<Vec<(Timestamp, u32)>> {
+    Ok(ticks(sites)?.into_iter().filter(|(date, _)| *date > time).collect())
+}
