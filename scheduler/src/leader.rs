@@ -15,6 +15,7 @@ mod conditions;
 mod delayed_reports;
 mod health;
 mod lease;
+mod lock_sessions;
 mod node_load;
 mod outcomes;
 mod pass_size;
@@ -34,7 +35,7 @@ use berth_raft::entry::EntryId;
 use berth_state::State;
 use berth_types::command::event::{EventId, StateEvent};
 use berth_types::command::{Command, NodeReport, Registration};
-use berth_types::id::{ClusterId, NodeHandle};
+use berth_types::id::{ClusterId, JobHandle, NodeHandle, SessionId};
 use berth_types::model::NodeState;
 use berth_types::time::{Millis, Timestamp};
 use prost::bytes::Bytes;
@@ -182,6 +183,7 @@ impl Leader {
             let gap = Millis(now.monotonic.0 - self.last_input.0);
             tracing::warn!(gap_ms = gap.0, "the leader was stalled; extending node leases");
             self.tasks.leases.extend(gap);
+            self.tasks.lock_sessions.extend(gap);
             self.tasks.disconnections.extend(gap);
         }
         self.last_input = self.last_input.max(now.monotonic);
@@ -200,6 +202,7 @@ impl Leader {
             }
             Input::Tick => {
                 self.tasks.leases.check_expiry(now.monotonic);
+                self.tasks.lock_sessions.check_expiry(&self.view.state, now.monotonic);
                 self.tasks.disconnections.tick();
                 self.load.forget_idle(now.monotonic);
                 for (connection, report) in self.delayed.due(now.monotonic) {
@@ -212,6 +215,12 @@ impl Leader {
             self.propose(Purpose::LeaderTask(task), command, Proposer::Leader);
         }
         std::mem::take(&mut self.outputs)
+    }
+
+    /// Renews a session of a service instance. Returns false if it has ended or is about to. A quorum must have confirmed
+    /// this leader since the renewal was sent, and `latest` must be at least as recent as the leader's own view.
+    pub fn renew_session(&mut self, latest: &State, job: JobHandle, session: SessionId, now: Now) -> bool {
+        self.tasks.lock_sessions.renew(latest, job, session, now.monotonic)
     }
 
     pub fn term(&self) -> u64 {

@@ -33,7 +33,8 @@ use berth_state::apply::{cached_reply, poison};
 use berth_types::command::reply::{Applied, Reply};
 use berth_types::command::{Command, Envelope, Origin, Submit};
 use berth_types::encoding::canonical::VariantName as _;
-use berth_types::id::RequestId;
+use berth_types::encoding::stored;
+use berth_types::id::{JobHandle, RequestId};
 use berth_types::model::Token;
 use berth_types::time::{Millis, Timestamp};
 use tokio::sync::watch;
@@ -43,7 +44,7 @@ use tracing::field::{Empty, display};
 
 use crate::clock::{ClockSkew, Clocks, JUMP_THRESHOLD, Reading};
 use disk_space::DiskSpace;
-use rate_limit::{RateLimit, RateLimiter};
+use rate_limit::{KvCall, RateLimit, RateLimiter};
 use retry::{Leadership, RetryState};
 use views::{View, Views};
 
@@ -105,7 +106,7 @@ impl Request {
                 | Command::CommitBlobs(_)
                 | Command::Emit(_),
             ) => Priority::Submission,
-            (Origin::Client | Origin::Operator, _) => Priority::Control,
+            (Origin::Client | Origin::Operator, _) | (_, Command::WriteKv { .. }) => Priority::Control,
             (Origin::Leader, Command::Place(_) | Command::Reserve(_)) => Priority::BatchTrigger,
             (Origin::Agent | Origin::Leader, _) => Priority::Urgent,
         }
@@ -138,7 +139,7 @@ pub struct Log {
     views: Views,
     clocks: Clocks,
     disk_space: watch::Receiver<DiskSpace>,
-    /// Per-tenant rate limits for writes. Used only on the leader.
+    /// Per-tenant rate limits. Writes are counted only on the leader.
     rate_limiter: Arc<RateLimiter>,
 }
 
@@ -445,6 +446,10 @@ impl Log {
     }
 
     fn check_rate_limit(&self, state: &State, request: &Request) -> Option<ErrorDetail> {
+        if let Command::WriteKv { attempt, write } = &request.command {
+            let job = state.service_of_attempt(*attempt)?;
+            return self.admit_kv(state, job, KvCall::Write, stored::footprint(write)).err();
+        }
         let payer = state.payer(request.origin, &request.command);
         // No flood of writes may keep an operator from acting.
         if payer.is_none() && request.origin != Origin::Client {
@@ -458,6 +463,24 @@ impl Log {
             format!("{sender} exceeded its rate limit for writes; retry in {} ms", wait.as_millis());
         let retry_after_ms = Some(u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1));
         Some(ErrorDetail { retry_after_ms, ..detail(ErrorCode::Overloaded, message) })
+    }
+
+    /// Counts a call to a service's sessions or keys that carries `bytes` against the rate limits.
+    pub(crate) fn admit_kv(
+        &self,
+        state: &State,
+        job: JobHandle,
+        call: KvCall,
+        bytes: u64,
+    ) -> Result<(), ErrorDetail> {
+        let tenant = state.index().quotas.top(state.job(job).tenant);
+        self.rate_limiter.admit_kv(tenant, job, call, bytes, std::time::Instant::now()).map_err(|wait| {
+            let (name, wait_ms) = (&state.job(job).name, u64::try_from(wait.as_millis() + 1).unwrap_or(u64::MAX));
+            let message = format!(
+                "service `{name}` or its tenant exceeded the rate limit for sessions and keys; retry in {wait_ms} ms"
+            );
+            overloaded(&message, wait_ms)
+        })
     }
 
     /// Returns the term in which this member is the leader. If it was just elected, waits until it has

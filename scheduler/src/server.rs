@@ -215,14 +215,14 @@ impl Server {
         tasks.spawn_until_stop("blobs", OnFailure::StopProcess, blob_maintenance.run());
         let standby_lag = LagMonitor::new(log.clone(), blobs.clone(), registry);
         tasks.spawn_until_stop("standby-lag", OnFailure::StopProcess, standby_lag.clone().run());
-        peer_handler.attach(log.clone(), blobs.clone(), standby_lag.clone());
         tasks.spawn("clock", OnFailure::StopProcess, clock_monitor.run(log.clone(), tasks.clone()));
 
         let (addresses, servers) = AddressPoller::new(log.clone(), client_address.clone());
         tasks.spawn_until_stop("addresses", OnFailure::StopProcess, addresses.run());
-        let (runner, connections) =
+        let (runner, connections, renewals) =
             Runner::new(config.leader, registry, log.clone(), servers.clone(), tasks.clone());
         tasks.spawn("leader", OnFailure::StopProcess, runner.run());
+        peer_handler.attach(log.clone(), blobs.clone(), standby_lag.clone(), renewals.clone());
         // Stops the process if this member's state diverges from the majority.
         let hash_check = StateHashCheck::new(log.clone(), &config.data_dir);
         tasks.spawn_until_stop("state-hash", OnFailure::StopProcess, hash_check.run());
@@ -285,6 +285,7 @@ impl Server {
             vault,
             mixed,
             connections,
+            renewals,
             known_agents: KnownAgents::default(),
             token_use,
             sso: config.sso.map(Sso::new),

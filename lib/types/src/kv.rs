@@ -42,6 +42,8 @@ pub fn is_valid_key(key: &str) -> bool {
 pub struct KeySpace {
     /// What counts toward [`SPACE_BYTES_MAX`].
     pub bytes: u64,
+    /// The revision at which a key was last stored or deleted.
+    pub modified: u64,
     /// The revision at which a key was last deleted.
     pub deleted: u64,
     /// The longest TTL that any of its sessions has had.
@@ -50,7 +52,7 @@ pub struct KeySpace {
     pub restored_ttl: Millis,
 }
 
-canonical!(KeySpace { 1: bytes, 2: deleted, 3: longest_ttl, 4: restored_ttl });
+canonical!(KeySpace { 1: bytes, 2: modified, 3: deleted, 4: longest_ttl, 5: restored_ttl });
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Session {

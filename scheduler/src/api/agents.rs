@@ -1,6 +1,7 @@
 //! The `Agents` service: sessions, log streams and other calls from agents.
 
 mod inputs;
+mod locks;
 pub(super) mod masking;
 pub(super) mod routes;
 

@@ -33,6 +33,7 @@ use crate::auth::{
 };
 use crate::blobs::BlobStore;
 use crate::leader::runner::Connections;
+use crate::leader::runner::renewals::Renewals;
 use crate::logs::TaskLogs;
 use crate::logs::hub::LogHub;
 use crate::notifier::ChannelsInSpecs;
@@ -264,6 +265,7 @@ pub struct Subsystems {
     pub mixed: Arc<AtomicBool>,
     /// Connects agent sessions to the leader task.
     pub connections: Connections,
+    pub renewals: Renewals,
     /// Connected agents that have authenticated.
     pub known_agents: KnownAgents,
     pub token_use: TokenUse,

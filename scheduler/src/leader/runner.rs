@@ -7,6 +7,7 @@
 pub(crate) mod addresses;
 mod connections;
 mod failures;
+pub mod renewals;
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -33,6 +34,7 @@ use crate::clock::ClockSkew;
 use crate::raft_log::{Log, Request};
 use connections::{ConnectionEvent, Outbox};
 use failures::FailureCounters;
+use renewals::{Renewal, Renewals};
 
 pub use connections::{Batch, Connection, Connections, MessageSender};
 
@@ -48,6 +50,7 @@ pub struct Runner {
     log: Log,
     tasks: Tasks,
     events: mpsc::Receiver<ConnectionEvent>,
+    renewals: mpsc::Receiver<Renewal>,
     /// Agent connection events received after this member was elected but before its [`Leader`] was created.
     early: Vec<ConnectionEvent>,
     agents: BTreeMap<ConnectionId, Outbox>,
@@ -68,28 +71,30 @@ type Proposals = FuturesUnordered<BoxFuture<'static, Outcome>>;
 struct LeadershipEnded;
 
 impl Runner {
-    /// Creates the runner, and the [`Connections`] through which agents reach it.
+    /// Creates the runner, and the [`Connections`] and [`Renewals`] through which nodes reach it.
     pub fn new(
         config: Config,
         registry: &Registry,
         log: Log,
         servers: watch::Receiver<Vec<ServerAddress>>,
         tasks: Tasks,
-    ) -> (Runner, Connections) {
+    ) -> (Runner, Connections, Renewals) {
         let (connections, events) = Connections::new();
+        let (renewal_sender, renewals) = Renewals::new(log.clone());
         let runner = Runner {
             config,
             cluster: ClusterId(log.node().identity().cluster.0),
             log,
             tasks,
             events,
+            renewals,
             early: Vec::new(),
             agents: BTreeMap::new(),
             servers,
             started: Instant::now(),
             failures: FailureCounters::new(registry),
         };
-        (runner, connections)
+        (runner, connections, renewal_sender)
     }
 
     /// Runs until the server stops.
@@ -100,6 +105,8 @@ impl Runner {
                 biased;
                 () = stop.cancelled() => return,
                 term = wait_for_leadership(&self.log) => self.lead(term).await,
+                // Dropping a renewal fails it.
+                Some(_) = self.renewals.recv() => {}
                 event = self.events.recv() => match event {
                     // This member was just elected. Hold the event until the `Leader` has been created.
                     Some(event) if self.log.is_leader() => self.early.push(event),
@@ -161,6 +168,13 @@ impl Runner {
                     }
                     None => break,
                 },
+                Some(Renewal { term: confirmed, job, session, renewed }) = self.renewals.recv() => {
+                    if confirmed == term {
+                        // The sender may have timed out.
+                        let _ = renewed.send(leader.renew_session(&views.latest().state, job, session, self.now()));
+                    }
+                    continue;
+                }
                 // The sender is dropped only at shutdown.
                 Ok(()) = self.servers.changed() => Input::Servers(self.servers.borrow_and_update().clone()),
                 _ = tick.tick() => {

@@ -17,6 +17,7 @@ use super::conditions::ConditionEvaluator;
 use super::disconnection::Disconnections;
 use super::health::HealthReports;
 use super::lease::Leases;
+use super::lock_sessions::SessionDeadlines;
 use super::pass_size::PassSize;
 use super::{Config, NotApplied, Now};
 use crate::clock::JUMP_THRESHOLD;
@@ -52,6 +53,7 @@ macro_rules! leader_tasks {
 leader_tasks!(
     Adopt,
     RecordHealth,
+    ExpireSessions,
     Place,
     StartControlTasks,
     Fire,
@@ -80,6 +82,7 @@ enum ProposalState {
 pub(super) struct LeaderTasks {
     pub(super) health: HealthReports,
     pub(super) leases: Leases,
+    pub(super) lock_sessions: SessionDeadlines,
     pub(super) disconnections: Disconnections,
     pub(super) replicas: ReplicaScaler,
     planner: Planner,
@@ -106,6 +109,7 @@ impl LeaderTasks {
         LeaderTasks {
             health: HealthReports::default(),
             leases: Leases::new(config, &view.state, now.monotonic),
+            lock_sessions: SessionDeadlines::default(),
             disconnections: Disconnections::new(config.lease, &view.state, now.monotonic),
             replicas: ReplicaScaler::default(),
             planner: Planner::new(&view.state),
@@ -223,6 +227,7 @@ impl LeaderTasks {
             LeaderTask::RecordHealth => {
                 self.health.due(&view.state, now.monotonic).map(Command::RecordHealth)
             }
+            LeaderTask::ExpireSessions => self.lock_sessions.take_due(),
             // Until a restored cluster is resumed, its state lacks the attempts that nodes are running, so
             // these leader tasks could duplicate or kill work.
             LeaderTask::Place

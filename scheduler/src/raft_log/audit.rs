@@ -219,6 +219,8 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         | Command::Report(_)
         | Command::DecideServices(_)
         | Command::RecordHealth(_)
+        | Command::WriteKv { .. }
+        | Command::ExpireSessions(_)
         | Command::Fire(_)
         | Command::SetIntervals(_)
         | Command::ResolveConditions(_)

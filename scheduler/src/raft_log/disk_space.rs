@@ -71,6 +71,8 @@ impl DiskSpace {
             | Command::ControlService { .. }
             | Command::DecideServices(_)
             | Command::RecordHealth(_)
+            | Command::WriteKv { .. }
+            | Command::ExpireSessions(_)
             | Command::RemoveNode { .. }
             | Command::Place(_)
             | Command::StartControlTasks(_)

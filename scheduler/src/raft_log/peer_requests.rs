@@ -43,18 +43,19 @@ impl Log {
             // The leader adds the audit event, because it has the current state.
             audit_event: None,
         };
-        let peer_request =
-            peer::PeerRequest { peer_request: Some(PeerRequest::Command(envelope.encode().into())) }
-                .encode_to_vec();
-        let unreadable = || detail(ErrorCode::OutcomeUnknown, "cannot decode the leader's response");
+        let pending = self.ask_leader(PeerRequest::Command(envelope.encode().into()));
         let timed_out = |_| detail(ErrorCode::OutcomeUnknown, LEADER_TIMEOUT_MESSAGE);
-        let reply = timeout_at(deadlines.response, self.node.forward(peer_request.into()))
-            .await
-            .map_err(timed_out)?;
-        let reply = reply.map_err(|error| transport_error_detail(&error))?;
-        let response = peer::PeerReply::decode(reply).ok().and_then(|reply| reply.response);
-        let Some(Response::Applied(applied)) = response else { return Err(unreadable()) };
+        let response = timeout_at(deadlines.response, pending).await.map_err(timed_out)??;
+        let Response::Applied(applied) = response else { return Err(unreadable()) };
         Ok((applied.index, stored::read(&applied.reply).map_err(|_| unreadable())?))
+    }
+
+    /// Sends one request to the leader, without a timeout.
+    pub(crate) async fn ask_leader(&self, peer_request: PeerRequest) -> Result<Response, ErrorDetail> {
+        let request = peer::PeerRequest { peer_request: Some(peer_request) }.encode_to_vec();
+        let reply =
+            self.node.forward(request.into()).await.map_err(|error| transport_error_detail(&error))?;
+        peer::PeerReply::decode(reply).ok().and_then(|reply| reply.response).ok_or_else(unreadable)
     }
 
     /// Applies a command that another member has forwarded to this one.
@@ -163,6 +164,10 @@ impl Log {
         let request = peer::PeerRequest { peer_request: Some(peer_request) }.encode_to_vec();
         peer::PeerReply::decode(self.node.query(member, request.into()).await.ok()?).ok()
     }
+}
+
+fn unreadable() -> ErrorDetail {
+    detail(ErrorCode::OutcomeUnknown, "cannot decode the leader's response")
 }
 
 /// Returns the version and feature level of this binary.

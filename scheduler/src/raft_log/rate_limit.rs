@@ -1,4 +1,4 @@
-//! Per-tenant rate limit for writes, so that one tenant cannot monopolize the log.
+//! Rate limits for writes and for the sessions and keys of services, so that one tenant cannot monopolize the log.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -7,12 +7,39 @@ use std::time::{Duration, Instant};
 use berth_state::State;
 use berth_types::command::{Command, Submit};
 use berth_types::encoding::stored;
-use berth_types::id::TenantHandle;
+use berth_types::id::{JobHandle, TenantHandle};
 use berth_types::model::{AuditEventKind, SpecRecord};
 
 /// The limit on the size of a top-level tenant's commands in KiB, as estimated once they are decoded. Every member
 /// spends time on a command in proportion to it.
 const KIB_LIMIT: RateLimit = RateLimit { per_second: 32 << 10, burst: 128 << 10 };
+
+/// A call to a service's sessions or keys counts once more for each of this many bytes.
+const KV_UNIT_BYTES: u64 = 16 << 10;
+/// A top-level tenant may make as many calls as this many services.
+const KV_SERVICES_PER_TENANT: u32 = 25;
+const KV_BURST_SECONDS: u32 = 5;
+/// The number of new meters between two searches for idle ones.
+const PRUNE_INTERVAL: usize = 1_024;
+
+/// A kind of call to a service's sessions or keys. Each has its own limit, so that no flood of others costs a lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum KvCall {
+    Write,
+    Read,
+    Renewal,
+}
+
+impl KvCall {
+    /// Returns the limit for this many services together.
+    fn limit(self, services: u32) -> RateLimit {
+        let per_service = match self {
+            KvCall::Write => 20,
+            KvCall::Read | KvCall::Renewal => 200,
+        };
+        RateLimit { per_second: per_service * services, burst: per_service * services * KV_BURST_SECONDS }
+    }
+}
 
 /// A tenant's rate limit for writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,6 +65,8 @@ enum Meter {
     Kibibytes(Option<TenantHandle>),
     /// Separate from the other writes, so that a stolen token cannot keep itself from being revoked.
     Revocations(Option<TenantHandle>),
+    ServiceKv(JobHandle, KvCall),
+    TenantKv(TenantHandle, KvCall),
 }
 
 /// What one write adds to one meter.
@@ -96,6 +125,22 @@ impl RateLimiter {
         self.count(writes.chain([Charge { meter: Meter::Kibibytes(top), limit: KIB_LIMIT, units: kib }]), now)
     }
 
+    /// Like [`RateLimiter::admit`], for a call to the sessions or keys of a service under the top-level `tenant`.
+    pub(crate) fn admit_kv(
+        &self,
+        tenant: TenantHandle,
+        job: JobHandle,
+        call: KvCall,
+        bytes: u64,
+        now: Instant,
+    ) -> Result<(), Duration> {
+        let units = u32::try_from(1 + bytes / KV_UNIT_BYTES).unwrap_or(u32::MAX);
+        let service = Charge { meter: Meter::ServiceKv(job, call), limit: call.limit(1), units };
+        let tenant =
+            Charge { meter: Meter::TenantKv(tenant, call), limit: call.limit(KV_SERVICES_PER_TENANT), units };
+        self.count([service, tenant], now)
+    }
+
     fn count(&self, charges: impl IntoIterator<Item = Charge>, now: Instant) -> Result<(), Duration> {
         let mut arrival_times = self.arrival_times.lock().unwrap_or_else(PoisonError::into_inner);
         let updated = charges.into_iter().map(|Charge { meter, limit, units }| {
@@ -105,7 +150,12 @@ impl RateLimiter {
             if wait.is_zero() { Ok((meter, next)) } else { Err(wait) }
         });
         let updated: Vec<_> = updated.collect::<Result<_, _>>()?;
+        let meters = arrival_times.len();
         arrival_times.extend(updated);
+        // Services come and go, so forget the idle meters as the map grows.
+        if arrival_times.len() / PRUNE_INTERVAL > meters / PRUNE_INTERVAL {
+            arrival_times.retain(|_, at| *at > now);
+        }
         Ok(())
     }
 }
@@ -156,6 +206,18 @@ mod tests {
         let large = Command::DeleteTenant { name: "x".repeat(1 << 20) };
         let admits = |_: &u32| limiter.admit(&state, Some(TenantHandle(0)), &large, now).is_ok();
         assert_eq!((0..1_000).take_while(admits).count(), 128);
+    }
+
+    #[test]
+    fn kv_calls_are_limited_by_service_tenant_and_size() {
+        let (limiter, now) = (RateLimiter::new(RateLimit::default()), Instant::now());
+        let burst = |tenant, job, call, bytes| {
+            (0..).take_while(|_| limiter.admit_kv(tenant, JobHandle(job), call, bytes, now).is_ok()).count()
+        };
+        assert_eq!(burst(ONE, 0, KvCall::Write, 0), 100);
+        assert_eq!((1..50).map(|job| burst(ONE, job, KvCall::Write, 0)).sum::<usize>(), 2_400);
+        assert_eq!(burst(ONE, 0, KvCall::Renewal, 0), 1_000);
+        assert_eq!(burst(OTHER, 50, KvCall::Write, 256 << 10), 5);
     }
 
     #[test]

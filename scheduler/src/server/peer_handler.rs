@@ -16,6 +16,7 @@ use tokio::sync::OnceCell;
 use crate::auth::rotation::KeyringReplica;
 use crate::blobs::{self, BlobStore};
 use crate::clock;
+use crate::leader::runner::renewals::Renewals;
 use crate::logs::segments::SegmentSource;
 use crate::raft_log::{Log, this_release};
 use crate::standby::LagMonitor;
@@ -32,6 +33,7 @@ pub(super) struct PeerHandler {
     log: Arc<OnceCell<Log>>,
     blobs: Arc<OnceCell<BlobStore>>,
     lag: Arc<OnceCell<LagMonitor>>,
+    renewals: Arc<OnceCell<Renewals>>,
 }
 
 impl PeerHandler {
@@ -48,15 +50,17 @@ impl PeerHandler {
             log: Arc::default(),
             blobs: Arc::default(),
             lag: Arc::default(),
+            renewals: Arc::default(),
         }
     }
 
     /// Attaches the log and the subsystems that depend on it, which enables the requests that need them.
-    pub(super) fn attach(&self, log: Log, blobs: BlobStore, lag: LagMonitor) {
+    pub(super) fn attach(&self, log: Log, blobs: BlobStore, lag: LagMonitor, renewals: Renewals) {
         // Only the first call has an effect, because a process has only one member.
         let _ = self.log.set(log);
         let _ = self.blobs.set(blobs);
         let _ = self.lag.set(lag);
+        let _ = self.renewals.set(renewals);
     }
 
     /// Returns the recorded state hash at an index, or empty bytes if there is none.
@@ -77,10 +81,13 @@ impl PeerHandler {
     }
 
     async fn command(&self, bytes: &[u8]) -> Result<Response, ErrorDetail> {
-        let starting = || detail(ErrorCode::NoLeader, "this server is starting");
         let log = self.log.get().ok_or_else(starting)?;
         log.write_forwarded(bytes).await
     }
+}
+
+fn starting() -> ErrorDetail {
+    detail(ErrorCode::NoLeader, "this server is starting")
 }
 
 #[async_trait]
@@ -113,6 +120,10 @@ impl ForwardHandler for PeerHandler {
             Some(PeerRequest::SyncKeyring(offered)) => self.sync_keyring(&offered).await?,
             Some(PeerRequest::Blobs(request)) => {
                 Response::Blobs(self.blobs.get().ok_or(blobs::Error::Unavailable)?.serve(request).await?)
+            }
+            Some(PeerRequest::RenewSession(request)) => {
+                let renewals = self.renewals.get().ok_or_else(|| to_status(&starting()))?;
+                Response::Renewed(renewals.renew_as_leader(request).await.map_err(|error| to_status(&error))?)
             }
             None => return Err(tonic::Status::invalid_argument("unknown peer request type")),
         };

@@ -7,6 +7,7 @@ use berth_daemon::metrics::{Health, Status};
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_proto::agent::agents_server::AgentsServer;
 use berth_proto::agent::attempt_blobs_server::AttemptBlobsServer;
+use berth_proto::agent::locks_server::LocksServer;
 use berth_proto::convert::report::MESSAGE_BYTES_MAX;
 use berth_proto::v1::audit_server::AuditServer;
 use berth_proto::v1::batches_server::BatchesServer;
@@ -125,6 +126,7 @@ pub(super) fn routes(
         .add_service(KeysServer::from_arc(Arc::clone(&api)))
         .add_service(BlobsServer::from_arc(Arc::clone(&api)))
         .add_service(AttemptBlobsServer::from_arc(Arc::clone(&api)))
+        .add_service(LocksServer::from_arc(Arc::clone(&api)))
         .add_service(AgentsServer::from_arc(api).max_decoding_message_size(MESSAGE_BYTES_MAX))
 }
 

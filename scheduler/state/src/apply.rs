@@ -15,6 +15,7 @@ mod budget;
 mod clock;
 mod data;
 mod job;
+mod kv;
 mod level;
 mod node;
 mod notification;
@@ -212,6 +213,8 @@ impl<'a> Change<'a> {
             }
             Command::DecideServices(decisions) => Ok(self.decide_services(decisions)),
             Command::RecordHealth(report) => self.record_health(report),
+            Command::WriteKv { attempt, write } => self.write_kv(attempt, write),
+            Command::ExpireSessions(sessions) => Ok(self.expire_sessions(&sessions)),
             Command::RaiseLevel(level) => Ok(self.raise_level(level)),
             Command::SetRetention(change) => self.set_retention(change),
             Command::SetStateMemory { bytes } => self.set_state_memory(bytes),

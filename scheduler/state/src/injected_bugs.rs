@@ -11,6 +11,8 @@ pub enum Bug {
     PrematureAbandon,
     /// A service replaces one instance more at a time than `max_parallel` allows.
     BudgetOffByOne,
+    /// A lock is granted although another session holds it.
+    LockWithoutCompare,
 }
 
 #[cfg(feature = "injected-bugs")]

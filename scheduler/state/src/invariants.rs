@@ -5,6 +5,7 @@ mod blobs;
 mod control;
 mod details;
 mod flow;
+mod kv;
 mod lineage;
 mod services;
 mod shares;
@@ -59,6 +60,9 @@ pub fn check(state: &State) -> Check {
     services::records_match(state)?;
     services::indexes_are_unique(state)?;
     services::idle_services_are_reconciled(state)?;
+    kv::key_spaces_match_their_records(state)?;
+    kv::locks_have_sessions(state)?;
+    kv::sessions_outlive_only_abandoned_attempts(state)?;
     node_names_are_unique(state)?;
     usages_belong_to_attempts(state)?;
     compacting_runs_are_unindexed(state)?;

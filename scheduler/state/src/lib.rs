@@ -29,6 +29,7 @@ pub mod discovery;
 pub mod due;
 pub mod forecast;
 pub mod event_queue;
+pub mod kv;
 pub mod lineage;
 pub mod metering;
 pub mod outcomes;

@@ -349,6 +349,7 @@ impl Change<'_> {
 
     /// Deletes the service record of a job, if it has one.
     pub(super) fn remove_service(&mut self, job: JobHandle) {
+        self.remove_key_space(job);
         self.set_service_timer(job, None);
         self.state.release_addresses(job);
         self.state.index.refund_service(&self.state.tables, job);

@@ -271,6 +271,7 @@ impl Index {
             .chain(
                 tables.poller_checkpoints.iter().map(|(job, text)| (of_job(*job), checkpoint_memory(text))),
             )
+            .chain(tables.key_spaces.iter().map(|(job, space)| (of_job(*job), space.bytes)))
             .chain(tables.secrets.iter().map(|((tenant, _), secret)| (*tenant, secret.memory())))
             .chain(tables.stores.iter().map(|((tenant, _), store)| (*tenant, store_memory(store))))
             .chain(tables.calendars.iter().map(|((tenant, _), calendar)| (*tenant, calendar.memory())))

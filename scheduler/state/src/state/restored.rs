@@ -38,6 +38,8 @@ impl State {
             None => (header.time, AttemptHandle(next.attempt)),
         };
         next.attempt = (next.attempt + ATTEMPTS_PER_EPOCH).max(epoch * ATTEMPTS_PER_EPOCH);
+        // Applications use revisions as fencing tokens.
+        next.revision = (next.revision + ATTEMPTS_PER_EPOCH).max(epoch * ATTEMPTS_PER_EPOCH);
         next.tenant += SMALL_ID_GAP;
         next.batch += u64::from(SMALL_ID_GAP);
         next.job += JOB_ID_GAP;
@@ -53,6 +55,7 @@ impl State {
             promotion: unfinished.and_then(|earlier| earlier.promotion),
         });
         header.cluster_epoch = epoch;
+        tables.end_restored_sessions();
         let nodes: Vec<NodeHandle> = tables.nodes.iter().map(|(handle, _)| handle).collect();
         for handle in nodes {
             tables.nodes.update(handle, |node| {

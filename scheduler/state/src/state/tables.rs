@@ -7,8 +7,10 @@ use berth_types::encoding::hash;
 use berth_types::encoding::stored::{Error, Reader, Stored, Writer};
 use berth_types::id::{
     AttemptHandle, ClassHandle, DatasetHandle, JobHandle, JournalId, NodeHandle, NotificationHandle,
-    RequestId, ResourceHandle, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle, TenantHandle, TokenHash,
+    RequestId, ResourceHandle, RunHandle, RunId, SessionId, SpecHandle, StepHandle, TaskHandle, TenantHandle,
+    TokenHash,
 };
+use berth_types::kv::{KeySpace, KvEntry, Session};
 use berth_types::model::{
     Attempt, AttemptHealth, AuditRecord, Batch, BlobHolder, BlobRecord, ControlAttempt, Dataset,
     DatasetRevision, DoneTask, EventQueue, Header, Instance, Job, JobVersion, LatestJoin, Materialization,
@@ -226,6 +228,11 @@ tables! {
     242: health: ColdTable<AttemptHandle, AttemptHealth>,
     /// The blocks of virtual IP addresses of each service, by its name.
     270: address_blocks: ColdTable<(TenantHandle, String), Vec<u16>>,
+    300: key_spaces: ColdTable<JobHandle, KeySpace>,
+    /// The keys of each service.
+    301: kv: ColdTable<(JobHandle, String), KvEntry>,
+    /// The sessions of each service's instances.
+    302: sessions: ColdTable<(JobHandle, SessionId), Session>,
 }
 
 impl Default for Tables {

@@ -536,6 +536,7 @@ fn a_header() -> Header {
         node: 10,
         batch: 11,
         notification: 0,
+        revision: 0,
         user: 0,
     };
     let maintenance =

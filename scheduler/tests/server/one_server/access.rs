@@ -286,6 +286,9 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.agent.v1.AttemptBlobs/Write", Some(ErrorCode::Unspecified)),
         ("berth.agent.v1.AttemptBlobs/Commit", Some(ErrorCode::Unspecified)),
         ("berth.agent.v1.AttemptBlobs/ReadUpload", Some(ErrorCode::Unspecified)),
+        ("berth.agent.v1.Locks/Write", Some(ErrorCode::Unspecified)),
+        ("berth.agent.v1.Locks/Read", Some(ErrorCode::Unspecified)),
+        ("berth.agent.v1.Locks/Renew", Some(ErrorCode::Unspecified)),
         ("berth.agent.v1.Agents/Secrets", Some(ErrorCode::Unspecified)),
     ])
 }

@@ -73,6 +73,7 @@ impl Change<'_> {
                     self.state.tables.progress.insert(report.attempt, Arc::new(progress));
                 }
                 let end = AttemptResult { reason, started, at, output: &output, source: fault, stopped };
+                self.end_sessions_of(report.attempt);
                 self.attempt_ended(report.attempt, end);
             }
         }

@@ -3,6 +3,7 @@
 mod commands;
 mod discovery;
 mod failures;
+mod kv;
 mod leader;
 mod random;
 mod updates;
