@@ -178,7 +178,8 @@ impl World {
         self.deliver(&mut inner);
     }
 
-    pub(super) fn stop(&self, attempt: AttemptHandle) {
+    /// Ends an attempt with a signal, if it is running.
+    pub fn stop(&self, attempt: AttemptHandle) {
         let mut inner = self.lock();
         let now = inner.time();
         inner.finish(attempt, EndReason::FailedSignal(SIGTERM), now);

@@ -13,6 +13,8 @@ pub enum Bug {
     BudgetOffByOne,
     /// A lock is granted although another session holds it.
     LockWithoutCompare,
+    /// An attempt that is abandoned on a lost node loses its sessions, although it may still be running.
+    UnlockOnAbandon,
 }
 
 #[cfg(feature = "injected-bugs")]

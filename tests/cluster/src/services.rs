@@ -13,6 +13,7 @@ mod fixture;
 mod health;
 mod leader;
 mod lease;
+mod linearizability;
 mod load;
 mod prometheus;
 mod recovery;

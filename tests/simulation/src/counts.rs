@@ -102,4 +102,8 @@ counts! {
     replacements_in_place,
     /// Attempts of service tasks, excluding each task's first.
     service_restarts,
+    /// Calls to sessions and keys that a leader has served.
+    lock_calls,
+    /// Holders of a leader lock that were killed because they had not renewed their session.
+    fenced_leaders,
 }

@@ -20,6 +20,7 @@ mod checks;
 mod client;
 pub mod counts;
 mod faults;
+mod locks;
 pub mod options;
 mod runtime;
 mod server;

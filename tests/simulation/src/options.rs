@@ -183,6 +183,7 @@ pub enum Scenario {
     /// On all servers, fsyncs take 0.6 to 1.5 s for almost the entire simulation.
     SlowDisks,
     /// Services are updated, scaled and restarted beside the jobs, and their instances crash or become unready.
+    /// The instances of two services compete for a leader lock.
     Services,
     /// Injected bug: the servers' disks acknowledge fsyncs without performing them.
     LyingDisks,

@@ -25,6 +25,7 @@ use berth_types::time::Timestamp;
 use raft::eraftpb::Message;
 
 use crate::checks::machine::{CheckedMachine, SharedHistory, Watcher};
+use crate::locks::Call;
 use crate::options::Options;
 use crate::runtime::events::{Event, Generation};
 use crate::runtime::network::Endpoint;
@@ -104,6 +105,7 @@ struct Batching {
 pub(crate) enum Waiter {
     Leader(u64, ProposalId),
     Client { request: usize, attempt: u32 },
+    Instance(Call),
 }
 
 impl Server {
@@ -436,6 +438,9 @@ impl Simulation {
     }
 
     fn handle_response(&mut self, id: u64, handle_response: Response<Arc<Applied>>) {
+        if let Response::Read { request, result } = handle_response {
+            return self.on_lock_read_index(request, result.ok());
+        }
         let Response::Proposal { request, result } = handle_response else { return };
         self.counts.slow_commits +=
             u64::from(result.is_ok() && self.faults.slow_fsync_ms(self.now).is_some());
@@ -444,6 +449,9 @@ impl Simulation {
             Some(Waiter::Leader(term, ticket)) => {
                 running.outcomes.push_back((term, ticket, result.map_err(NotApplied::from)));
                 self.schedule_leader_turn(id);
+            }
+            Some(Waiter::Instance(call)) => {
+                self.on_lock_written(call, result.as_ref().ok().map(|(_, applied)| &applied.reply))
             }
             Some(Waiter::Client { request, attempt }) => self.respond_to_client(id, request, attempt, result),
             None => {}

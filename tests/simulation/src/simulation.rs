@@ -13,6 +13,7 @@ use crate::client::Client;
 use crate::client::services::Phase;
 use crate::counts::Counts;
 use crate::faults::{FAULTS, Fault, Faults};
+use crate::locks::{LockEvent, Locks};
 use crate::options::Options;
 use crate::runtime::events::{Event, EventQueue, Trace};
 use crate::runtime::network::Network;
@@ -45,6 +46,7 @@ pub struct Simulation {
     pub(crate) agents: Vec<Agent>,
     pub(crate) connections: Vec<Connection>,
     pub(crate) client: Client,
+    pub(crate) locks: Locks,
     pub(crate) sites: Sites,
     pub(crate) history: SharedHistory,
     pub(crate) trace: Trace,
@@ -76,6 +78,7 @@ impl Simulation {
             agents,
             connections: Vec::new(),
             client: Client::new(&options),
+            locks: Locks::new(options.seed),
             sites: Sites::new(&options),
             history: SharedHistory::new(History::new(options.verbose)),
             trace: Trace::new(),
@@ -104,6 +107,9 @@ impl Simulation {
             self.start_agent(agent);
         }
         self.start_client();
+        if self.options.services {
+            self.events.schedule(0, Event::Locks(LockEvent::Tick));
+        }
         if self.options.standby_site {
             self.events.schedule(0, Event::Sites);
         }
@@ -200,6 +206,7 @@ impl Simulation {
             Event::RequestTimeout { request, attempt: try_number } => {
                 self.on_request_timeout(request, try_number)
             }
+            Event::Locks(event) => self.on_lock_event(event),
             Event::Fault(fault) => self.on_fault(fault),
             Event::Sites => self.on_sites_tick(),
             Event::Heal(partition) => self.network.heal(partition),

@@ -23,6 +23,7 @@ use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::{Millis, Timestamp};
 
 use super::Change;
+use crate::injected_bugs::{Bug, is_injected};
 use crate::shares::SharedResource;
 use crate::state::{ATTEMPT_BYTES, TASK_BYTES, tenant_of};
 
@@ -266,6 +267,9 @@ impl Change<'_> {
 
     /// Abandons a live attempt on a lost node.
     pub(super) fn lose_attempt(&mut self, handle: AttemptHandle) {
+        if is_injected(Bug::UnlockOnAbandon) {
+            self.end_sessions_of(handle);
+        }
         let result = AttemptResult { at: self.now, ..AttemptResult::from_reason(EndReason::NodeLost) };
         self.attempt_ended(handle, result);
     }

@@ -7,6 +7,7 @@ mod commands;
 mod control;
 mod data;
 mod identities;
+mod kv;
 mod notifications;
 mod params;
 mod pools;
@@ -45,6 +46,7 @@ impl Hashes {
         shares::add(&mut hashes);
         data::add(&mut hashes);
         identities::add(&mut hashes);
+        kv::add(&mut hashes);
         hashes
     }
 

@@ -106,6 +106,7 @@ impl Simulation {
                 return Err(format!("the reply to {key} was {reply:?}, but the cached reply is {cached:?}"));
             }
         }
+        self.locks.check_histories()?;
         self.check_attempts_run_once(&state)
     }
 }

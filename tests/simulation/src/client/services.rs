@@ -6,7 +6,7 @@ use berth_types::command::{Command, ServiceAction, Submit};
 use berth_types::fixtures;
 use berth_types::id::RequestId;
 use berth_types::job_spec::{
-    Count, Cron, FakeProgram, JobSpec, ProgramSpec, Replicas, ServiceSpec, ServiceTask, TaskSpec,
+    Count, Cron, FakeProgram, JobSpec, Leader, ProgramSpec, Replicas, ServiceSpec, ServiceTask, TaskSpec,
     UpdatePolicy,
 };
 use berth_types::resources::CPU;
@@ -14,6 +14,7 @@ use berth_types::time::Millis;
 
 use super::workload::{self, FIRST_TASK, TENANTS};
 use crate::checks::services::find_unsettled;
+use crate::locks::LOCK;
 use crate::runtime::random::Random;
 use crate::simulation::Simulation;
 
@@ -39,6 +40,7 @@ struct Profile {
     max_parallel: u32,
     overlap: bool,
     distinct: bool,
+    has_leader: bool,
 }
 
 const WEB: Profile = Profile {
@@ -48,11 +50,12 @@ const WEB: Profile = Profile {
     max_parallel: 1,
     overlap: true,
     distinct: false,
+    has_leader: false,
 };
 const PROFILES: [Profile; 4] = [
-    WEB,
+    Profile { has_leader: true, ..WEB },
     Profile { tenant: TENANTS[1], name: "api", max_parallel: 2, distinct: true, ..WEB },
-    Profile { tenant: TENANTS[2], name: "queue", overlap: false, ..WEB },
+    Profile { tenant: TENANTS[2], name: "queue", overlap: false, has_leader: true, ..WEB },
     Profile { name: "monitor", replicas: None, ..WEB },
 ];
 
@@ -64,6 +67,11 @@ impl Profile {
         ServiceSpec {
             replicas: self.replicas.map_or(Replicas::PerNode, Replicas::Fixed),
             update,
+            leader: self.has_leader.then(|| Leader {
+                lock: LOCK.to_owned(),
+                publish: [].into(),
+                publish_replicas: [].into(),
+            }),
             ..ServiceSpec::default()
         }
     }

@@ -9,6 +9,7 @@ use raft::eraftpb::Message;
 
 use crate::client::Response;
 use crate::faults::Fault;
+use crate::locks::LockEvent;
 
 /// Counts the process restarts on a host, so that events for an earlier process do not reach a later one.
 pub(crate) type Generation = u64;
@@ -141,6 +142,7 @@ pub(crate) enum Event {
         request: usize,
         attempt: u32,
     },
+    Locks(LockEvent),
     Fault(Fault),
     /// A network partition heals.
     Heal(u64),
@@ -169,6 +171,7 @@ impl Event {
             | Event::Raft { to: server, .. }
             | Event::Dialed { server, .. }
             | Event::Request { server, .. } => Some(*server),
+            Event::Locks(event) => event.server(),
             Event::RestartServer { .. }
             | Event::ClockCorrected { .. }
             | Event::CrashServer { .. }
@@ -233,6 +236,7 @@ impl Event {
             Event::Request { server, .. } => 2_000 + server,
             Event::Response { server, response, .. } => 2_100 + server + (response.trace_code() << 16),
             Event::RequestTimeout { .. } => 2_200,
+            Event::Locks(event) => 2_250 + event.server().unwrap_or(0),
             Event::Fault(_) => 2_300,
             Event::Heal(partition) => 2_400 + (partition << 32),
             Event::Quiet => 2_500,

@@ -60,7 +60,7 @@ impl Simulation {
         self.schedule_leader_turn(id);
     }
 
-    fn leader_now(&mut self, id: u64) -> Now {
+    pub(crate) fn leader_now(&mut self, id: u64) -> Now {
         let at = self.now;
         let (reading, cluster_time) = (self.reading(id), self.cluster_time(id));
         let server = self.server(id);
@@ -183,6 +183,7 @@ impl Simulation {
                 running.outcomes.push_back((term, ticket, Err(busy.into())));
                 self.schedule_leader_turn(id);
             }
+            Waiter::Instance(call) => self.on_lock_written(call, None),
             Waiter::Client { request, attempt } => {
                 self.respond_to_client(id, request, attempt, Err(busy));
             }

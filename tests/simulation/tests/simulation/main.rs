@@ -144,6 +144,8 @@ fn services_stay_within_their_budget_and_recover() {
         counts.replacements_in_place
     );
     assert!(counts.service_restarts >= 5 * seeds, "only {} restarts", counts.service_restarts);
+    assert!(counts.lock_calls >= 200 * seeds, "only {} lock calls", counts.lock_calls);
+    assert!(counts.fenced_leaders >= seeds / 2, "only {} leaders were fenced", counts.fenced_leaders);
 }
 
 /// Returns the first seed on which an injected bug causes a violation, and that violation.
@@ -199,4 +201,17 @@ fn detects_exceeded_disruption_budget() {
     let (seed, violation) = detect(Some(Bug::BudgetOffByOne), Scenario::Services).expect("the bug is found");
     assert!(violation.message.contains("disruption budget"), "{violation}");
     assert_passes(seed, Scenario::Services);
+}
+
+#[test]
+#[ignore = "searches up to 200 seeds; needs an optimized build"]
+fn detects_two_holders_of_a_lock() {
+    for bug in [Bug::LockWithoutCompare, Bug::UnlockOnAbandon] {
+        let (seed, violation) = detect(Some(bug), Scenario::Services).expect("the bug is found");
+        assert!(
+            ["lost the lock", "not linearizable"].iter().any(|text| violation.message.contains(text)),
+            "{violation}"
+        );
+        assert_passes(seed, Scenario::Services);
+    }
 }

@@ -1,0 +1,53 @@
+//! Hash examples for the sessions and keys of services.
+
+use berth_types::command::Command;
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::encoding::Bytes;
+use berth_types::id::{AttemptHandle, JobHandle, SessionId};
+use berth_types::kv::{KeySpace, KvEntry, KvOutcome, KvWrite, Put, PutCondition, Session, SessionOptions};
+use berth_types::model::Counters;
+use berth_types::time::Millis;
+
+use crate::Hashes;
+
+pub(crate) fn add(hashes: &mut Hashes) {
+    let (attempt, id, value) = (AttemptHandle(1), SessionId(2), || Bytes(vec![3]));
+    let options = SessionOptions { name: "s".into(), ttl: Millis(4), delete_keys: true };
+    hashes.add("kv-session", &Session { attempt, options: options.clone() });
+    let entry = KvEntry {
+        value: value().into(),
+        flags: 1,
+        created: 3,
+        modified: 4,
+        acquisitions: 5,
+        session: Some(id),
+    };
+    hashes.add("kv-entry", &entry);
+    let space =
+        KeySpace { bytes: 1, modified: 2, deleted: 3, longest_ttl: Millis(4), restored_ttl: Millis(5) };
+    hashes.add("kv-space", &space);
+    hashes.add("counters revision", &Counters { revision: 1, ..Counters::default() });
+
+    let put = |condition| {
+        KvWrite::Put(Put { key: "k".into(), value: value(), flags: 1, condition: Some(condition) })
+    };
+    let writes = [
+        KvWrite::CreateSession(options),
+        KvWrite::DestroySession(id),
+        put(PutCondition::Cas(2)),
+        put(PutCondition::Acquire(id)),
+        put(PutCondition::Release(id)),
+        KvWrite::Delete { key: "k".into(), cas: Some(1) },
+        KvWrite::DeletePrefix("k".into()),
+    ];
+    hashes.add_all("kv-write", &writes.map(|write| Command::WriteKv { attempt, write }));
+    hashes.add("expire-sessions", &Command::ExpireSessions(vec![(JobHandle(1), id)]));
+    let outcomes = [
+        KvOutcome::Applied,
+        KvOutcome::SessionCreated(id),
+        KvOutcome::ConditionFailed,
+        KvOutcome::InvalidSession,
+    ];
+    hashes.add_all("kv-outcome", &outcomes.map(Reply::Kv));
+    hashes.add("locks-suspended", &Rejection::LocksSuspended);
+}

@@ -1,0 +1,99 @@
+//! Records the lock operations of three instances (`contender.py`) while servers fail, and checks their history.
+
+use std::fs;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use berth_linearizability::{Action, Key, Operation, Outcome};
+use serde_json::{Value, json};
+
+use super::app;
+use super::fixture::{Tenant, stdout_of, with_tenant};
+use super::lease::Lease;
+use super::site::SERVERS;
+use crate::harness::network::address;
+use crate::harness::waiting::eventually;
+use crate::size;
+
+#[test]
+fn lock_history_is_linearizable_under_partitions_and_leader_changes() {
+    with_tenant(Lease::exclusive, async |tenant| {
+        fs::write(tenant.dir.join("contender.py"), include_str!("contender.py"))?;
+        let changes = json!({
+            "exec": { "command": ["python3", tenant.dir.join("contender.py")] },
+            "env": { "INDEX": "${instance.index}" },
+            "ports": null,
+            "health": null,
+            // With a volume, an instance is not replaced if its node is declared lost.
+            "volumes": ["data-${instance.index}:/data"],
+        });
+        tenant.deploy("v1", &changes)?;
+        wait_for_more(tenant, Outcome::InvalidSession, 1).await?;
+        for _ in 0..size(1, 10) {
+            let cut_off = leader(tenant)?;
+            change_blackholes(tenant, cut_off, "add")?;
+            wait_for_more(tenant, Outcome::Applied, 6).await?;
+            change_blackholes(tenant, cut_off, "del")?;
+            wait_for_more(tenant, Outcome::Applied, 4).await?;
+
+            let killed = leader(tenant)?;
+            tenant.site.kill_server(killed);
+            wait_for_more(tenant, Outcome::Applied, 6).await?;
+            tenant.site.start_server(killed, None)?;
+            tenant.site.hosts.wait_for_voters(killed, &SERVERS.map(u64::from)).await?;
+        }
+        fs::write(tenant.dir.join("stop"), "")?;
+        eventually("the last operations", || Ok(app::lines(&tenant.dir.join("stopped")).len() == 3)).await?;
+        berth_linearizability::check(&history(tenant)?).map_err(|message| anyhow!(message))
+    });
+}
+
+fn leader(tenant: &Tenant) -> Result<u32> {
+    let members = tenant.json("operator members")?;
+    let leader =
+        members["members"].as_array().into_iter().flatten().find(|member| member["role"] == "leader");
+    Ok(leader.and_then(|leader| leader["id"].as_u64()).context("no leader")?.try_into()?)
+}
+
+/// Adds or deletes the routes that cut a server off from its peers. Nodes still reach it, and could get stale results.
+fn change_blackholes(tenant: &Tenant, server: u32, verb: &str) -> Result<()> {
+    for peer in SERVERS.into_iter().filter(|peer| *peer != server) {
+        let mut ip = tenant.site.hosts.network.command_on(server, "ip");
+        stdout_of(ip.args(["route", verb, "blackhole", &address(peer)]))?;
+    }
+    Ok(())
+}
+
+/// Waits until `more` further attempts to acquire the lock have had this outcome.
+async fn wait_for_more(tenant: &Tenant, wanted: Outcome, more: usize) -> Result<()> {
+    let is_wanted = |operation: &Operation| matches!(operation.action, Action::Acquire { outcome, .. } if outcome == wanted);
+    let count = || history(tenant).map(|history| history.into_iter().filter(is_wanted).count());
+    let before = count()?;
+    eventually(&format!("{more} times {wanted:?}"), || Ok(count()? >= before + more)).await
+}
+
+fn history(tenant: &Tenant) -> Result<Vec<Operation>> {
+    app::lines(&tenant.dir.join("history")).iter().map(|line| parse(&serde_json::from_str(line)?)).collect()
+}
+
+fn parse(record: &Value) -> Result<Operation> {
+    let number = |field: &str| record[field].as_u64().unwrap_or(0);
+    let holder = record["session"].as_str().map(|id| BuildHasherDefault::<DefaultHasher>::new().hash_one(id));
+    let (session, value) = (holder.unwrap_or(0), number("value"));
+    let outcome = match record["outcome"].as_str() {
+        Some("true") => Outcome::Applied,
+        Some("false") => Outcome::Refused,
+        Some("invalid") => Outcome::InvalidSession,
+        Some("unknown") | None => Outcome::Unknown,
+        Some(_) => bail!("unexpected outcome: {record}"),
+    };
+    let action = match record["action"].as_str() {
+        Some("acquire") => Action::Acquire { session, value, outcome },
+        Some("release") => Action::Release { session, value, outcome },
+        Some("read") => Action::Read(Key { holder, value, acquisitions: number("acquisitions") }),
+        Some("renew") => Action::Renew { session, is_valid: record["valid"] == true },
+        Some("end") => Action::End { session },
+        _ => bail!("unexpected action: {record}"),
+    };
+    Ok(Operation { called: number("called"), returned: number("returned"), action })
+}

@@ -1,0 +1,312 @@
+//! An application whose instances compete for their service's leader lock, and the nodes that fence them.
+//!
+//! Instances reach the servers without their agents, and sometimes freeze. Two things are checked: a running instance
+//! that believes it leads holds the lock, and the history of all calls is linearizable.
+
+mod server;
+
+use std::collections::BTreeMap;
+
+use berth_linearizability::{Action, Key, Operation, Outcome};
+use berth_types::id::{AttemptHandle, JobHandle, SessionId};
+use berth_types::kv::{fence_timeout, session_lifetime};
+use berth_types::time::{Millis, Timestamp};
+
+use crate::runtime::events::{Event, Generation};
+use crate::runtime::network::Endpoint;
+use crate::runtime::random::Random;
+use crate::server::SERVERS;
+use crate::simulation::{EPOCH, Simulation};
+
+pub(crate) const LOCK: &str = "leader";
+const TTL: Millis = Millis::from_secs(3);
+const TICK_MS: u64 = 100;
+const RENEWAL_INTERVAL_MS: u64 = 1_000;
+const TIMEOUT_MS: u64 = 1_200;
+
+#[derive(Debug)]
+pub(crate) struct Locks {
+    random: Random,
+    instances: BTreeMap<AttemptHandle, Instance>,
+    sessions: BTreeMap<(JobHandle, SessionId), Session>,
+    /// The calls that wait for a ReadIndex round, by their IDs, each with the term in which it arrived.
+    confirming: BTreeMap<u64, (Call, u64)>,
+    calls: u64,
+    histories: BTreeMap<JobHandle, Vec<Operation>>,
+}
+
+/// A running process.
+#[derive(Debug)]
+struct Instance {
+    agent: usize,
+    job: JobHandle,
+    server: u64,
+    session: Option<SessionId>,
+    /// When its last acknowledged renewal was sent.
+    renewed: u64,
+    leads: bool,
+    idle_until: u64,
+    pending: Option<Call>,
+}
+
+/// The span in which a session may end.
+#[derive(Debug)]
+struct Session {
+    safe_until: u64,
+    gone_by: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Call {
+    /// Also the value that the call stores.
+    id: u64,
+    agent: usize,
+    attempt: AttemptHandle,
+    job: JobHandle,
+    server: u64,
+    sent: u64,
+    request: Request,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Request {
+    Create,
+    Renew(SessionId),
+    Acquire(SessionId),
+    Release(SessionId),
+    Destroy(SessionId),
+    Read,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Response {
+    Created(SessionId),
+    Renewed {
+        is_valid: bool,
+    },
+    Written(Outcome),
+    Read(Key),
+    /// The call had no effect.
+    Unavailable,
+}
+
+#[derive(Debug)]
+pub(crate) enum LockEvent {
+    Tick,
+    Request(Call),
+    /// A quorum has confirmed the leader of `term`, which serves the call once it has applied `index`.
+    Confirmed {
+        call: Call,
+        generation: Generation,
+        term: u64,
+        index: u64,
+    },
+    Response(Call, Response),
+}
+
+impl LockEvent {
+    pub(crate) fn server(&self) -> Option<u64> {
+        match self {
+            LockEvent::Request(call) | LockEvent::Confirmed { call, .. } => Some(call.server),
+            LockEvent::Tick | LockEvent::Response(..) => None,
+        }
+    }
+}
+
+impl Locks {
+    pub(crate) fn new(seed: u64) -> Locks {
+        Locks {
+            random: Random::new(seed, "locks"),
+            instances: BTreeMap::new(),
+            sessions: BTreeMap::new(),
+            confirming: BTreeMap::new(),
+            calls: 0,
+            histories: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the call that an instance makes now, if any.
+    fn next_call(&mut self, attempt: AttemptHandle, now: u64, may_freeze: bool) -> Option<Call> {
+        let instance = self.instances.get_mut(&attempt)?;
+        if instance.pending.is_some() || now < instance.idle_until {
+            return None;
+        }
+        let freezes = may_freeze && self.random.chance(15);
+        instance.idle_until = now + self.random.below(if freezes { 12_000 } else { 400 });
+        let request = match (instance.session, self.random.below(20)) {
+            (None, _) => Request::Create,
+            (Some(id), 0..=14) if now >= instance.renewed + RENEWAL_INTERVAL_MS => Request::Renew(id),
+            (Some(id), 0) => Request::Destroy(id),
+            (Some(id), 1..=2) => Request::Release(id),
+            (Some(id), 3..=9) => Request::Acquire(id),
+            (Some(_), _) => Request::Read,
+        };
+        self.calls += 1;
+        let Instance { agent, job, server, .. } = *instance;
+        let call = Call { id: self.calls, agent, attempt, job, server, sent: now, request };
+        instance.pending = Some(call);
+        match request {
+            Request::Release(_) => instance.leads = false,
+            Request::Destroy(_) => self.give_up_session(attempt, now),
+            Request::Create | Request::Renew(_) | Request::Acquire(_) | Request::Read => {}
+        }
+        Some(call)
+    }
+
+    /// Makes an instance stop using its session, which may end from the time `at`.
+    fn give_up_session(&mut self, attempt: AttemptHandle, at: u64) {
+        let Some(instance) = self.instances.get_mut(&attempt) else { return };
+        instance.leads = false;
+        if let Some(session) =
+            instance.session.take().and_then(|id| self.sessions.get_mut(&(instance.job, id)))
+        {
+            session.safe_until = session.safe_until.min(at);
+        }
+    }
+
+    /// Records the response to a call, unless its instance has stopped waiting for it.
+    fn complete(&mut self, call: Call, response: Response, now: u64) {
+        let Some(instance) = self.instances.get_mut(&call.attempt) else { return };
+        if instance.pending.take_if(|pending| pending.id == call.id).is_none() {
+            return;
+        }
+        if matches!(response, Response::Unavailable | Response::Written(Outcome::Unknown)) {
+            instance.server = instance.server % SERVERS + 1;
+        }
+        if let (_, Response::Created(id)) | (Request::Renew(id), Response::Renewed { is_valid: true }) =
+            (call.request, response)
+        {
+            (instance.session, instance.renewed) = (Some(id), call.sent);
+            let safe_until = call.sent + session_lifetime(TTL).0;
+            self.sessions.insert((call.job, id), Session { safe_until, gone_by: None });
+        }
+        let action = match (call.request, response) {
+            (Request::Acquire(id), Response::Written(outcome)) => {
+                instance.leads = outcome == Outcome::Applied;
+                Action::Acquire { session: id.0, value: call.id, outcome }
+            }
+            (Request::Release(id), Response::Written(outcome)) => {
+                Action::Release { session: id.0, value: call.id, outcome }
+            }
+            (Request::Renew(id), Response::Renewed { is_valid }) => Action::Renew { session: id.0, is_valid },
+            (Request::Read, Response::Read(key)) => Action::Read(key),
+            _ => return,
+        };
+        self.histories.entry(call.job).or_default().push(Operation {
+            called: call.sent,
+            returned: now,
+            action,
+        });
+        match response {
+            Response::Written(Outcome::Unknown) => self.give_up_session(call.attempt, call.sent),
+            Response::Written(Outcome::InvalidSession) | Response::Renewed { is_valid: false } => {
+                self.give_up_session(call.attempt, u64::MAX);
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn check_histories(&mut self) -> Result<(), String> {
+        for (&(job, id), session) in &self.sessions {
+            let (called, returned) = (session.safe_until, session.gone_by.unwrap_or(u64::MAX));
+            let end = Operation { called, returned, action: Action::End { session: id.0 } };
+            self.histories.entry(job).or_default().push(end);
+        }
+        self.histories.values().map(Vec::as_slice).try_for_each(berth_linearizability::check)
+    }
+}
+
+impl Simulation {
+    pub(crate) fn on_lock_event(&mut self, event: LockEvent) {
+        match event {
+            LockEvent::Tick => self.on_lock_tick(),
+            LockEvent::Request(call) => self.on_lock_request(call),
+            LockEvent::Confirmed { call, generation, term, index } => {
+                self.on_lock_confirmed(call, generation, term, index);
+            }
+            LockEvent::Response(call, response) => {
+                self.counts.lock_calls += u64::from(!matches!(response, Response::Unavailable));
+                self.history.lock().log_event(|| format!("{call:?}: {response:?}"));
+                if self.agents[call.agent].world.running().contains(&call.attempt) {
+                    self.locks.complete(call, response, self.now);
+                }
+            }
+        }
+    }
+
+    fn on_lock_tick(&mut self) {
+        self.events.schedule(self.now + TICK_MS, Event::Locks(LockEvent::Tick));
+        self.find_new_instances();
+        for attempt in self.locks.instances.keys().copied().collect::<Vec<_>>() {
+            self.run_instance(attempt);
+        }
+        let mut history = self.history.lock();
+        let state = history.latest();
+        for (key, session) in &mut self.locks.sessions {
+            if session.gone_by.is_none() && state.tables().sessions.get(key).is_none() {
+                session.gone_by = Some(self.now);
+            }
+        }
+        let usurper = self.locks.instances.iter().find(|(attempt, instance)| {
+            instance.leads && state.leader_session(instance.job, **attempt) != instance.session
+        });
+        if let Some(usurper) = usurper {
+            history
+                .record_violation(format!("an instance still leads after it has lost the lock: {usurper:?}"));
+        }
+    }
+
+    fn find_new_instances(&mut self) {
+        let history = self.history.lock();
+        let state = history.latest();
+        let has_leader = |job: &JobHandle| {
+            state.spec(state.job(*job).spec).service.as_ref().is_some_and(|service| service.leader.is_some())
+        };
+        for (agent, host) in self.agents.iter().enumerate() {
+            for attempt in host.world.running() {
+                let Some(job) = state.service_of_attempt(attempt).filter(has_leader) else { continue };
+                self.locks.instances.entry(attempt).or_insert(Instance {
+                    agent,
+                    job,
+                    server: 1,
+                    session: None,
+                    renewed: 0,
+                    leads: false,
+                    idle_until: 0,
+                    pending: None,
+                });
+            }
+        }
+    }
+
+    fn run_instance(&mut self, attempt: AttemptHandle) {
+        let now = self.now;
+        let Instance { agent, leads, renewed, pending, .. } = self.locks.instances[&attempt];
+        if leads && now >= renewed + fence_timeout(TTL).0 {
+            self.counts.fenced_leaders += 1;
+            self.agents[agent].world.advance(Timestamp(EPOCH + now));
+            self.agents[agent].world.stop(attempt);
+            self.on_work_ends(agent);
+        }
+        let has_exited = !self.agents[agent].world.running().contains(&attempt);
+        if let Some(call) = pending.filter(|call| has_exited || now >= call.sent + TIMEOUT_MS) {
+            self.locks.complete(call, Response::Written(Outcome::Unknown), now);
+        }
+        if has_exited {
+            self.locks.give_up_session(attempt, now - TICK_MS);
+            self.locks.instances.remove(&attempt);
+        } else if let Some(call) = self.locks.next_call(attempt, now, !self.quiet) {
+            self.send_lock_event(
+                Endpoint::Agent(agent),
+                Endpoint::Server(call.server),
+                LockEvent::Request(call),
+            );
+        }
+    }
+
+    fn send_lock_event(&mut self, from: Endpoint, to: Endpoint, event: LockEvent) {
+        if !self.network.is_partitioned(from, to) && !self.network.drops_message() {
+            self.events.schedule(self.now + self.network.delay(), Event::Locks(event));
+        }
+    }
+}
