@@ -139,6 +139,7 @@ impl Environment {
                 host.require(&[
                     ("busybox", "busybox-static"),
                     ("curl", "curl"),
+                    ("python3", "python3"),
                     ("tcpdump", "tcpdump"),
                     ("wrk", "wrk"),
                 ])?;

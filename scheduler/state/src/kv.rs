@@ -122,7 +122,7 @@ impl State {
     /// Returns the session with which an attempt holds its service's `leader.lock`, for which its node must fence it.
     pub fn leader_session(&self, job: JobHandle, attempt: AttemptHandle) -> Option<SessionId> {
         self.service(job)?;
-        let leader = self.spec(self.job(job).spec).service.as_ref()?.leader.as_ref()?;
+        let leader = self.spec(self.job(job).spec).leader()?;
         self.kv_entry(job, &leader.lock)?.session.filter(|id| self.own_session(job, attempt, *id).is_some())
     }
 
@@ -247,6 +247,11 @@ impl Tables {
     pub(crate) fn end_restored_sessions(&mut self) {
         for (&job, _) in self.key_spaces.clone().iter() {
             self.end_sessions(job, |_, _| true);
+            self.services.update(&job, |service| {
+                if service.leadership.holder.take().is_some() {
+                    service.leadership.since = self.header.time.max(service.leadership.since + Millis(1));
+                }
+            });
             let revision = self.next_revision();
             self.update_key_space(job, |space| {
                 // The restore has deleted the keys that were created after the backup.

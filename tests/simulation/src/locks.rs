@@ -259,9 +259,7 @@ impl Simulation {
     fn find_new_instances(&mut self) {
         let history = self.history.lock();
         let state = history.latest();
-        let has_leader = |job: &JobHandle| {
-            state.spec(state.job(*job).spec).service.as_ref().is_some_and(|service| service.leader.is_some())
-        };
+        let has_leader = |job: &JobHandle| state.spec(state.job(*job).spec).leader().is_some();
         for (agent, host) in self.agents.iter().enumerate() {
             for attempt in host.world.running() {
                 let Some(job) = state.service_of_attempt(attempt).filter(has_leader) else { continue };

@@ -271,7 +271,11 @@ impl Change<'_> {
             self.end_sessions_of(handle);
         }
         let result = AttemptResult { at: self.now, ..AttemptResult::from_reason(EndReason::NodeLost) };
+        let service = self.state.service_of_attempt(handle);
         self.attempt_ended(handle, result);
+        if let Some(job) = service {
+            self.update_leader(job);
+        }
     }
 
     /// Ends a live attempt. Returns its task and the effective end reason.

@@ -5,6 +5,7 @@ use berth_types::command::reply::{Rejection, Reply};
 use berth_types::encoding::Bytes;
 use berth_types::fixtures::{self, test_job, test_task};
 use berth_types::id::{AttemptHandle, SessionId};
+use berth_types::job_spec::Leader;
 use berth_types::kv::PutCondition::{Acquire, Cas, Release};
 use berth_types::kv::{
     KvOutcome, KvWrite, Put, PutCondition, SESSIONS_PER_ATTEMPT_MAX, SessionOptions, TTL_MAX, VALUE_BYTES_MAX,
@@ -12,14 +13,15 @@ use berth_types::kv::{
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
-use super::{WEB, World, web};
+use super::{WEB, World, web, with};
 
 const APPLIED: Reply = Reply::Kv(KvOutcome::Applied);
 const FAILED: Reply = Reply::Kv(KvOutcome::ConditionFailed);
 const INVALID_SESSION: Reply = Reply::Kv(KvOutcome::InvalidSession);
 
 fn two_instances() -> (World, [AttemptHandle; 2]) {
-    let world = World::new(2, web("v1", 2));
+    let leader = Leader { lock: "lock".into(), publish: [].into(), publish_replicas: [].into() };
+    let world = World::new(2, with(web("v1", 2), |service| service.leader = Some(leader)));
     let attempts = world.attempts().try_into().unwrap();
     (world, attempts)
 }
