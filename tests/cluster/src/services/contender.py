@@ -15,7 +15,7 @@ INTERVAL_S = 0.1
 
 
 def call(method, path, body=None):
-    connection = http.client.HTTPConnection("berth", 8500, timeout=3)
+    connection = http.client.HTTPConnection("berth", 8500, timeout=8)
     try:
         connection.request(method, "/v1/" + path, body)
         response = connection.getresponse()
@@ -37,37 +37,53 @@ def record(action, called, **fields):
         history.write(line + "\n")
 
 
-def read(called):
-    status, body = call("GET", "kv/lock")
+def read(query=""):
+    """Returns the lock's entry, or an empty one if the read has failed."""
+    called = next_turn()
+    status, body = call("GET", "kv/lock" + query)
     if status == 404:
         record("read", called)
-    elif status == 200:
-        [entry] = json.loads(body)
-        value = int(base64.b64decode(entry["Value"]))
-        record("read", called, session=entry.get("Session"), value=value, acquisitions=entry["LockIndex"])
+    if status != 200:
+        return {}
+    [entry] = json.loads(body)
+    value = int(base64.b64decode(entry["Value"]))
+    record("read", called, session=entry.get("Session"), value=value, acquisitions=entry["LockIndex"])
+    return entry
 
 
-def write(action, session, called):
-    """Returns whether the session can still be used."""
+def write(action, session):
+    """Returns whether the write was applied, or None if that is unknown."""
+    called = next_turn()
     status, body = call("PUT", f"kv/lock?{action}={session}", str(called))
-    outcome = body.strip() if status == 200 else "invalid" if "invalid session" in body else "unknown"
-    record(action, called, session=session, value=called, outcome=outcome)
-    return status == 200
+    applied = json.loads(body) if status == 200 else None
+    record(action, called, session=session, value=called, applied=applied)
+    return applied
 
 
-def use_session(session, renewed, actions):
+def let_expire(session):
+    entry = read()
+    while entry.get("Session") == session:
+        entry = read(f"?index={entry['ModifyIndex']}")
+    if entry:
+        open(DIR + "/expired", "w").close()
+
+
+def use_session(session, renewed):
     while not os.path.exists(DIR + "/stop"):
-        called, action = next_turn(), random.choice(actions)
+        action = random.choice(["read", "read", "renew", "acquire", "release"])
         if action == "read":
-            read(called)
+            read()
         elif action == "renew":
+            called = next_turn()
             status, _ = call("PUT", "session/renew/" + session)
             if status in (200, 404):
                 record("renew", called, session=session, valid=status == 200)
             if status == 200:
                 renewed = called
-        elif not write(action, session, called):
+        elif (applied := write(action, session)) is None:
             break
+        elif applied and action == "acquire" and not os.path.exists(DIR + "/expired"):
+            let_expire(session)
     may_end = min(time.monotonic_ns(), renewed + LIFETIME_NS)
     while call("PUT", "session/destroy/" + session)[0] != 200:
         next_turn()
@@ -76,15 +92,11 @@ def use_session(session, renewed, actions):
 
 def main():
     os.umask(0)
-    actions = ["read", "read", "read", "acquire", "release"]
-    # One instance lets its sessions expire.
-    if os.environ["INDEX"] != "0":
-        actions.append("renew")
     while not os.path.exists(DIR + "/stop"):
         called = next_turn()
         status, body = call("PUT", "session/create", json.dumps({"TTL": f"{TTL_S}s", "LockDelay": "0s"}))
         if status == 200:
-            use_session(json.loads(body)["ID"], called, actions)
+            use_session(json.loads(body)["ID"], called)
     with open(DIR + "/stopped", "a") as stopped:
         stopped.write("\n")
     time.sleep(3600)

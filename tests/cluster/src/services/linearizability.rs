@@ -21,24 +21,23 @@ fn lock_history_is_linearizable_under_partitions_and_leader_changes() {
         fs::write(tenant.dir.join("contender.py"), include_str!("contender.py"))?;
         let changes = json!({
             "exec": { "command": ["python3", tenant.dir.join("contender.py")] },
-            "env": { "INDEX": "${instance.index}" },
             "ports": null,
             "health": null,
             // With a volume, an instance is not replaced if its node is declared lost.
             "volumes": ["data-${instance.index}:/data"],
         });
         tenant.deploy("v1", &changes)?;
-        wait_for_more(tenant, Outcome::InvalidSession, 1).await?;
+        eventually("a blocking read to see an expiry", || Ok(tenant.dir.join("expired").exists())).await?;
         for _ in 0..size(1, 10) {
             let cut_off = leader(tenant)?;
             change_blackholes(tenant, cut_off, "add")?;
-            wait_for_more(tenant, Outcome::Applied, 6).await?;
+            wait_for_handovers(tenant).await?;
             change_blackholes(tenant, cut_off, "del")?;
-            wait_for_more(tenant, Outcome::Applied, 4).await?;
+            wait_for_handovers(tenant).await?;
 
             let killed = leader(tenant)?;
             tenant.site.kill_server(killed);
-            wait_for_more(tenant, Outcome::Applied, 6).await?;
+            wait_for_handovers(tenant).await?;
             tenant.site.start_server(killed, None)?;
             tenant.site.hosts.wait_for_voters(killed, &SERVERS.map(u64::from)).await?;
         }
@@ -64,12 +63,13 @@ fn change_blackholes(tenant: &Tenant, server: u32, verb: &str) -> Result<()> {
     Ok(())
 }
 
-/// Waits until `more` further attempts to acquire the lock have had this outcome.
-async fn wait_for_more(tenant: &Tenant, wanted: Outcome, more: usize) -> Result<()> {
-    let is_wanted = |operation: &Operation| matches!(operation.action, Action::Acquire { outcome, .. } if outcome == wanted);
-    let count = || history(tenant).map(|history| history.into_iter().filter(is_wanted).count());
+/// Waits until the lock has been released, and so acquired, three more times.
+async fn wait_for_handovers(tenant: &Tenant) -> Result<()> {
+    let is_release =
+        |operation: &Operation| matches!(operation.action, Action::Release { outcome: Outcome::Applied, .. });
+    let count = || history(tenant).map(|history| history.into_iter().filter(is_release).count());
     let before = count()?;
-    eventually(&format!("{more} times {wanted:?}"), || Ok(count()? >= before + more)).await
+    eventually("the lock to change hands", || Ok(count()? >= before + 3)).await
 }
 
 fn history(tenant: &Tenant) -> Result<Vec<Operation>> {
@@ -80,12 +80,10 @@ fn parse(record: &Value) -> Result<Operation> {
     let number = |field: &str| record[field].as_u64().unwrap_or(0);
     let holder = record["session"].as_str().map(|id| BuildHasherDefault::<DefaultHasher>::new().hash_one(id));
     let (session, value) = (holder.unwrap_or(0), number("value"));
-    let outcome = match record["outcome"].as_str() {
-        Some("true") => Outcome::Applied,
-        Some("false") => Outcome::Refused,
-        Some("invalid") => Outcome::InvalidSession,
-        Some("unknown") | None => Outcome::Unknown,
-        Some(_) => bail!("unexpected outcome: {record}"),
+    let outcome = match record["applied"].as_bool() {
+        Some(true) => Outcome::Applied,
+        Some(false) => Outcome::Refused,
+        None => Outcome::Unknown,
     };
     let action = match record["action"].as_str() {
         Some("acquire") => Action::Acquire { session, value, outcome },
