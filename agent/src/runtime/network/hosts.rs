@@ -17,8 +17,11 @@ use super::routes::{Names, Routes, Scope};
 /// The subdirectory of the data directory.
 const DIR: &str = "hosts";
 const HOST_FILE: &str = "/etc/hosts";
-/// How much of a file is read. A container that runs as root may have written to its own.
-const BYTES_MAX: u64 = 16 << 20;
+/// How much is read of a file that tasks cannot write to.
+const BYTES_MAX: usize = 16 << 20;
+/// How much of a container's file is kept, plus [`BYTES_PER_NAME`] for each name. Its root user can write to it.
+const CONTAINER_BYTES_MAX: usize = 64 << 10;
+const BYTES_PER_NAME: usize = 128;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum HostsFile<'a> {
@@ -125,9 +128,11 @@ impl HostsFiles {
             fs::create_dir_all(&self.dir)?;
             let file = File::options().read(true).write(true).create(is_shared).truncate(false).open(path)?;
             file.set_permissions(Permissions::from_mode(0o644))?;
-            let old = read(&file)?;
-            let names = match &self.routes {
-                Some(routes) => routes.names(scope),
+            let names = self.routes.as_ref().map(|routes| routes.names(scope));
+            let name_bytes = BYTES_PER_NAME * names.as_ref().map_or(0, Names::len);
+            let old = read(&file, if is_shared { BYTES_MAX } else { CONTAINER_BYTES_MAX + name_bytes })?;
+            let names = match names {
+                Some(names) => names,
                 // Keep the names from the previous agent process while the servers are unreachable.
                 None if old.contains('\n') => return Ok(()),
                 None => Names::new(),
@@ -141,12 +146,16 @@ impl HostsFiles {
 }
 
 fn host_entries() -> Option<String> {
-    read(&File::open(HOST_FILE).ok()?).ok()
+    read(&File::open(HOST_FILE).ok()?, BYTES_MAX).ok()
 }
 
-fn read(file: &File) -> io::Result<String> {
+/// Reads the lines that end within `limit` bytes.
+fn read(file: &File, limit: usize) -> io::Result<String> {
     let mut bytes = Vec::new();
-    file.take(BYTES_MAX).read_to_end(&mut bytes)?;
+    file.take(limit as u64).read_to_end(&mut bytes)?;
+    if bytes.len() == limit {
+        bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |end| end + 1));
+    }
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
@@ -211,5 +220,17 @@ mod tests {
             assert_eq!(BTreeSet::from_iter(written), BTreeSet::from_iter(lines));
         }
         assert_eq!(text.len(), length);
+    }
+
+    #[test]
+    fn a_container_file_is_cut_at_a_line_when_it_is_too_large() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, line) = (dir.path().join("container"), "10.0.0.1\tpadding\n");
+        fs::write(&path, line.repeat(CONTAINER_BYTES_MAX)).unwrap();
+        let mut files = HostsFiles::new(dir.path());
+        files.update(Some(Arc::default())).unwrap();
+        let scope = Scope { tenant: "acme".into(), run: None };
+        files.acquire("a.1", &scope, HostsFile::Container(&path)).unwrap();
+        assert_eq!(fs::read_to_string(path).unwrap(), line.repeat(CONTAINER_BYTES_MAX / line.len()));
     }
 }
