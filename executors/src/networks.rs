@@ -421,9 +421,11 @@ pub(crate) fn is_task_address(address: Ipv4Addr) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::net::TcpListener;
+    use std::net::{TcpListener, UdpSocket};
+    use std::os::fd::AsRawFd;
     use std::time::{Duration, Instant};
 
+    use nix::sched::unshare;
     use nix::unistd::Uid;
 
     use super::*;
@@ -465,5 +467,35 @@ mod tests {
             "a namespace lost in a reboot is not reused"
         );
         remove(&owner);
+    }
+
+    #[test]
+    fn drops_packets_with_forged_source_addresses() {
+        if !Uid::effective().is_root() {
+            return;
+        }
+        let first_sender = thread::spawn(|| {
+            unshare(CloneFlags::CLONE_NEWNET).unwrap();
+            let namespace = File::open("/proc/thread-self/ns/net").unwrap();
+            let task = format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd());
+            // The second namespace stands in for the host.
+            unshare(CloneFlags::CLONE_NEWNET).unwrap();
+            install_rules().unwrap();
+            ip(&[], &host_side("test", 1, &task, "eth0")).unwrap();
+            let server = UdpSocket::bind("0.0.0.0:53").unwrap();
+            server.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+            let send = || {
+                let script =
+                    format!("{}addr add {}/32 dev eth0\n", task_side(1, "eth0", "default"), address(2));
+                ip(&[], &script).map_err(io::Error::other)?;
+                for source in [2, 1] {
+                    UdpSocket::bind((address(source), 0))?.send_to(b"x", (GATEWAY, 53))?;
+                }
+                Ok(())
+            };
+            inside(Path::new(&task), send).unwrap();
+            server.recv_from(&mut [0]).unwrap().1.ip()
+        });
+        assert_eq!(first_sender.join().unwrap(), address(1));
     }
 }

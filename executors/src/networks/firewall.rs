@@ -55,6 +55,8 @@ pub(super) fn install_rules() -> Result<(), String> {
     let ports = format!("{}:{}", DEFAULT_PORTS.start(), DEFAULT_PORTS.end());
     append(&["-p", "tcp", "--dport", &ports, "-j", "REJECT"])?;
     block_ipv6(&from_tasks);
+    // The proxy identifies a task by its source address, which `NET_RAW` or `NET_ADMIN` would let it forge.
+    ensure(&["PREROUTING", "-t", "raw", "-i", &from_tasks, "-m", "rpfilter", "--invert", "-j", "DROP"])?;
     // Allow inbound packets only on connections that the task initiated.
     let to_exec = ["FORWARD", "-o", &from_exec, "-m", "conntrack"];
     let established = ["--ctstate", "ESTABLISHED,RELATED"];
