@@ -38,7 +38,7 @@ pub struct ServiceStatus {
     pub updated: u32,
     /// True if all desired instances are ready, and nothing is left to start, replace or stop.
     pub settled: bool,
-    /// The limit that keeps instances from being created, if any.
+    /// What keeps instances from being created, if anything.
     pub blocked: Option<String>,
     /// The unfinished instances, by index and then by age.
     pub instances: Vec<InstanceStatus>,
@@ -69,6 +69,8 @@ pub struct InstanceStatus {
     pub healthy: bool,
     /// See [`ServiceInstance::holds_budget`].
     pub holds_budget: bool,
+    /// Whether updates go on without it, because it is a `per_node` instance on an unschedulable node.
+    pub deferred: bool,
     /// See [`ServiceInstance::proven`].
     pub(crate) proven: bool,
     /// Whether it has taken too long to be placed or to become ready.
@@ -257,6 +259,7 @@ impl State {
             instance.is_ready() && instance.due.is_none() && !instance.holds_budget
         };
         let settled = !is_rolling && survey.is_complete() && survey.instances.iter().all(is_settled);
+        let deferred = count(|instance| instance.deferred && instance.outdated && !instance.is_draining());
         let blocked = if survey.nodes_left_out > 0 {
             Some(format!(
                 "{} nodes have no instance, because the service has the maximum number",
@@ -267,6 +270,13 @@ impl State {
                 .err()
                 .filter(|_| !settled)
                 .map(|error| error.to_string())
+                .or_else(|| {
+                    (deferred > 0).then(|| {
+                        format!(
+                            "{deferred} of the instances cannot be updated until their nodes are schedulable"
+                        )
+                    })
+                })
         };
         Some(ServiceStatus {
             desired: narrow(survey.slots.len() + survey.nodes_left_out),

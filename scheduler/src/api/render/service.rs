@@ -173,6 +173,13 @@ impl<'a> ServiceSnapshot<'a> {
             .instances
             .iter()
             .any(|instance| instance.is_draining() && instance.node.is_some_and(is_connected));
+        let absent = self
+            .status
+            .instances
+            .iter()
+            .filter(|instance| instance.deferred && !instance.is_ready() && !instance.is_draining());
+        let is_available = self.status.ready as usize + absent.count() >= self.status.desired as usize
+            && (self.status.ready > 0 || self.status.desired == 0);
         match (awaited_version, rollout.state) {
             (Some(version), _) if version > job.version => return ("pending", None),
             (Some(version), _) if version < rollout.version || !job.enabled => return ("superseded", None),
@@ -185,7 +192,7 @@ impl<'a> ServiceSnapshot<'a> {
                 return if has_finished { ("failed", self.update_failure()) } else { ("pending", None) };
             }
             // Unrelated replacements, such as recycling, may keep the service from ever settling.
-            (Some(_), RolloutState::Done) if self.status.ready >= self.status.desired && !is_draining => {
+            (Some(_), RolloutState::Done | RolloutState::Canary) if is_available && !is_draining => {
                 return ("succeeded", None);
             }
             _ => {}

@@ -54,7 +54,15 @@ impl Change<'_> {
             Timer::Retry(task) => {
                 let due = self.state.tables.tasks.get(task).map(|task| &task.state);
                 if let Some(TaskState::Backoff { .. }) = due {
-                    self.ready_task(task);
+                    if let Some(until) = self.restart_hold(task) {
+                        self.state
+                            .tables
+                            .tasks
+                            .update(task, |task| task.state = TaskState::Backoff { until });
+                        self.arm(until, timer);
+                    } else {
+                        self.ready_task(task);
+                    }
                 }
             }
             Timer::Cancel(run) | Timer::Timeout(run) => self.sweep_run(run, timer),

@@ -414,7 +414,8 @@ impl Change<'_> {
             if unknown_spec {
                 let reason = format!(
                     "instances run version {version}, which the restored backup lacks; apply that spec again, or \
-                     promote the service to replace them with the spec from the backup"
+                     promote the service to replace them with the spec from the backup; until then, those that \
+                     write to volumes do not restart"
                 );
                 service.rollout.state = RolloutState::Paused;
                 service.rollout.failure = Some(RolloutFailure { run: id, reason });

@@ -261,7 +261,13 @@ impl Change<'_> {
         } else {
             self.use_volumes(handle);
         }
-        let next = self.next_task_state(task, node, reason, source);
+        let mut next = self.next_task_state(task, node, reason, source);
+        if is_service
+            && !matches!(next, TaskState::Ended(_))
+            && let Some(until) = self.restart_hold(task)
+        {
+            next = TaskState::Backoff { until };
+        }
         self.set_task_state(task, next);
     }
 

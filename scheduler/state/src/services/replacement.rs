@@ -48,8 +48,12 @@ pub(crate) fn plan(wanted: &[u32], instances: &[InstanceStatus], max_parallel: u
     let mut budget = Budget {
         max_parallel,
         in_use: count(|instance| instance.holds_budget),
-        unavailable: wanted.len() - count(|instance| instance.healthy),
+        unavailable: wanted.len() - count(|instance| instance.healthy || instance.deferred),
         ready: count(InstanceStatus::is_ready),
+        broken: kept
+            .iter()
+            .filter(|slot| slot.len() == 1 && !slot[0].is_ready() && slot[0].due.is_some())
+            .count(),
     };
     let mut due = Vec::new();
     for slot in kept {
@@ -97,9 +101,11 @@ struct Budget {
     max_parallel: usize,
     /// Those with a replacement that counts against `max_parallel`.
     in_use: usize,
-    /// Those without a healthy instance, for whatever reason.
+    /// Those without a healthy instance, unless it is [deferred](InstanceStatus::deferred).
     unavailable: usize,
     ready: usize,
+    /// Those whose instance is not ready and waits for its replacement to begin.
+    broken: usize,
 }
 
 impl Budget {
@@ -149,10 +155,12 @@ impl Budget {
         }
         // There is no room for both, so the old instance has to go first.
         if old.is_ready() {
-            if !new.holds_budget {
+            // Waiting for a broken instance while holding the budget that it needs would be a deadlock.
+            let must_wait = self.unavailable >= self.max_parallel;
+            if !new.holds_budget || (must_wait && self.broken > 0) {
                 return Some(stop(new, ReplaceCause::Withdrawn));
             }
-            if self.ready == 1 {
+            if must_wait || self.ready == 1 {
                 return None;
             }
             self.ready -= 1;

@@ -74,8 +74,8 @@ impl Survey {
         let mut indexes = surveyor.wanted_indexes();
         let nodes_left_out = indexes.split_off(&REPLICAS_MAX).len();
         let mut indexes = Vec::from_iter(indexes);
-        if spec.leader().is_some() && !service.rollout.promoted {
-            indexes.sort_by_cached_key(|(index, _)| surveyor.canary_rank(*index));
+        if (spec.leader().is_some() || is_per_node(spec)) && !service.rollout.promoted {
+            indexes.sort_by_cached_key(|(index, node)| surveyor.canary_rank(*index, *node));
         }
         let slots: BTreeMap<u32, Slot> = (0..)
             .zip(indexes)
@@ -89,6 +89,12 @@ impl Survey {
         let instances: Vec<InstanceStatus> = instances.collect();
         let reads = surveyor.reads.get() + READS_PER_INSTANCE * (slots.len() + instances.len());
         Some(Survey { slots, instances, nodes_left_out, expires: surveyor.expires.get(), reads })
+    }
+
+    /// Returns the instances with this index, oldest first.
+    pub(crate) fn instances_at(&self, index: u32) -> impl Iterator<Item = &InstanceStatus> {
+        let first = self.instances.partition_point(|instance| instance.index < index);
+        self.instances[first..].iter().take_while(move |instance| instance.index == index)
     }
 
     /// Returns true if every wanted index has exactly one instance, and there are no others.
@@ -179,14 +185,21 @@ impl Surveyor<'_> {
             && (!node.is_draining() || attempts.any(|attempt| !state.is_per_node(attempt)))
     }
 
-    /// Orders the indexes of a service with a leader for the choice of canaries. A canary stays one if it becomes
-    /// the leader. Otherwise the leader is last, and the canaries of a superseded update are first.
-    fn canary_rank(&self, index: u32) -> u8 {
+    fn is_unschedulable(&self, node: Option<NodeHandle>) -> bool {
+        node.and_then(|node| self.state.tables.nodes.get(node))
+            .is_some_and(|node| node.unschedulable_reason().is_some())
+    }
+
+    /// Orders indexes for the choice of canaries. A canary stays one. Otherwise the canaries of a superseded update
+    /// are first, and the leader and those that are pinned to unschedulable nodes are last.
+    fn canary_rank(&self, index: u32, node: Option<NodeHandle>) -> u8 {
         self.charge(READS_PER_INSTANCE);
         let newest = self.state.runs_of_index(self.job, index).last().map(|run| self.state.run(run));
         let runs = |release: Release| newest.is_some_and(|run| self.has_same_task(run.spec, release.spec));
         if runs(self.current) {
             0
+        } else if self.is_unschedulable(node) {
+            4
         } else if self.leader.is_some_and(|leader| leader.cause.instance_index() == Some(index)) {
             3
         } else if self.service.stable.is_some_and(runs) {
@@ -266,6 +279,9 @@ impl Surveyor<'_> {
             due: None,
             healthy: is_ready_for(self.policy.update.min_healthy),
             holds_budget: record.holds_budget,
+            // One with data may be part of a quorum, so its absence counts as a disruption.
+            deferred: self.is_unschedulable(record.node)
+                && (phase == Phase::Ready || !spec.tasks[0].writes_volume()),
             proven: record.proven,
             overdue,
             may_overlap: may_abandon
@@ -325,7 +341,7 @@ impl Surveyor<'_> {
             Phase::Waiting | Phase::Starting | Phase::Ready | Phase::Unready | Phase::Backoff => {}
         }
         let host = status.node.map(|node| state.node(node));
-        let is_closed = host.is_some_and(|host| host.unschedulable_reason().is_some());
+        let is_closed = self.is_unschedulable(status.node);
         let must_leave = record.node.is_none() && host.is_some_and(|host| host.is_draining());
         if is_closed && self.is_tied(run, record) {
             // A successor could not start, so only a drain justifies stopping the instance.

@@ -7,14 +7,17 @@ use berth_types::id::{AttemptHandle, TaskHandle};
 use berth_types::job_spec::{HealthCheck, Restart};
 use berth_types::model::{AttemptHealth, HealthStatus, NodeState, TaskState, Timer};
 use berth_types::reason::EndReason;
+use berth_types::time::{Millis, Timestamp};
 
 use crate::apply::Change;
-use crate::services::{BACKOFF_RESET, CRASH_LOOP};
+use crate::services::{BACKOFF_RESET, CRASH_LOOP, slot_of};
 use crate::shares::HEALTH_BYTES;
 use crate::state::{ATTEMPT_BYTES, tenant_of};
 
 /// The number of attempts that a service task retains.
 const ATTEMPTS_MAX: usize = 10;
+/// The backoff of an instance that must not restart. It is renewed until the instance is replaced.
+const HOLD: Millis = Millis::from_secs(3_600);
 
 impl Change<'_> {
     pub(in crate::apply) fn record_health(&mut self, report: HealthReport) -> Result<Reply, Rejection> {
@@ -140,6 +143,14 @@ impl Change<'_> {
         } else {
             TaskState::Ended(reason)
         }
+    }
+
+    /// Returns the end of a task's next backoff, if a restart would run a backup's spec on a newer version's volume.
+    pub(in crate::apply) fn restart_hold(&self, task: TaskHandle) -> Option<Timestamp> {
+        let step = self.state.step(self.state.task(task).step);
+        let instance =
+            self.state.tables.service_instances.get(&(slot_of(self.state.run(step.run))?, step.run))?;
+        (instance.unknown_spec && self.state.task_spec(step).writes_volume()).then(|| self.now + HOLD)
     }
 
     fn is_run_scoped(&self, task: TaskHandle) -> bool {

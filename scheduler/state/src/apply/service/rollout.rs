@@ -95,21 +95,26 @@ impl Change<'_> {
             return true;
         }
         let is_updated = |index: &u32| {
-            let first = survey.instances.partition_point(|instance| instance.index < *index);
-            let slot = || survey.instances[first..].iter().take_while(|instance| instance.index == *index);
+            let slot = || survey.instances_at(*index);
             slot().all(|instance| !instance.outdated) && slot().any(|instance| instance.healthy)
         };
-        let are_canaries_updated =
-            || survey.slots.iter().all(|(index, slot)| !slot.is_updated || is_updated(index));
-        let are_all_updated = || survey.slots.keys().all(is_updated);
+        let is_deferred = |index: &u32| survey.instances_at(*index).any(|instance| instance.deferred);
+        // These are the canaries until the promotion. At least one must show that the version works.
+        let targets = || survey.slots.iter().filter(|(_, slot)| slot.is_updated).map(|(index, _)| index);
+        let are_targets_updated = || {
+            targets().all(|index| is_updated(index) || is_deferred(index))
+                && (targets().next().is_none() || targets().any(is_updated))
+        };
         match state {
-            RolloutState::Rolling if !promoted && are_canaries_updated() => {
+            RolloutState::Rolling if !promoted && are_targets_updated() => {
                 self.update_service(job, |service| service.rollout.state = RolloutState::Canary);
             }
-            RolloutState::Rolling if are_all_updated() => self.finish_rollout(job, RolloutState::Done),
-            RolloutState::Reverting if are_all_updated() => self.finish_rollout(job, RolloutState::Reverted),
+            RolloutState::Rolling if are_targets_updated() => self.finish_rollout(job, RolloutState::Done),
+            RolloutState::Reverting if are_targets_updated() => {
+                self.finish_rollout(job, RolloutState::Reverted)
+            }
             // The failure was temporary, such as a database that came up late.
-            RolloutState::Paused if has_recovered(survey) && are_all_updated() => {
+            RolloutState::Paused if has_recovered(survey) && survey.slots.keys().all(is_updated) => {
                 self.finish_rollout(job, RolloutState::Done)
             }
             _ => return false,

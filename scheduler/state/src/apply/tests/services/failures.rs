@@ -133,11 +133,11 @@ fn a_singleton_waits_for_its_disconnect_timeout_and_a_volume_for_its_node() {
     }
 }
 
-#[test]
-fn a_restore_keeps_newer_instances_until_a_promotion() {
-    let mut world = World::new(1, web("v1", 2));
+/// Updates a service from `old` to `new`, and restores a backup from before the update.
+fn restored(old: JobSpec, new: JobSpec) -> World {
+    let mut world = World::new(1, old);
     let backup = world.cluster.state.clone();
-    world.deploy(web("v2", 3));
+    world.deploy(new);
     let newer = world.attempts();
     let recover = |&attempt: &AttemptHandle| {
         let assignment = assignment::resolve(&world.cluster.state, attempt, assignment::date_in_utc).unwrap();
@@ -166,6 +166,26 @@ fn a_restore_keeps_newer_instances_until_a_promotion() {
     world.cluster.execute(Command::Adopt);
     world.run_for(600);
     assert_eq!((world.rollout(), &world.attempts()), (RolloutState::Paused, &newer));
+    world
+}
+
+#[test]
+fn a_restored_spec_does_not_restart_on_a_newer_volume() {
+    for reason in [EndReason::FailedExit(1), EndReason::Preempted] {
+        let mut world = restored(with_volume(web("v1", 1)), with_volume(web("v2", 1)));
+        world.cluster.end(world.attempts()[0], reason);
+        world.run_for(4_000);
+        assert_eq!(world.phases(), [Phase::Backoff]);
+        world.deploy(with_volume(web("v2", 1)));
+        assert_eq!(world.phases(), [Phase::Ready]);
+        assert_eq!(world.labels(), ["v2"]);
+    }
+}
+
+#[test]
+fn a_restore_keeps_newer_instances_until_a_promotion() {
+    let mut world = restored(web("v1", 2), web("v2", 3));
+    let newer = world.attempts();
     world.control(ServiceAction::Promote);
     world.run_for(600);
     assert!(world.status().settled && world.attempts().iter().all(|attempt| !newer.contains(attempt)));

@@ -174,3 +174,41 @@ fn per_node_instances_follow_the_nodes_and_are_drained_last() {
     assert_eq!(world.cluster.execute(Command::RemoveNode { node: "n2".into(), dead: false }), Reply::Done);
     assert_eq!(world.phases(), [Phase::Ready; 2]);
 }
+
+#[test]
+fn a_per_node_update_defers_lost_and_cordoned_nodes() {
+    for overlap in [true, false] {
+        let spec = |label| {
+            with(web(label, 0), |service| {
+                service.replicas = Replicas::PerNode;
+                service.update = UpdatePolicy { overlap, canary: 1, ..service.update };
+            })
+        };
+        let mut world = World::new(4, spec("v1"));
+        world.partition(0);
+        world.cluster.execute(Command::CordonNode { node: "n1".into() });
+        world.deploy(spec("v2"));
+        assert_eq!(world.rollout(), RolloutState::Canary);
+        world.control(ServiceAction::Promote);
+        world.run_for(600);
+        assert_eq!(world.rollout(), RolloutState::Done);
+        assert_eq!(world.labels(), ["v1", "v1", "v2", "v2"]);
+        assert!(world.status().blocked.unwrap().starts_with("2 of the instances"));
+        world.cluster.node("n0");
+        world.undrain(1);
+        world.run_for(600);
+        assert_eq!(world.labels(), ["v2"; 4]);
+    }
+}
+
+#[test]
+fn a_full_cluster_repairs_a_broken_instance_before_it_stops_a_ready_one() {
+    let mut world = World::new(1, web("v1", 4));
+    let before = world.attempts();
+    world.control(ServiceAction::Restart { index: Some(0) });
+    world.run_for(30);
+    world.set_ready(before[3], false);
+    world.run_for(600);
+    assert!(world.status().settled && !world.attempts().contains(&before[0]));
+    assert_eq!(world.extremes, (3, 4));
+}
