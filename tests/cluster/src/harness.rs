@@ -4,7 +4,7 @@ pub(crate) mod attempts;
 pub(crate) mod cgroups;
 pub(crate) mod cluster;
 pub(crate) mod daemon;
-mod delay_proxy;
+pub(crate) mod delay_proxy;
 pub(crate) mod hosts;
 pub(crate) mod network;
 pub(crate) mod ports;

@@ -17,16 +17,16 @@ const CHUNKS_MAX: usize = 1024;
 const CHUNK_BYTES: usize = 64 << 10;
 
 /// Runs on a thread of its own, in the network namespace of its creator, until it is dropped.
-pub(super) struct DelayProxy(Option<Runtime>);
+pub(crate) struct DelayProxy(Option<Runtime>);
 
-pub(super) struct Route {
-    pub(super) listen: SocketAddr,
-    pub(super) target: SocketAddr,
+pub(crate) struct Route {
+    pub(crate) listen: SocketAddr,
+    pub(crate) target: SocketAddr,
 }
 
 impl DelayProxy {
     /// `delay` applies to each direction.
-    pub(super) fn start(routes: impl Iterator<Item = Route>, delay: Duration) -> io::Result<DelayProxy> {
+    pub(crate) fn start(routes: impl Iterator<Item = Route>, delay: Duration) -> io::Result<DelayProxy> {
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
         for Route { listen, target } in routes {
             let listener = runtime.block_on(TcpListener::bind(listen))?;

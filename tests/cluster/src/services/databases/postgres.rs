@@ -1,13 +1,21 @@
 //! Failover, planned changes, backups and the remote replica of the PostgreSQL example.
 
+use std::time::Duration;
+use std::{iter, thread};
+
 use anyhow::{Context as _, ensure};
 
 use super::patroni::{Database, Fault, INSTANCES, LEADER, SPEC, now, with_example};
 use super::{edit, start_blob_store};
 use crate::cli::command_line::check_output;
+use crate::harness::delay_proxy::{DelayProxy, Route};
+use crate::harness::network::CLIENT;
 use crate::harness::waiting::{eventually, observe};
 use crate::services::fixture::required;
 use crate::size;
+
+/// The latency between the primary and the remote replica, in each direction.
+const LATENCY: Duration = Duration::from_millis(100);
 
 #[test]
 fn faults_lose_no_commit_and_never_cause_two_primaries() {
@@ -88,6 +96,11 @@ fn remote_replica_and_backup_outlive_the_service() {
     let Some(azurite) = required("BERTH_TEST_AZURITE") else { return };
     with_example(async |tenant| {
         let _store = start_blob_store(tenant, &azurite).await?;
+        let route = Route { listen: (CLIENT, 5432).into(), target: tenant.published("a")?.parse()? };
+        let start_link = || DelayProxy::start(iter::once(route), LATENCY);
+        let _link = thread::scope(|scope| scope.spawn(start_link).join()).expect("cannot start the proxy")?;
+        edit(tenant, SPEC, "leader: {", &format!("leader: {{ publish: {{ pg: {} }},", tenant.port))?;
+        edit(tenant, "postgres/remote.yaml", "host: db-leader", &format!("host: {CLIENT}"))?;
         let database = Database::start(tenant, Some(LEADER)).await?;
         edit(tenant, "postgres/remote.yaml", "zone == remote", "zone == c")?;
         tenant.berth("service apply postgres/remote.yaml")?;
@@ -98,13 +111,17 @@ fn remote_replica_and_backup_outlive_the_service() {
         database.survive(Fault::KillPrimary).await?;
         let (replicated, remote) = (database.history()?, "host=db-remote-leader dbname=app");
         eventually("the remote replica", || database.check_rows(&replicated, remote).map(|()| true)).await?;
-        let mode = "SELECT sync_state FROM pg_stat_replication WHERE application_name = 'db-remote-0'";
-        ensure!(database.query(LEADER, mode)? == "async");
+        let status =
+            "SELECT sync_state, flush_lag FROM pg_stat_replication WHERE application_name = 'db-remote-0'";
+        let status = database.query(LEADER, status)?;
+        ensure!(status.starts_with("async|"), "{status}");
 
         tenant.berth("service stop db")?;
         ensure!(database.query("db-remote-leader", "SELECT pg_is_in_recovery()")? == "t");
+        let start = now();
         database.patronictl("db-remote-0", "promote-cluster --force")?;
         database.query("db-remote-leader", "INSERT INTO commits VALUES ('promoted')")?;
+        println!("the remote replica ({status}) was promoted in {:.1} s", now() - start);
         database.check_rows(&replicated, remote)?;
 
         tenant.berth("service delete db")?;
