@@ -249,7 +249,7 @@ impl Session {
     }
 
     /// Returns the configured and the advertised server addresses.
-    pub fn servers(&self) -> &[String] {
+    pub fn servers(&self) -> Vec<String> {
         self.dialing.addresses()
     }
 

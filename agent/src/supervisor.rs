@@ -238,7 +238,7 @@ impl Supervisor {
     }
 
     /// Returns the addresses of all known servers.
-    pub fn servers(&self) -> &[String] {
+    pub fn servers(&self) -> Vec<String> {
         self.session.servers()
     }
 

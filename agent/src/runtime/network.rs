@@ -173,8 +173,8 @@ impl ServiceNetwork {
         self.received.send_replace(Some(Arc::new(routes)));
     }
 
-    pub(super) fn set_servers(&self, servers: &[String]) {
-        servers.clone_into(&mut lock(&self.state).servers);
+    pub(super) fn set_servers(&self, servers: Vec<String>) {
+        lock(&self.state).servers = servers;
     }
 
     /// Applies the latest routes. Returns the error, if any, and logs it unless it repeats the last one.

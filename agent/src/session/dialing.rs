@@ -68,8 +68,11 @@ impl ServerSelector {
         self.next %= self.servers.len().max(1);
     }
 
-    pub fn addresses(&self) -> &[String] {
-        &self.servers
+    /// Returns all servers, with the standbys last.
+    pub fn addresses(&self) -> Vec<String> {
+        let mut addresses = self.servers.clone();
+        addresses.sort_by_key(|address| self.standbys.contains(address));
+        addresses
     }
 
     pub fn next_address(&mut self) -> String {

@@ -141,6 +141,11 @@ pub(crate) fn instance(instance: &ServiceInstanceView) -> String {
 fn explanation(instance: &ServiceInstanceView) -> String {
     let ServiceInstanceView { message, replaced, state, .. } = instance;
     match state.as_str() {
+        "ready" if replaced.is_empty() => instance
+            .last_failure
+            .as_ref()
+            .map(|last| format!("last exit: {}", last.reason))
+            .unwrap_or_default(),
         _ if !message.is_empty() || replaced.is_empty() => message.clone(),
         "draining" | "ended" => format!("stopped by {replaced}"),
         _ if instance.leader => format!("awaiting replacement ({replaced}); the leader goes last"),

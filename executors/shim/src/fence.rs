@@ -8,7 +8,7 @@ use std::fs::{self, DirBuilder, File, TryLockError};
 use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 use std::{io, thread};
@@ -75,14 +75,16 @@ impl Fence {
 
     /// Starts the watchdog unless it is running. Returns `None` if someone else has the guard.
     pub fn try_lock(&self) -> io::Result<Option<FenceGuard>> {
-        let dir = self.dir();
+        let (dir, init) = (self.dir(), self.init.open()?);
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         let Some(lock) = try_lock(File::open(&dir)?)? else { return Ok(None) };
         if !dir.join(RECORD_FILE).try_exists()? {
             FenceRecord { fence: self.clone(), deadline: None }.save()?;
         }
         let record = FenceRecord::load(&dir)?;
-        record.ensure_watched()?;
+        if let Some(watchdog) = record.spawn_watchdog()? {
+            record.spawn_thread(init, Some(watchdog))?;
+        }
         Ok(Some(FenceGuard { record, _lock: lock }))
     }
 
@@ -113,11 +115,12 @@ impl FenceGuard {
     }
 }
 
-/// Restarts the watchdogs on this host that have died, and removes the fences of tasks that have exited.
+/// Enforces the fences that earlier proxies have left, and restarts their watchdogs if necessary.
 pub fn recover() -> io::Result<()> {
     let mut result = Ok(());
+    let adopt = |record: FenceRecord| record.spawn_thread(record.fence.open()?, record.spawn_watchdog()?);
     for entry in fs::read_dir(ROOT).into_iter().flatten().flatten() {
-        if let Err(error) = FenceRecord::load(&entry.path()).and_then(|record| record.ensure_watched())
+        if let Err(error) = FenceRecord::load(&entry.path()).and_then(adopt)
             && error.kind() != io::ErrorKind::NotFound
         {
             result = Err(error);
@@ -145,16 +148,21 @@ impl FenceRecord {
         fs::rename(temporary, path)
     }
 
-    fn ensure_watched(&self) -> io::Result<()> {
+    /// Returns `None` if a watchdog is already running.
+    fn spawn_watchdog(&self) -> io::Result<Option<Child>> {
         let dir = self.fence.dir();
-        let Some(lock) = try_lock(File::create(dir.join(WATCHDOG_FILE))?)? else { return Ok(()) };
-        let (record, init) = (self.clone(), self.fence.open()?);
+        let Some(lock) = try_lock(File::create(dir.join(WATCHDOG_FILE))?)? else { return Ok(None) };
         let mut command = Command::new("/proc/self/exe");
         command.arg0("berth").args([SHIM, WATCHDOG_FLAG]).arg(dir).env_clear().process_group(0);
-        let mut watchdog = command.stdin(lock).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        command.stdin(lock).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Some)
+    }
+
+    /// Enforces the deadline in this process too, and then reaps the watchdog.
+    fn spawn_thread(&self, init: Pidfd, watchdog: Option<Child>) -> io::Result<()> {
+        let record = self.clone();
         let enforce = move || {
             record.enforce(&init);
-            watchdog.wait()
+            watchdog.map(|mut watchdog| watchdog.wait())
         };
         thread::Builder::new().name("fence".to_owned()).spawn(enforce).map(drop)
     }

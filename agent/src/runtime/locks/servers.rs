@@ -34,6 +34,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEPALIVE: Duration = Duration::from_secs(3);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
+/// The preferred server is forgotten after this many reloads, because it may be a distant standby.
+const RELOADS_PER_PREFERENCE: u64 = 60;
 /// Further calls wait their turn. Together with [`WATCHES_MAX`], this stays within a server's limit for one node.
 const CALLS_MAX: usize = 256;
 /// Further blocking reads return after [`DEGRADED_WAIT`], which Consul's clients must expect anyway.
@@ -84,7 +86,10 @@ impl Servers {
     }
 
     pub(super) async fn follow(&self) {
-        loop {
+        for reloads in 0_u64.. {
+            if reloads.is_multiple_of(RELOADS_PER_PREFERENCE) {
+                self.pool().preferred.clear();
+            }
             if let Err(error) = self.reload().await {
                 self.pool().last_error = Some(format!("cannot load the node's settings: {error}"));
             }

@@ -355,6 +355,8 @@ fn last_failure(state: &State, run: RunHandle) -> Option<v1::ServiceFailureView>
     Some(v1::ServiceFailureView {
         reason: if reason.is_success() {
             "exited with code 0".to_owned()
+        } else if *reason == EndReason::Fenced {
+            format!("{reason}: killed because it was the leader and its session was not renewed in time")
         } else {
             shorten(reason.to_string())
         },
