@@ -17,6 +17,7 @@ enum Blocker {
     OtherTenants,
     Lost,
     Draining,
+    Cordoned,
     Unhealthy,
     NoExecutor,
     ExecutorDown,
@@ -203,6 +204,7 @@ fn explain_pinned(
         },
         Some((Blocker::OtherTenants, _)) => "is bound to other tenants".to_owned(),
         Some((Blocker::Draining, _)) => "is draining".to_owned(),
+        Some((Blocker::Cordoned, _)) => "is cordoned".to_owned(),
         Some((Blocker::Unhealthy, _)) => format!("is unhealthy ({})", unhealthy_reason(node)),
         Some((Blocker::Unmet(position), _)) => format!("does not meet `{}`", class.constraints[position]),
         Some((Blocker::MissingProgram, _)) => "lacks the task's binary or image".to_owned(),
@@ -258,8 +260,8 @@ fn blocker(
     if node.state != NodeState::Ready {
         return Some((Blocker::Lost, 0));
     }
-    if node.drain.is_some() {
-        return Some((Blocker::Draining, 0));
+    if let Some(drain) = &node.drain {
+        return Some((if drain.cordon { Blocker::Cordoned } else { Blocker::Draining }, 0));
     }
     if node.unhealthy.is_some() || !node.accepts_assignments() {
         return Some((Blocker::Unhealthy, 0));
@@ -309,6 +311,7 @@ fn describe_group(state: &State, blocker: Blocker, nodes: &Blocked<'_>, step: &S
         Blocker::Lost => format!("{count} lost"),
         Blocker::Reserved => format!("{count} reserved for other tasks"),
         Blocker::Draining => format!("{count} draining"),
+        Blocker::Cordoned => format!("{count} cordoned"),
         Blocker::Unhealthy => format!("{count} unhealthy ({})", unhealthy_reason(nodes.example)),
         Blocker::Unmet(position) => {
             format!("{count} {} not meet `{}`", plural("does", "do"), class.constraints[position])
@@ -352,6 +355,7 @@ fn advice(state: &State, blocker: Blocker, nodes: &Blocked<'_>, class: &RequestC
         }
         Blocker::Lost => format!("restart the agent of node {node}"),
         Blocker::Draining => format!("run `berth node undrain {node}`"),
+        Blocker::Cordoned => format!("run `berth node uncordon {node}`"),
         Blocker::Unhealthy if state.is_frozen() => "run `berth operator resume`".to_owned(),
         Blocker::Unhealthy | Blocker::ExecutorDown => {
             format!("fix node {node}; see `berth node show {node}` for the cause")

@@ -112,6 +112,8 @@ fn p6_groups_nodes_by_blocker() {
     occupy(&mut cluster, "n4", 3600);
     add_docker(&mut cluster, "n5", false);
     cluster.node("n6");
+    cluster.execute(Command::CordonNode { node: "n6".into() });
+    assert!(wait_reason(&cluster, run, 0).contains("1 lost, 1 cordoned, "));
     cluster.execute(Command::DrainNode {
         node: "n6".into(),
         drain: Some(DrainRequest { stop_after: None, force: false }),
