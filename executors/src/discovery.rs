@@ -7,13 +7,19 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::path::PathBuf;
 
 use berth_types::assignment::InstanceName;
-use berth_types::job_spec::ServicePort;
+use berth_types::job_spec::{Network, ServicePort};
 use serde::{Deserialize, Serialize};
 
 use crate::executor::Launch;
 
 /// The agent's record of the tasks on this node. Calls block only for tenants that have services.
 pub trait Registry: fmt::Debug + Send + Sync {
+    /// Reserves ports of the host for the attempt with this name, until it is detached.
+    ///
+    /// # Errors
+    /// Returns a port that another attempt has reserved, or on which a program listens.
+    fn reserve_host_ports(&self, name: &str, ports: &[u16]) -> Result<(), u16>;
+
     /// Adds a task before its command starts, and again after the agent has restarted. Returns the file that a
     /// task in a [`TaskNetwork::Private`] should see as `/etc/hosts`.
     ///
@@ -56,6 +62,17 @@ impl Launch {
     /// Returns the service's ports as its spec declares them.
     pub(crate) fn declared_ports(&self) -> BTreeMap<String, u16> {
         self.service_ports().map(|port| (port.name.clone(), port.port)).collect()
+    }
+
+    /// Reserves the ports of a service with `network: host` that is about to start. Blocks.
+    pub(crate) fn reserve_host_ports(&self, registry: Option<&dyn Registry>) -> Result<(), String> {
+        let (Some(registry), Some(Network::Host)) = (registry, self.params.runtime.network) else {
+            return Ok(());
+        };
+        let ports: Vec<u16> = self.service_ports().map(|port| port.port).collect();
+        registry.reserve_host_ports(&self.name, &ports).map_err(|port| {
+            format!("port {port} is already in use on the node; choose another, or remove `network: host`")
+        })
     }
 
     /// Chooses an unused host port for each of the service's ports. If another process binds one first, the

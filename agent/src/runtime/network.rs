@@ -8,6 +8,7 @@
 //! The proxy runs only while there are routes, and knows only the tasks of tenants that have some. Other tasks are
 //! merely recorded, in case their tenant creates a service while they run.
 
+mod host_ports;
 mod hosts;
 mod process;
 mod routes;
@@ -33,6 +34,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::locks::Location;
+use host_ports::HostPorts;
 use hosts::{HostsFile, HostsFiles};
 pub use process::PEER_PORT;
 use process::ProxyProcess;
@@ -89,6 +91,7 @@ pub struct ServiceNetwork {
     proxy: Mutex<ProxyProcess>,
     /// Never locked together with `state`.
     hosts: Mutex<HostsFiles>,
+    host_ports: HostPorts,
     /// Never held during I/O.
     state: Mutex<State>,
 }
@@ -130,6 +133,7 @@ impl ServiceNetwork {
             received: watch::Sender::new(None),
             proxy: Mutex::new(proxy),
             hosts: Mutex::new(HostsFiles::new(&config.data_dir)),
+            host_ports: HostPorts::default(),
             state: Mutex::new(State { servers: config.servers.clone(), ..State::default() }),
             config,
         })
@@ -327,6 +331,10 @@ impl ServiceNetwork {
 }
 
 impl Registry for ServiceNetwork {
+    fn reserve_host_ports(&self, name: &str, ports: &[u16]) -> Result<(), u16> {
+        self.host_ports.reserve(name, ports)
+    }
+
     fn attach(&self, launch: &Launch, endpoint: Endpoint) -> Result<Option<PathBuf>, String> {
         let (name, scope) = (&launch.name, Scope::of(launch));
         let address = if let TaskNetwork::Private(address) = endpoint.network { Some(address) } else { None };
@@ -358,6 +366,7 @@ impl Registry for ServiceNetwork {
     }
 
     fn detach(&self, name: &str) {
+        self.host_ports.release(name);
         let Some(task) = lock(&self.state).tasks.remove(name) else { return };
         if task.is_announced {
             lock(&self.proxy).remove_task(AttemptId(task.attempt.0));

@@ -154,6 +154,7 @@ impl Launcher {
         // description, which the shim inherits, so it is held until the shim exits.
         let mut file = create_spec_file(launch)?;
         file.lock().map_err(Error::LaunchSpec)?;
+        launch.reserve_host_ports(self.host.config.registry.as_deref()).map_err(Error::Refused)?;
         endpoint::attach(&self.host, launch, &mut spec).map_err(Error::Network)?;
         let devices =
             self.host.config.devices.allocate(Kind::Exec, launch.attempt, &launch.params.resources)?;

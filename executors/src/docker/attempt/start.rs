@@ -113,11 +113,16 @@ impl Attempt {
         FailureSource::AgentRestart
     }
 
-    /// Returns the name of the Docker network for the container.
+    /// Returns the name of the Docker network for the container, and reserves its ports if that is the host's.
     async fn network(&self) -> Result<&'static str, Error> {
         match self.launch.params.runtime.network {
             Some(Network::None) => Ok("none"),
-            Some(Network::Host) if self.shared.config.policy.host_network => Ok("host"),
+            Some(Network::Host) if self.shared.config.policy.host_network => {
+                let (registry, launch) = (self.shared.config.registry.clone(), self.launch.clone());
+                let reserving = spawn_blocking(move || launch.reserve_host_ports(registry.as_deref()));
+                reserving.await.expect("the blocking task does not panic").map_err(Error::Rights)?;
+                Ok("host")
+            }
             Some(Network::Host) => Err(Error::HostNetwork),
             wanted @ (Some(Network::Outbound) | None) => match self.shared.engine.ensure_network().await? {
                 Ok(()) => Ok(engine::NETWORK),
