@@ -85,7 +85,7 @@ fn schedule_and_retention_survive_failures() {
             Ok(String::from_utf8(cluster.berth(&["operator", "status"])?.stdout)?.contains(text))
         };
         fs::write(&disk, "not a directory")?;
-        stop_all(cluster)?;
+        kill_all(cluster).await?;
         start_all(cluster, &to, "1s")?;
         eventually("the leader's alarm", || has_alarm(cluster, "cannot back up to")).await?;
         eventually("the followers' alarm", || has_alarm(cluster, "backups are overdue")).await?;
@@ -98,20 +98,21 @@ fn schedule_and_retention_survive_failures() {
         wait_until_expired(&to, &manifests(&to)?).await?;
 
         // The next leader knows that no backup is due.
-        stop_all(cluster)?;
+        kill_all(cluster).await?;
+        let kept = manifests(&to)?;
+        ensure!(kept.len() == 2, "{kept:?}");
         start_all(cluster, &to, "1h")?;
         cluster.wait_for_convergence().await?;
         for server in &cluster.servers {
-            let is_unknown = || {
-                Ok::<_, anyhow::Error>(
-                    endpoints::get(server.metrics, "/metrics")?
-                        .contains("berth_backup_newest_timestamp_seconds 0"),
-                )
-            };
-            eventually("the time of the newest backup", || Ok(!is_unknown()?)).await?;
+            eventually("the time of the newest backup", || {
+                let metrics = endpoints::get(server.metrics, "/metrics")?;
+                let mut values = metrics
+                    .lines()
+                    .filter_map(|line| line.strip_prefix("berth_backup_newest_timestamp_seconds "));
+                Ok(values.any(|seconds| seconds != "0"))
+            })
+            .await?;
         }
-        eventually("retention", || Ok(manifests(&to)?.len() == 2)).await?;
-        let kept = manifests(&to)?;
         observe(2, || {
             ensure!(manifests(&to)? == kept, "a backup was taken early");
             Ok(())
@@ -119,7 +120,7 @@ fn schedule_and_retention_survive_failures() {
         .await?;
 
         // These servers have the same cluster ID, but no state.
-        stop_all(cluster)?;
+        kill_all(cluster).await?;
         cluster.servers.iter().try_for_each(|server| fs::remove_dir_all(&server.data_dir))?;
         start_all(cluster, &to, "1s")?;
         eventually("a backup of the empty cluster", || Ok(!manifests(&to)?.is_subset(&kept))).await?;
@@ -129,12 +130,17 @@ fn schedule_and_retention_survive_failures() {
     });
 }
 
-fn stop_all(cluster: &mut Cluster) -> Result<()> {
-    cluster
-        .servers
-        .iter_mut()
-        .filter_map(|server| server.daemon.take())
-        .try_for_each(|mut daemon| daemon.kill())
+/// Kills the servers, and waits for the transfers that they have started.
+async fn kill_all(cluster: &mut Cluster) -> Result<()> {
+    for mut daemon in cluster.servers.iter_mut().filter_map(|server| server.daemon.take()) {
+        daemon.kill()?;
+    }
+    eventually("the transfers to exit", || {
+        let mut dirs =
+            fs::read_dir("/proc")?.flatten().flat_map(|process| process.path().join("cwd").read_link());
+        Ok(!dirs.any(|dir| dir.starts_with(cluster.path())))
+    })
+    .await
 }
 
 fn start_all(cluster: &mut Cluster, to: &Path, interval: &str) -> Result<()> {
