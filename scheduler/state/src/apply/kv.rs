@@ -175,11 +175,11 @@ impl Change<'_> {
 
     /// Changes a service's sessions or keys, charges for that, and follows a change of its leader.
     fn change_key_space<T>(&mut self, job: JobHandle, change: impl FnOnce(&mut Tables) -> T) -> T {
-        let (tenant, revision) = (self.state.job(job).tenant, self.state.revision());
+        let (tenant, revision) = (self.state.job(job).tenant, self.state.kv_revision());
         self.state.index.refund(tenant, self.state.tables.key_space(job).bytes);
         let result = change(&mut self.state.tables);
         self.state.index.charge(tenant, self.state.tables.key_space(job).bytes);
-        self.spend_saturating(usize::try_from(self.state.revision() - revision).unwrap_or(usize::MAX));
+        self.spend_saturating(usize::try_from(self.state.kv_revision() - revision).unwrap_or(usize::MAX));
         self.update_leader(job);
         result
     }

@@ -197,7 +197,7 @@ fn restore_grants_no_lock_until_any_earlier_holder_has_been_fenced() {
     let suspended = Reply::Rejected(Rejection::LocksSuspended);
     world.cluster.now = world.cluster.now + Millis::from_secs(3_600);
     assert_eq!(acquire(&mut world, a, first), suspended);
-    world.cluster.execute(Command::Resume { force: true });
+    world.cluster.execute(Command::Resume { force: true, catch_up: false });
     world.cluster.execute(Command::Adopt);
     world.cluster.now = world.cluster.now + Millis::from_secs(39);
     assert_eq!(acquire(&mut world, a, first), suspended);
