@@ -136,7 +136,7 @@ impl Backup {
     }
 
     /// Passes the bytes of the file to `send`, piece by piece. A blob is left out if `open` returns `None`.
-    fn write<R: Read>(
+    pub(super) fn write<R: Read>(
         &self,
         mut open: impl FnMut(BlobKey) -> io::Result<Option<R>>,
         mut send: impl FnMut(Vec<u8>) -> io::Result<()>,

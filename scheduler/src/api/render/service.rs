@@ -243,7 +243,7 @@ impl<'a> ServiceSnapshot<'a> {
         warnings.extend(admission::services::closed_ports(state, job.tenant, self.spec));
         let nodes =
             self.status.instances.iter().filter_map(|instance| state.tables().nodes.get(instance.node?));
-        warnings.extend(admission::services::unmeasured_memory(self.task, nodes));
+        warnings.extend(admission::services::unmeasured_memory(self.task, nodes.map(|node| &**node)));
         warnings.extend(self.status.blocked.clone());
         warnings.extend(self.vacant_lock().map(|lock| {
             format!(
