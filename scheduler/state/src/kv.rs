@@ -100,7 +100,7 @@ impl State {
     }
 
     /// Returns the revision of the latest change to the sessions or keys of any service.
-    pub fn kv_revision(&self) -> u64 {
+    pub(crate) fn kv_revision(&self) -> u64 {
         self.tables.header.next.revision
     }
 

@@ -100,7 +100,7 @@ impl Renewals {
 
 /// Tells a node whether it must fence an attempt.
 pub(crate) fn leader_lock(state: &State, job: JobHandle, attempt: AttemptHandle) -> LeaderLock {
-    LeaderLock { session: state.leader_session(job, attempt).map(u64::from), revision: state.kv_revision() }
+    LeaderLock { session: state.leader_session(job, attempt).map(u64::from) }
 }
 
 fn no_leader() -> ErrorDetail {
