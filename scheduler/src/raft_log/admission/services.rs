@@ -114,7 +114,7 @@ mod tests {
     fn warns_about_settings_that_nodes_do_not_support() {
         let text = "apiVersion: berth/v1\nkind: Service\nname: web\nexec: { command: [web] }\n\
                     resources: { memory: 1Gi }\nrecycle: { memory: 900Mi }\nports: { http: { port: 80, publish: 8443 } }";
-        let spec = berth_spec::parse(text.as_bytes(), "web").unwrap().spec;
+        let spec = berth_spec::parse(text.as_bytes(), "web").unwrap().job;
         for (ports, missing, expected) in [
             ("443-443,8000-8443", None, None),
             ("443-443,8000-8442", None, Some("ports")),

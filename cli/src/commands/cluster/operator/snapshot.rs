@@ -48,7 +48,7 @@ impl Snapshot {
                 show(session, &backup)
             }
             Snapshot::Inspect { file } => show(session, &read_backup(&file)?),
-            Snapshot::Restore(restore) => restore.run(session).await,
+            Snapshot::Restore(restore) => Box::pin(restore.run(session)).await,
         }
     }
 }
