@@ -254,7 +254,7 @@ fn empty_request_results() -> BTreeMap<&'static str, Option<ErrorCode>> {
         ("berth.v1.Operator/AddMember", Some(Invalid)),
         ("berth.v1.Operator/RemoveMember", Some(UnknownMember)),
         ("berth.v1.Operator/Standbys", None),
-        ("berth.v1.Operator/SwitchOver", Some(ErrorCode::Membership)),
+        ("berth.v1.Operator/SwitchOver", Some(Membership)),
         ("berth.v1.Operator/Status", None),
         ("berth.v1.Operator/Metrics", None),
         ("berth.v1.Operator/SetMaintenance", None),
