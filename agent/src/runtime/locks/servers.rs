@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use berth_proto::agent::locks_client::LocksClient;
@@ -36,7 +36,7 @@ const KEEPALIVE: Duration = Duration::from_secs(3);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The preferred server is forgotten after this many reloads, because it may be a distant standby.
 const RELOADS_PER_PREFERENCE: u64 = 60;
-/// Further calls wait their turn. Together with [`WATCHES_MAX`], this stays within a server's limit for one node.
+/// Further calls to a server wait their turn. Together with [`WATCHES_MAX`], this stays within its limit for one node.
 const CALLS_MAX: usize = 256;
 /// Further blocking reads return after [`DEGRADED_WAIT`], which Consul's clients must expect anyway.
 const WATCHES_MAX: usize = 512;
@@ -44,7 +44,12 @@ const DEGRADED_WAIT: Duration = Duration::from_secs(1);
 /// Any key would do, but one that does not exist is cheapest.
 const PROBE_KEY: &str = ".probe";
 
-type Client = LocksClient<ServerChannel>;
+#[derive(Debug, Clone)]
+struct Client {
+    locks: LocksClient<ServerChannel>,
+    /// Per server, so that calls that hang on an unreachable one delay no renewal.
+    calls: Arc<Semaphore>,
+}
 
 #[derive(Debug)]
 pub(super) struct Renewal {
@@ -57,7 +62,6 @@ pub(super) struct Servers {
     dir: PathBuf,
     keys: Option<PathBuf>,
     pool: Mutex<Pool>,
-    calls: Semaphore,
     watches: Semaphore,
 }
 
@@ -81,8 +85,7 @@ struct Settings {
 
 impl Servers {
     pub(super) fn new(dir: PathBuf, keys: Option<PathBuf>) -> Servers {
-        let (calls, watches) = (Semaphore::new(CALLS_MAX), Semaphore::new(WATCHES_MAX));
-        Servers { dir, keys, pool: Mutex::default(), calls, watches }
+        Servers { dir, keys, pool: Mutex::default(), watches: Semaphore::new(WATCHES_MAX) }
     }
 
     pub(super) async fn follow(&self) {
@@ -125,7 +128,8 @@ impl Servers {
             } else {
                 endpoint.connect_with_connector_lazy(Connector(dialer.clone()))
             };
-            Some((address.clone(), LocksClient::with_interceptor(channel, bearer.clone())))
+            let locks = LocksClient::with_interceptor(channel, bearer.clone());
+            Some((address.clone(), Client { locks, calls: Arc::new(Semaphore::new(CALLS_MAX)) }))
         };
         let mut pool = self.pool();
         pool.clients = settings.addresses.iter().filter_map(connect).collect();
@@ -138,7 +142,7 @@ impl Servers {
             let sent = Now::read().boot;
             Ok(Renewal {
                 sent,
-                reply: client.renew(RenewSessionRequest { attempt, session }).await?.into_inner(),
+                reply: client.locks.renew(RenewSessionRequest { attempt, session }).await?.into_inner(),
             })
         })
         .await
@@ -152,7 +156,7 @@ impl Servers {
         }
         self.hedge(|mut client| {
             let request = KvReadRequest { index: 0, wait_ms: 0, ..request.clone() };
-            async move { Ok(client.read(request).await?.into_inner()) }
+            async move { Ok(client.locks.read(request).await?.into_inner()) }
         })
         .await
     }
@@ -165,14 +169,14 @@ impl Servers {
             return None;
         };
         let mut client = self.find_server(request.attempt).await.ok()?;
-        Some(timeout(wait + HEDGE_DELAY, client.read(request)).await.ok()?.ok()?.into_inner())
+        Some(timeout(wait + HEDGE_DELAY, client.locks.read(request)).await.ok()?.ok()?.into_inner())
     }
 
     /// Sends a write once, because it is not idempotent.
     pub(super) async fn write(&self, request: KvWriteRequest) -> Result<KvWriteReply, Error> {
         let mut client = self.find_server(request.attempt).await?;
-        let _permit = self.calls.acquire().await;
-        match timeout(CALL_TIMEOUT, client.write(request)).await {
+        let _permit = client.calls.acquire().await;
+        match timeout(CALL_TIMEOUT, client.locks.write(request)).await {
             Ok(Ok(reply)) => Ok(reply.into_inner()),
             Ok(Err(status)) if is_final(&status) || error_code(&status).is_some() => {
                 Err(Error::Rejected(status))
@@ -186,6 +190,7 @@ impl Servers {
     async fn find_server(&self, attempt: u64) -> Result<Client, Error> {
         self.hedge(|mut client| async move {
             client
+                .locks
                 .read(KvReadRequest { attempt, key: PROBE_KEY.to_owned(), ..KvReadRequest::default() })
                 .await?;
             Ok(client)
@@ -223,8 +228,8 @@ impl Servers {
         loop {
             let client = self.pool().clients.get(&address).cloned();
             if let Some(client) = client {
-                let _permit = self.calls.acquire().await;
-                match call(client).await {
+                let _permit = client.calls.acquire().await;
+                match call(client.clone()).await {
                     Ok(reply) => {
                         let mut pool = self.pool();
                         (pool.preferred, pool.last_error) = (address, None);
@@ -263,4 +268,23 @@ pub(super) fn error_code(status: &Status) -> Option<ErrorCode> {
 /// Returns true if every server would give this answer.
 fn is_final(status: &Status) -> bool {
     matches!(status.code(), Code::InvalidArgument | Code::NotFound)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::runtime::save_servers;
+
+    #[tokio::test]
+    async fn calls_that_hang_on_one_server_do_not_block_another() {
+        let dir = tempfile::tempdir().unwrap();
+        let addresses = ["127.0.0.1:1", "127.0.0.1:2"].map(str::to_owned);
+        save_servers(dir.path(), &addresses).unwrap();
+        let servers = Servers::new(dir.path().to_owned(), None);
+        servers.reload().await.unwrap();
+        servers.pool().clients[&addresses[0]].calls.forget_permits(CALLS_MAX);
+
+        servers.hedge(|_| async { Ok(()) }).await.unwrap();
+        assert_eq!(servers.pool().preferred, addresses[1]);
+    }
 }
