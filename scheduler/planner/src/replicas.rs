@@ -157,12 +157,8 @@ impl ReplicaScaler {
         self.histories.retain(|job, _| autoscaling(state, *job).is_some());
         let samples = Samples::of(self.reports.values().map(|(_, report)| report));
         for (&job, service) in state.tables().services.iter() {
-            let (record, Some(spec)) = (state.job(job), running_spec(state, job)) else { continue };
-            let owner = ScheduleOwner {
-                tenant: &state.tenant(record.tenant).name,
-                job: &record.name,
-                calendar: None,
-            };
+            let Some(spec) = running_spec(state, job) else { continue };
+            let owner = schedule_owner(state, job);
             let mut schedules = Schedules { calendar: &mut *calendar, owner, time };
             if let Some(at) =
                 spec.recycle.cron.as_ref().and_then(|cron| schedules.due(cron, service.recycled))
@@ -183,6 +179,23 @@ impl ReplicaScaler {
             }
         }
     }
+}
+
+/// Returns a service's minimum replica count at `time`, if its schedule raises it then.
+pub fn scheduled_minimum(
+    state: &State,
+    calendar: &mut dyn Calendar,
+    job: JobHandle,
+    time: Timestamp,
+) -> Option<u32> {
+    let scaling = autoscaling(state, job)?;
+    let mut schedules = Schedules { calendar, owner: schedule_owner(state, job), time: Some(time) };
+    schedules.minimum(scaling).filter(|minimum| *minimum > scaling.min)
+}
+
+fn schedule_owner(state: &State, job: JobHandle) -> ScheduleOwner<'_> {
+    let job = state.job(job);
+    ScheduleOwner { tenant: &state.tenant(job.tenant).name, job: &job.name, calendar: None }
 }
 
 /// Returns the spec of a service, unless it is stopped or does not exist.

@@ -1,5 +1,7 @@
 //! The `Services` API: shows, scales, restarts, promotes and rolls back services.
 
+use berth_calendar::ScheduleCache;
+use berth_planner::replicas::scheduled_minimum;
 use berth_proto::v1::services_server::Services;
 use berth_proto::v1::{self, ErrorCode};
 use berth_state::State;
@@ -57,6 +59,19 @@ impl Services for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
         let replicas = request.replicas.ok_or_else(|| invalid("replicas", "missing"))?;
+        // The state machine cannot evaluate schedules, because members may have different time zone data.
+        let view = admitted.read(false).await?;
+        let (state, name) = (&view.state, &request.name);
+        let now = admitted.server.log.clocks().cluster_time(state);
+        let job = state.tenant_named(&request.tenant).and_then(|tenant| state.job_named(tenant, name));
+        let minimum = job.and_then(|job| scheduled_minimum(state, &mut ScheduleCache::default(), job, now));
+        if let Some(minimum) = minimum.filter(|minimum| replicas < *minimum) {
+            let message = format!(
+                "cannot scale `{name}`: its schedule currently sets a minimum of {minimum}; change \
+                 `replicas.schedule` in its spec"
+            );
+            return Err(error_status(ErrorCode::Invalid, message));
+        }
         let action = ServiceAction::Scale { replicas };
         let command = Command::ControlService { tenant: request.tenant, service: request.name, action };
         let (index, _) = admitted.write(key, command).await?;

@@ -1,5 +1,6 @@
 //! `berth service apply | list | show | wait | scale | restart | promote | rollback | stop | delete`
 
+mod scaling;
 mod selection;
 mod wait;
 
@@ -119,7 +120,9 @@ impl Service {
                 return session.output.data(|| view::list(&services, units::now_ms()), json);
             }
             Service::Show { service } => {
-                let service = get(&service).await?;
+                let mut service = get(&service).await?;
+                let warning = Box::pin(scaling::missing_metric(&client, &service)).await;
+                service.warnings.extend(warning);
                 return session
                     .output
                     .data(|| view::show(&service, units::now_ms()), || json::render(&service));

@@ -77,6 +77,21 @@ fn requests_wake_a_service_that_has_scaled_to_zero() {
 }
 
 #[test]
+fn rejects_scaling_below_the_schedule_and_warns_about_a_missing_metric() {
+    with_tenant(Lease::shared, async |tenant| {
+        let schedule = json!([{ "cron": "* * * * *", "for": "1h", "min": 2 }]);
+        let target = json!({ "metric": "jobs", "value": 20 });
+        let replicas = json!({ "min": 1, "max": 3, "target": target, "schedule": schedule });
+        tenant.deploy("v1", &json!({ "replicas": replicas }))?;
+        tenant.settle(2).await?;
+        check_output(&tenant.command("service scale web 1").output()?, 3, &["a minimum of 2"])?;
+        tenant.berth("service scale web 2")?;
+        ensure!(tenant.berth("service show web")?.contains("has not reported the metric `jobs`"));
+        Ok(())
+    });
+}
+
+#[test]
 fn steady_load_keeps_the_replica_count_steady() {
     with_tenant(Lease::shared, async |tenant| {
         let target = json!({ "connections": CONNECTIONS + 1 });
