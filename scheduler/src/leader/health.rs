@@ -27,7 +27,7 @@ pub(super) struct HealthReports {
     nodes: BTreeMap<NodeHandle, Pending>,
     waiting: VecDeque<NodeHandle>,
     /// The nodes that have just had an entry, with the monotonic time at which they may have another.
-    resting: VecDeque<(Millis, NodeHandle)>,
+    throttled: VecDeque<(Millis, NodeHandle)>,
 }
 
 #[derive(Debug, Default)]
@@ -55,8 +55,8 @@ impl HealthReports {
 
     /// Returns the changes on the next node that has any. `state` must include all earlier proposals.
     pub(super) fn due(&mut self, state: &State, now: Millis) -> Option<HealthReport> {
-        let rested = self.resting.partition_point(|(until, _)| *until <= now);
-        self.waiting.extend(self.resting.drain(..rested).map(|(_, node)| node));
+        let expired = self.throttled.partition_point(|(until, _)| *until <= now);
+        self.waiting.extend(self.throttled.drain(..expired).map(|(_, node)| node));
         loop {
             let node = self.waiting.pop_front()?;
             let mut pending = self.nodes.remove(&node)?;
@@ -67,7 +67,7 @@ impl HealthReports {
                 HealthReport { node, epoch: pending.epoch, attempts: changed.take(BATCH_MAX).collect() };
             if !report.attempts.is_empty() {
                 self.nodes.insert(node, pending);
-                self.resting.push_back((now + ENTRY_INTERVAL, node));
+                self.throttled.push_back((now + ENTRY_INTERVAL, node));
                 return Some(report);
             }
         }
