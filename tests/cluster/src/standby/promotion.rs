@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, ensure};
 use jiff::Timestamp;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{CONFLICT, check_tasks_kept_running, start_work, ticks};
 use crate::cli::command_line::check_output;
 use crate::harness::network::address;
 use crate::harness::sites::{EAST, Sites, WEST, with_sites};
-use crate::harness::waiting::{TIMEOUT, eventually};
+use crate::harness::waiting::{TIMEOUT, eventually, until};
 
 #[test]
 fn promotion_fences_the_former_site_and_repeats_no_scheduled_time() {
@@ -30,21 +30,19 @@ fn promotion_fences_the_former_site_and_repeats_no_scheduled_time() {
         sites.partition()?;
         let partitioned = Timestamp::now();
         sites.start_server(4, None)?;
-        eventually("a run in the east", || Ok(!ticks_after(sites, partitioned)?.is_empty())).await?;
 
-        let arguments =
-            Vec::from_iter("operator standby promote --yes --force --wait-for-nodes 0s -o json".split(' '));
-        let output = sites.hosts.run_remote(&format!("{}:7070", address(4)), token, &arguments)?;
-        check_output(&output, 0, &[])?;
-        let plan: Value = serde_json::from_slice(&output.stdout)?;
+        let preview = until("all standbys to respond", TIMEOUT, async || {
+            let preview = promote(sites, token, "--dry-run")?;
+            Ok((preview["unreachable_standbys"] == json!([])).then_some(preview))
+        })
+        .await?;
+        let promoted: u32 = serde_json::from_value(preview["member_id"].clone())?;
+        ensure!(promoted != 4, "a standby with a shorter log was selected");
+        let plan = promote(sites, token, "--yes --force --wait-for-nodes 0s")?;
         let resumed = Timestamp::now();
         ensure!(plan["disconnected_nodes"].to_string().contains(EAST.agent), "{plan}");
         ensure!(plan["pending_runs"].to_string().contains("long"), "{plan}");
         ensure!(plan["promotion"]["skipped"][0]["job"] == "tick", "{plan}");
-        let is_promoted =
-            |host: &u32| sites.servers[host].log().is_ok_and(|log| log.contains("promoted this"));
-        let promoted =
-            [5, 6].into_iter().find(is_promoted).context("a standby with a shorter log was promoted")?;
         check_output(&sites.berth(promoted, "semaphore list")?, 0, &["replicated"])?;
         eventually("a run in the west", || Ok(!ticks_after(sites, resumed)?.is_empty())).await?;
         check_output(&sites.berth(1, "operator status")?, 0, &["this server is fenced"])?;
@@ -58,8 +56,19 @@ fn promotion_fences_the_former_site_and_repeats_no_scheduled_time() {
         check_tasks_kept_running(sites, promoted)?;
         let ticks = ticks_after(sites, partitioned)?;
         ensure!(BTreeSet::from_iter(&ticks).len() == ticks.len(), "a time fired at both sites: {ticks:?}");
+        let skipped = plan["promotion"]["skipped"][0]["last_ms"].as_i64().context("no skipped time")?;
+        ensure!(ticks.iter().all(|(date, _)| date.as_millisecond() != skipped), "a time fired while fenced");
         Ok(())
     });
+}
+
+/// Sends the command to standby 4, which has to redirect it.
+fn promote(sites: &Sites, token: &str, flags: &str) -> Result<Value> {
+    let (server, line) =
+        (format!("{}:7070", address(4)), format!("operator standby promote -o json {flags}"));
+    let output = sites.hosts.run_remote(&server, token, &Vec::from_iter(line.split(' ')))?;
+    check_output(&output, 0, &[])?;
+    Ok(serde_json::from_slice(&output.stdout)?)
 }
 
 /// Waits until some standby's reported lag promises that it has everything from before `time`.
