@@ -40,8 +40,11 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
         None => bail!("specify a benchmark: {}", BENCHMARKS.join(", ")),
     };
     if name == "failover" {
-        ensure!(arguments.len() == 1, "the benchmark `failover` has no options");
-        return measure_failover();
+        return match arguments[1..] {
+            [] => measure_failover("long"),
+            ["--short"] => measure_failover("default"),
+            _ => bail!("the only option of the benchmark `failover` is --short"),
+        };
     }
     let (build, arguments): (Vec<&str>, Vec<&str>) =
         arguments.iter().partition(|argument| name == "all" && **argument == "--build");
@@ -71,7 +74,7 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
 }
 
 /// This benchmark is part of the cluster tests, because it needs their simulated hosts.
-fn measure_failover() -> Result<()> {
+fn measure_failover(size: &str) -> Result<()> {
     use Prerequisite::{Etcd, Patroni, Postgres, ServiceTools, SystemTools};
     let mut environment = Environment::new(Host::detect(false), Lifetime::Scoped);
     ensure!(environment.host.is_root, "cannot create network namespaces; run this benchmark as root");
@@ -79,6 +82,7 @@ fn measure_failover() -> Result<()> {
         environment.provide(prerequisite)?;
     }
     let mut test = cargo(&["test", "--workspace", "--test", "cluster", "services::databases::benchmark::"]);
+    test.env("BERTH_TEST_SIZE", size);
     run_command(test.args(["--", "--ignored", "--nocapture", "--test-threads=1"]).envs(environment.variables))
 }
 

@@ -11,8 +11,7 @@ use crate::harness::daemon::Daemon;
 use crate::harness::network::address;
 use crate::services::fixture::required;
 use crate::services::site::SERVERS;
-
-const ROUNDS: usize = 3;
+use crate::size;
 
 #[test]
 #[ignore = "a benchmark"]
@@ -49,15 +48,16 @@ fn patroni_on_etcd() {
 
 #[expect(clippy::print_stdout, reason = "the results")]
 async fn measure(database: &Database<'_>) -> Result<()> {
+    let rounds = size(1, 5);
     for fault in [Fault::KillPrimary, Fault::KillPostmaster, Fault::PartitionPrimary, Fault::FreezePatroni] {
         let (mut pauses, mut splits) = (Vec::new(), 0);
-        for _ in 0..ROUNDS {
+        for _ in 0..rounds {
             let before = database.history()?.conflicts().len();
             pauses.push(database.survive(fault).await?);
             splits += usize::from(database.history()?.conflicts().len() > before);
         }
         pauses.sort_by(f64::total_cmp);
-        println!("{fault:?}: writes paused for {pauses:.1?} s; two primaries in {splits} of {ROUNDS} trials");
+        println!("{fault:?}: writes paused for {pauses:.1?} s; two primaries in {splits} of {rounds} trials");
     }
     database.check_rows(&database.history()?, &format!("host={} dbname=app", database.primary()?))
 }
