@@ -178,7 +178,7 @@ impl FenceRecord {
                 let (marker, (done, is_done)) = (self.fence.attempt_dir.join(FENCED_FILE), sync_channel(1));
                 let _ = thread::Builder::new().spawn(move || done.send(File::create(marker).is_ok()));
                 let _ = is_done.recv_timeout(DISK_TIMEOUT);
-                let _ = init.signal(Signal::SIGKILL as i32);
+                while init.signal(Signal::SIGKILL as i32).is_err() && !init.exits_within(POLL_INTERVAL) {}
                 break;
             }
         }

@@ -139,7 +139,7 @@ impl Instance {
                 tenant = self.task.tenant,
                 attempt.id = self.task.attempt.0,
                 armed,
-                "fence changed"
+                "changed the fencing of a service leader"
             );
         }
         Ok(())
