@@ -11,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::frontend::Caller;
 use crate::http::pool::Pool;
-use crate::limits::Hold;
+use crate::limits::GaugeGuard;
 use crate::local::Target;
 use crate::peer::link::Link;
 use crate::server::Proxy;
@@ -45,7 +45,7 @@ pub(crate) struct Lease {
 
 #[derive(Debug)]
 enum Path {
-    Local { _hold: Option<Hold> },
+    Local { _hold: Option<GaugeGuard> },
     Remote { link: Arc<Link>, generation: u64 },
 }
 

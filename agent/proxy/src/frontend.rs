@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::either::Either;
 
 use crate::balancer::{self, Backend, Location, Upstream, WAIT_MAX};
-use crate::limits::{Hold, Origin};
+use crate::limits::{GaugeGuard, Origin};
 use crate::local::Target;
 use crate::routes::{Destination, Route, Scope, Traffic};
 use crate::server::Proxy;
@@ -26,7 +26,7 @@ pub(crate) struct Caller {
     pub(crate) proxy: Arc<Proxy>,
     pub(crate) traffic: Arc<Traffic>,
     destination: Destination,
-    _permit: Hold,
+    _permit: GaugeGuard,
 }
 
 impl Caller {

@@ -30,7 +30,7 @@ use tokio::time::Instant;
 use self::pool::{Checkout, RequestBody};
 use crate::balancer::{self, WAIT_MAX};
 use crate::frontend::Caller;
-use crate::limits::Hold;
+use crate::limits::GaugeGuard;
 use crate::socket;
 
 /// Bounds each buffer of a connection, and so the size of a message's headers.
@@ -149,7 +149,7 @@ async fn send(
     }
 }
 
-async fn relay_upgraded(client: OnUpgrade, instance: OnUpgrade, mut checkout: Checkout, _active: Hold) {
+async fn relay_upgraded(client: OnUpgrade, instance: OnUpgrade, mut checkout: Checkout, _active: GaugeGuard) {
     if let (Ok(instance), Ok(client)) = (checkout.drive_until(instance).await, client.await) {
         let _ = socket::copy(&mut TokioIo::new(client), &mut TokioIo::new(instance), checkout.lease().lost())
             .await;
@@ -189,7 +189,7 @@ fn append_forwarded_for(headers: &mut HeaderMap, from: &HeaderValue) {
 struct ResponseBody {
     body: Incoming,
     checkout: Option<Checkout>,
-    _active: Hold,
+    _active: GaugeGuard,
 }
 
 impl Body for ResponseBody {

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::control::TaskCounters;
-use crate::limits::{Gauge, Hold};
+use crate::limits::{Gauge, GaugeGuard};
 use crate::socket;
 use crate::table::{AttemptId, Task};
 
@@ -88,7 +88,7 @@ struct Entry {
 struct Admission {
     address: SocketAddr,
     source: Option<Ipv4Addr>,
-    hold: Option<Hold>,
+    hold: Option<GaugeGuard>,
     address_released: CancellationToken,
 }
 
@@ -180,7 +180,7 @@ impl LocalTasks {
         &self,
         target: &Target,
         source: Option<Ipv4Addr>,
-    ) -> Result<(TcpStream, Option<Hold>), Refusal> {
+    ) -> Result<(TcpStream, Option<GaugeGuard>), Refusal> {
         let Admission { address, source, hold, address_released } = self.admit(target, source)?;
         tokio::select! {
             biased;

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use tokio_util::either::Either;
 
 use crate::frame;
-use crate::limits::{Hold, Origin};
+use crate::limits::{GaugeGuard, Origin};
 use crate::local::{Refusal, Target};
 use crate::server::Proxy;
 use crate::socket::{self, Stream};
@@ -134,7 +134,7 @@ async fn serve_tunnel(
     target: &Target,
     source: Option<Ipv4Addr>,
 ) -> io::Result<()> {
-    let opened: Result<(Hold, _), Refusal> = async {
+    let opened: Result<(GaugeGuard, _), Refusal> = async {
         if !remote.may_call(proxy, target) {
             return Err(Refusal::Unknown);
         }
