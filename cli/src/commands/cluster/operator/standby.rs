@@ -43,7 +43,7 @@ struct SwitchOver {
     to: Vec<u64>,
     /// How long to wait; the switchover continues afterward
     #[arg(long, value_name = "DURATION", default_value = "10m")]
-    wait: DurationArg,
+    wait_timeout: DurationArg,
 }
 
 #[derive(Debug, Args)]
@@ -76,12 +76,12 @@ impl SwitchOver {
         let to = if self.to.is_empty() { default_target(client).await? } else { self.to };
         let (started, ids) = (Instant::now(), view::member_ids(&to));
         let mut progress = client.switch_over(&to, None).await?;
-        let resume = format!("berth operator standby switch-over --to {ids}");
+        let resume = resume_command(&to);
         session.output.info(&format!("switching over; if this command is interrupted, run `{resume}`"));
         let mut shown = String::new();
         while !progress.waiting_for.is_empty() {
             let text = format!("waiting for {}", berth_spec::escape(&progress.waiting_for));
-            if started.elapsed() >= self.wait.get() {
+            if started.elapsed() >= self.wait_timeout.get() {
                 let message = format!("the switchover is still {text}");
                 return Err(Failure::new(Exit::TimedOut, None, message)
                     .help(format!("check `berth operator members`, and run `{resume}` to keep waiting")));
@@ -95,6 +95,11 @@ impl SwitchOver {
         }
         session.output.data(|| format!("switchover complete; voters: {ids}\n"), || json!({ "voters": to }))
     }
+}
+
+/// Names the target, because the bare command would switch back if the switchover has completed meanwhile.
+fn resume_command(to: &[u64]) -> String {
+    format!("berth operator standby switch-over --to {}", view::member_ids(to))
 }
 
 async fn default_target(client: &Client) -> Result<Vec<u64>, Failure> {
@@ -111,7 +116,7 @@ impl Remove {
         let site = client.standbys().await?;
         if site.switching_over {
             return Err(conflict("cannot remove standbys: a switchover is in progress")
-                .help("wait for it with `berth operator standby switch-over`"));
+                .help(format!("wait for it with `{}`", resume_command(&site.active))));
         }
         let ids = if self.all { site.standbys.iter().map(|view| view.id).collect() } else { self.ids };
         if let Some(id) = ids.iter().find(|id| site.active.contains(id)) {
