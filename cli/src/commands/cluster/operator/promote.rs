@@ -2,8 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use berth_client::api::PlanPromotionReply;
+use berth_client::api::{PlanPromotionReply, StandbysReply};
 use berth_client::{Client, Config, Error};
+use berth_types::time::Millis;
 use clap::Args;
 use serde_json::json;
 use tokio::time::sleep;
@@ -68,7 +69,8 @@ impl Promote {
         }
         let standby = Client::connect(config)?;
         if !plan.promoted {
-            warn_of_risks(session, &plan);
+            let site = standby.with_stale_reads().standbys().await?;
+            warn_of_risks(session, &plan, &site);
             if self.resume.dry_run {
                 return session.output.data(|| render(&plan), || json::render(&plan));
             }
@@ -80,6 +82,12 @@ impl Promote {
                 self.resume.yes,
             )?;
             self.promote(&standby, plan.member_id).await?;
+            for other in site.standbys.iter().filter(|other| other.id != plan.member_id) {
+                session.output.warn(&format!(
+                    "check that server {} at {} exits; while it runs, it can keep the other site serving",
+                    other.id, other.address
+                ));
+            }
             session.output.info(&format!("promoted standby {}; waiting for the nodes", plan.member_id));
         }
         if self.resume.dry_run {
@@ -119,7 +127,19 @@ impl Promote {
     }
 }
 
-fn warn_of_risks(session: &Session, plan: &PlanPromotionReply) {
+fn warn_of_risks(session: &Session, plan: &PlanPromotionReply, site: &StandbysReply) {
+    let own = site.standbys.iter().find(|standby| standby.id == plan.member_id);
+    let blobs = match own.and_then(|own| own.blob_lag_ms) {
+        Some(lag) => {
+            format!("the uploads and large outputs of the last {}", Millis::from_secs(lag.div_ceil(1_000)))
+        }
+        None => "some uploads and large outputs".to_owned(),
+    };
+    session.output.warn(&format!(
+        "standby {} may lack {blobs}; keep the other servers' data directories until its metric \
+         berth_scheduler_missing_blobs is 0",
+        plan.member_id
+    ));
     for id in &plan.unreachable_standbys {
         session.output.warn(&format!("standby {id} does not respond, and may have a longer log"));
     }
