@@ -69,8 +69,9 @@ def let_expire(session):
 
 
 def use_session(session, renewed):
+    holds = False
     while not os.path.exists(DIR + "/stop"):
-        action = random.choice(["read", "read", "renew", "acquire", "release"])
+        action = random.choice(["read", "renew", "acquire", "release"] + 3 * ["read", "release" if holds else "acquire"])
         if action == "read":
             read()
         elif action == "renew":
@@ -84,6 +85,8 @@ def use_session(session, renewed):
             break
         elif applied and action == "acquire" and not os.path.exists(DIR + "/expired"):
             let_expire(session)
+        else:
+            holds = applied and action == "acquire"
     may_end = min(time.monotonic_ns(), renewed + LIFETIME_NS)
     while call("PUT", "session/destroy/" + session)[0] != 200:
         next_turn()
