@@ -49,7 +49,7 @@ files:
       dcs:
         ttl: 20
         loop_wait: 2
-        retry_timeout: 7
+        retry_timeout: 9
         # A commit waits for either replica, and blocks if there is none.
         synchronous_mode: quorum
         synchronous_mode_strict: true

@@ -42,6 +42,6 @@ files:
       dcs:
         ttl: 20
         loop_wait: 2
-        retry_timeout: 7
+        retry_timeout: 9
         standby_cluster: { host: db-leader, port: 5432 }
         postgresql: { use_pg_rewind: true }

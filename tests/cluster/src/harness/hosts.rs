@@ -27,6 +27,7 @@ impl Drop for Hosts {
         for name in &self.agents {
             attempts::kill_all(&self.dir.join(name));
             cgroups::remove(&self.cgroup(name));
+            berth_executors::secrets::unmount(&self.dir.join(name).join("secrets"));
         }
     }
 }

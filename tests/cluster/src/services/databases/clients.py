@@ -1,4 +1,4 @@
-"""Writes to PostgreSQL through every name, and records the responses of primaries for history.rs."""
+"""Writes to `db-leader` and to this node's instance, and records the responses of primaries for history.rs."""
 
 import contextlib
 import os
@@ -36,12 +36,12 @@ def run(host, writes):
                 while True:
                     statement = (INSERT, [uuid.uuid4().hex]) if writes and is_primary else (PROBE,)
                     is_primary = request(cursor, host, *statement)
-                    time.sleep(0.1 if is_primary else 0.25)
+                    time.sleep(0.1)
         except psycopg2.Error:
-            time.sleep(0.25)
+            time.sleep(0.5)
 
 
-for host in os.environ["HOSTS"].split():
+for host in os.environ["HOSTS_" + os.environ["BERTH_NODE"]].split():
     threading.Thread(target=run, args=(host, True)).start()
     # A deposed primary has no synchronous replica and acknowledges no commit, so only a reader can detect it.
     if host != "db-leader":

@@ -75,16 +75,19 @@ impl<'a> Database<'a> {
     /// Applies the example, and starts clients on every node, so that a partitioned primary has clients too.
     pub(super) async fn start(tenant: &'a Tenant, leader: Option<&'static str>) -> Result<Database<'a>> {
         tenant.berth(&format!("service apply {SPEC}"))?;
-        let hosts: Vec<&str> = INSTANCES.into_iter().chain(leader).collect();
         fs::write(tenant.dir.join("clients.py"), include_str!("clients.py"))?;
-        let clients = json!({
+        let database = Database { tenant, leader };
+        let mut clients = json!({
             "apiVersion": "berth/v1",
             "kind": "Service",
             "replicas": "per_node",
             "update": { "min_healthy": "200ms" },
-            "env": { "HOSTS": hosts.join(" "), "PGPASSWORD": { "secret": "db-password" }, "PYTHONPATH": tenant.site.path("tools/patroni") },
+            "env": { "PGPASSWORD": { "secret": "db-password" }, "PYTHONPATH": tenant.site.path("tools/patroni") },
         });
-        let database = Database { tenant, leader };
+        for instance in INSTANCES {
+            let variable = format!("HOSTS_{}", database.node_of(instance)?);
+            clients["env"][variable] = format!("{instance} {}", leader.unwrap_or_default()).into();
+        }
         let primary = format!("host={} target_session_attrs=read-write", INSTANCES.join(","));
         database.psql("db-0", &primary, "CREATE DATABASE app")?;
         database.psql(
@@ -151,22 +154,23 @@ impl<'a> Database<'a> {
         .await
     }
 
-    /// Waits until all clients commit through all names of the primary, and both replicas are in its quorum.
+    /// Waits until both replicas are in the primary's quorum, and all of its clients commit.
     pub(super) async fn settle(&self) -> Result<()> {
-        let (start, names) = (now(), if self.leader.is_some() { 2 } else { 1 });
+        self.wait_for_commit(None).await?;
+        eventually("three ready instances", || Ok(self.tenant.json("service show db")?["ready"] == 3))
+            .await?;
+        let quorum = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' \
+                      AND strpos(current_setting('synchronous_standby_names'), application_name) > 0";
+        eventually("two synchronous replicas", || Ok(self.query(&self.primary()?, quorum)? == "2")).await?;
+        let (start, expected) = (now(), 1 + self.leader.map_or(0, |_| NODES.len()));
         self.wait_for("commits from all clients", |history| {
             let writers = history
                 .commits()
                 .filter(|commit| commit.sent > start)
                 .map(|commit| (&commit.client, &commit.host));
-            writers.collect::<BTreeSet<_>>().len() >= NODES.len() * names
+            writers.collect::<BTreeSet<_>>().len() >= expected
         })
-        .await?;
-        eventually("three ready instances", || Ok(self.tenant.json("service show db")?["ready"] == 3))
-            .await?;
-        let quorum = "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' \
-                      AND strpos(current_setting('synchronous_standby_names'), application_name) > 0";
-        eventually("two synchronous replicas", || Ok(self.query(&self.primary()?, quorum)? == "2")).await
+        .await
     }
 
     /// Checks that a database has every row whose commit is in `history`.
@@ -274,6 +278,7 @@ impl<'a> Database<'a> {
             Ok(())
         })
         .await?;
+        self.wait_for_commit(None).await?;
         ensure!(self.primaries()? == before, "the loss of a server caused a failover");
         self.tenant.site.start_server(host, None)
     }
