@@ -40,7 +40,7 @@ describe("a cluster with three servers", () => {
   it("shows the lag of a standby, and that it is down", async () => {
     const standby = await cluster.addServer({ standby: true });
     await until("a lag", async () => (await cluster.rest("GET", "standbys")).items[0]?.blob_lag_ms > 0);
-    const table = (await suite.visit("servers")).getByRole("table", { name: "Standbys" });
+    const table = (await suite.visit("servers")).getByRole("group", { name: "Standbys" });
     await waitForText(table, /reachable.*\d\s?m?s/s);
     standby.child.kill("SIGKILL");
     await waitForText(table, "unreachable");
