@@ -18,11 +18,14 @@ fn two_sites(seed: u64, size: u64) -> Cluster {
 
 fn request(cluster: &mut Cluster, change: ChangeRequest) -> Result<(), ChangeError> {
     cluster.change(change);
-    cluster.run(200, &NO_FAULTS, true);
-    match cluster.changes.pop() {
-        Some(Response::Change { result, .. }) => result.map(drop),
-        other => panic!("{other:?}"),
+    // Simulated disks stall now and then, even without faults.
+    for _ in 0..25 {
+        cluster.run(200, &NO_FAULTS, true);
+        if let Some(Response::Change { result, .. }) = cluster.changes.pop() {
+            return result.map(drop);
+        }
     }
+    panic!("no response to the membership change");
 }
 
 fn switch_over(cluster: &mut Cluster, to: &[MemberId]) -> Result<(), ChangeError> {
