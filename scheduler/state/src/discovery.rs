@@ -215,6 +215,23 @@ impl State {
         self.extended_blocks(tenant, name, service.replicas.max()).map(drop)
     }
 
+    /// Rejects a new key for a lock that is held, because a second leader could acquire it at once.
+    pub(crate) fn check_leader_lock(&self, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
+        let name = &spec.name;
+        if let Some(job) = self.job_named(tenant, name)
+            && let Some((current, new)) = self.spec(self.job(job).spec).leader().zip(spec.leader())
+            && current.lock != new.lock
+            && self.kv_entry(job, &current.lock).is_some_and(|entry| entry.session.is_some())
+        {
+            return Err(Rejection::Invalid(format!(
+                "cannot change `leader.lock` of `{name}` while an instance holds `{}`; run \
+                 `berth service stop {name}` first",
+                current.lock
+            )));
+        }
+        Ok(())
+    }
+
     fn check_leader_names(&self, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
         let service_named =
             |name: &str| self.job_named(tenant, name).filter(|job| self.service(*job).is_some());

@@ -68,6 +68,7 @@ impl Change<'_> {
             self.check_room_for_spec(tenant, spec)?;
             self.check_after(tenant, spec)?;
             self.state.check_names(tenant, spec)?;
+            self.state.check_leader_lock(tenant, spec)?;
             self.state.check_upload(spec.template_tenant().unwrap_or(tenant), spec)?;
             self.state.check_calendar(tenant, spec)?;
             self.check_volume_limit(tenant, spec)?;

@@ -128,3 +128,15 @@ fn a_leader_that_is_abandoned_on_a_lost_node_loses_its_address() {
     let after = leadership(&world);
     assert!(before.holder.is_some() && after.holder.is_none() && after.since > before.since, "{after:?}");
 }
+
+#[test]
+fn the_lock_can_change_only_while_it_is_free() {
+    let mut world = World::new(3, with_leader(web("v1", 2)));
+    let leader = Leader { lock: "other".into(), ..Leader::default() };
+    let spec = with(web("v1", 2), |service| service.leader = Some(leader));
+    let reply = world.cluster.execute(submit(spec.clone(), None));
+    assert!(matches!(reply, Reply::Rejected(Rejection::Invalid(_))), "{reply:?}");
+    let holder = leadership(&world).holder.unwrap();
+    world.cluster.end(holder, EndReason::FailedExit(1));
+    world.apply(spec);
+}
