@@ -29,6 +29,8 @@ use crate::raft_log::{Deadlines, Request};
 const STAGING_DIR: &str = "backup-staging";
 /// The only file of each generation.
 const FILE_NAME: &str = "berth.backup";
+/// The retention for an incomplete backup, which must not expire the last complete ones. Transfers accept no more.
+const GENERATIONS_MAX: u32 = 10_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The delay after a failed backup, unless the configured interval is shorter.
 const RETRY_DELAY: Millis = Millis::from_secs(60);
@@ -237,7 +239,8 @@ fn stage(config: &Config, source: &Source, view: &View, dir: &Path) -> io::Resul
     // A transfer that has outlived a killed server must never find a partial file.
     fs::rename(path, dir.join(&from).join(FILE_NAME))?;
 
-    let generations = config.generations.to_string();
+    let generations =
+        if backup.missing_blobs() == 0 { config.generations } else { GENERATIONS_MAX }.to_string();
     let spec =
         [("from", &*from), ("to", &*config.to), ("generations", &*generations), ("verify", "read_back")];
     fs::write(dir.join("order"), spec.map(|(name, value)| format_setting(name, value)).concat())?;
