@@ -39,7 +39,7 @@ pub(crate) struct Upstream {
 #[derive(Debug)]
 pub(crate) struct Lease {
     path: Path,
-    /// For a connection to a leader, cancelled when its term is over.
+    /// For a connection to a leader, cancelled when its term ends.
     deposed: Option<CancellationToken>,
 }
 

@@ -33,7 +33,7 @@ pub enum Action {
         is_valid: bool,
     },
     /// Ends a session and releases its lock. It is called when the session may first end, because it is destroyed, its
-    /// lifetime is over or its process exits. It returns when the session is known to have ended.
+    /// lifetime expires or its process exits. It returns when the session is known to have ended.
     End {
         session: u64,
     },

@@ -183,14 +183,18 @@ mod tests {
         });
         leader.step(Input::Change { request: 4, change: ChangeRequest::Remove { id: STANDBY } });
         leader.turn().unwrap();
-        assert!(matches!(
-            leader.take_responses()[..],
-            [
-                Response::Proposal { result: Err(_), .. },
-                Response::Read { result: Err(_), .. },
-                Response::Change { result: Err(ChangeError::WouldFence), .. }
-            ]
-        ));
+        let responses = leader.take_responses();
+        assert!(
+            matches!(
+                responses[..],
+                [
+                    Response::Proposal { result: Err(_), .. },
+                    Response::Read { result: Err(_), .. },
+                    Response::Change { result: Err(ChangeError::WouldFence), .. }
+                ]
+            ),
+            "{responses:?}"
+        );
         cluster.heal_and_check();
         assert_eq!(cluster.member(id).status().membership.fence_after(), None);
     }
