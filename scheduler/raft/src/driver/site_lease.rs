@@ -176,6 +176,7 @@ mod tests {
         let id = (1..=3).find(|id| cluster.member(*id).status().role == Role::Leader).unwrap();
         let leader = cluster.member(id);
         leader.step(Input::Propose { request: 1, term: leader.status().term, data: "x".into() });
+        leader.turn().unwrap();
         leader.step(Input::Read { request: 2 });
         leader.step(Input::Change {
             request: 3,
