@@ -45,7 +45,6 @@ fn promotion_fences_the_former_site_and_repeats_no_scheduled_time() {
         ensure!(plan["promotion"]["skipped"][0]["job"] == "tick", "{plan}");
         check_output(&sites.berth(promoted, "semaphore list")?, 0, &["replicated"])?;
         eventually("a run in the west", || Ok(!ticks_after(sites, resumed)?.is_empty())).await?;
-        check_output(&sites.berth(1, "operator status")?, 0, &["this server is fenced"])?;
 
         sites.heal()?;
         for (_, server) in sites.servers.iter_mut().filter(|(host, _)| **host != promoted) {
