@@ -194,7 +194,7 @@ async fn submit(cluster: &Cluster, spec: &JobSpec, key: u8) -> v1::SubmitReply {
 fn check_metrics(text: &str) {
     for name in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
         assert!(
-            ["berth_raft_", "berth_scheduler_", "berth_logs_", "berth_auth_"]
+            ["berth_raft_", "berth_scheduler_", "berth_logs_", "berth_auth_", "berth_backup_"]
                 .iter()
                 .any(|part| name.starts_with(part)),
             "{name}"
