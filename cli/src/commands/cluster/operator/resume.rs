@@ -127,7 +127,7 @@ pub(super) fn render(forecast: &PlanResumeReply) -> String {
     );
     section(
         tokens.len(),
-        "These tokens are valid, even if they were revoked after the backup. Revoke them with \
+        "These tokens are valid. If you revoked any of them after the time of this state, repeat \
          `berth token revoke`:",
         lines(tokens),
     );
