@@ -1,5 +1,6 @@
 //! The order in which the instances of a service with a leader are replaced.
 
+use berth_types::command::reply::Rejection;
 use berth_types::encoding::Bytes;
 use berth_types::job_spec::Leader;
 use berth_types::kv::{KvOutcome, KvWrite, Put, PutCondition, SessionOptions, TTL_MAX};
