@@ -499,7 +499,7 @@ impl Log {
 }
 
 const FENCED_MESSAGE: &str = "this server is fenced, because no standby has responded within `fence_after`; if no \
-    standby has been or will be promoted, run `berth operator standby remove --all`";
+    standby has been or will be promoted, run `berth operator standby fence-after --off`";
 
 const LEADER_TIMEOUT_MESSAGE: &str =
     "the leader did not respond in time; retry with the same idempotency key";

@@ -192,7 +192,7 @@ impl Membership {
             }
             Change::Remove { id } => {
                 let is_removed = !self.is_last_voter(*id) && self.members.remove(id).is_some();
-                if self.standbys().next().is_none() {
+                if !self.members().any(|member| member.standby && member.suffrage != Suffrage::Learner) {
                     self.fence_after_ms = None;
                 }
                 is_removed
@@ -378,6 +378,18 @@ mod tests {
         assert!(members.apply(&Change::Remove { id: 1 }));
         assert!(!members.apply(&Change::Remove { id: 2 }));
         assert!(!members.apply(&Change::Demote { id: 2, incarnation: 7 }));
+    }
+
+    #[test]
+    fn joining_standby_does_not_keep_fence_after() {
+        let mut members = three();
+        for id in [4, 5] {
+            assert!(members.apply(&Change::AddLearner { id, address: format!("s:{id}"), standby: true }));
+        }
+        assert!(members.apply(&Change::Demote { id: 4, incarnation: 7 }));
+        assert!(members.apply(&Change::SetFenceAfter { millis: Some(5_000) }));
+        assert!(members.apply(&Change::Remove { id: 4 }));
+        assert_eq!(members.fence_after(), None);
     }
 
     #[test]

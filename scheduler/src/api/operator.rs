@@ -454,6 +454,7 @@ fn change_error_detail(error: &ChangeError) -> v1::ErrorDetail {
         ChangeError::InProgress
         | ChangeError::NoActiveMember
         | ChangeError::WouldFence
+        | ChangeError::NotTheStandbys
         | ChangeError::NotCaughtUp { .. }
         | ChangeError::AddressTaken { .. }
         | ChangeError::NoLiveQuorum { .. }

@@ -83,7 +83,7 @@ impl Client {
     /// call with the last reply's `progress_token` until `waiting_for` is empty.
     ///
     /// # Errors
-    /// Returns [`Error::Conflict`] if one of the members has not caught up.
+    /// Returns [`Error::Conflict`] unless `to` is a whole site whose members have caught up.
     pub async fn switch_over(
         &self,
         to: &[u64],

@@ -154,6 +154,10 @@ impl<O> Driver<O> {
                         return Err(ChangeError::NotCaughtUp { id });
                     }
                 }
+                // A standby beside the new voters would keep granting their lease during a partition.
+                if !self.membership.standbys().eq(to.iter().copied()) {
+                    return Err(ChangeError::NotTheStandbys);
+                }
                 Ok(Change::SwitchOver { to: to.clone() })
             }
             ChangeRequest::SetFenceAfter { millis } => {

@@ -148,6 +148,10 @@ pub enum ChangeError {
     NoActiveMember,
     #[error("no standby responds, so the cluster would stop at once; see `berth operator standby`")]
     WouldFence,
+    #[error(
+        "the new voters must be exactly the standbys; to leave one out, first remove it with `berth operator remove ID`"
+    )]
+    NotTheStandbys,
     /// The member lags too far behind to be a useful voter.
     #[error("member {id} does not respond or has not caught up")]
     NotCaughtUp { id: MemberId },

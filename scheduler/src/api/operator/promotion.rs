@@ -103,6 +103,13 @@ async fn check(admitted: &Authorized<'_>) -> Result<Vec<MemberId>, Status> {
             "server {id} at the other site still responds; use `berth operator standby switch-over`, or shut it down"
         )));
     }
+    let responding = site.iter().filter(|(id, end)| end.is_some() && membership.is_voter(*id)).count();
+    if responding > membership.voters().count() / 2 {
+        return Err(refuse(
+            "a majority of the voters is at this site, which can continue without data loss; see `berth operator \
+             members`, and the guide to standby sites for an interrupted switchover",
+        ));
+    }
     site.retain(|(id, _)| membership.may_take_over(*id));
     // All standbys break ties alike, so concurrent requests cannot promote two of them.
     let longest = site.iter().max_by_key(|(id, end)| (end.map(|end| (end.term, end.index)), Reverse(*id)));

@@ -84,7 +84,7 @@ impl Promote {
             self.promote(&standby, plan.member_id).await?;
             for other in site.standbys.iter().filter(|other| other.id != plan.member_id) {
                 session.output.warn(&format!(
-                    "check that server {} at {} exits; while it runs, it can keep the other site serving",
+                    "check that server {} at {} exits; the other site can keep serving for `fence_after` after that",
                     other.id, other.address
                 ));
             }
@@ -145,8 +145,8 @@ fn warn_of_risks(session: &Session, plan: &PlanPromotionReply, site: &StandbysRe
     }
     if plan.plan.as_ref().and_then(|plan| plan.promotion.as_ref()?.fence_after_ms).is_none() {
         session.output.warn(
-            "`fence_after` is not set: if the other site is only cut off, both sites will run the same jobs until \
-             they can reach each other",
+            "`fence_after` is not set: if the other site is only cut off, both sites will run the same jobs and \
+             elect their own service leaders until they can reach each other",
         );
     }
 }

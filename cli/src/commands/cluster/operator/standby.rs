@@ -37,8 +37,8 @@ enum Action {
 
 #[derive(Debug, Args)]
 struct SwitchOver {
-    /// IDs of the members that will vote (comma-separated) [default: all standbys, or the target of the switchover in
-    /// progress]
+    /// IDs of all servers at the target site (comma-separated), which makes the command safe to repeat [default: the
+    /// standbys, or the target of the switchover in progress]
     #[arg(long, value_name = "ID", value_delimiter = ',')]
     to: Vec<u64>,
     /// How long to wait; the switchover continues afterward

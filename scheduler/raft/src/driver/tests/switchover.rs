@@ -51,6 +51,16 @@ fn commits_continue_without_the_standbys() {
 }
 
 #[test]
+fn only_whole_sites_switch_over() {
+    let mut cluster = two_sites(1, 3);
+    for to in [&[4, 5][..], &[3, 4, 5], &[1, 2, 3, 4, 5, 6]] {
+        assert_eq!(switch_over(&mut cluster, to), Err(ChangeError::NotTheStandbys));
+    }
+    assert_eq!(request(&mut cluster, ChangeRequest::Remove { id: 6 }), Ok(()));
+    assert_eq!(switch_over(&mut cluster, &[4, 5]), Ok(()));
+}
+
+#[test]
 fn completes_after_a_leader_crash_at_any_step() {
     for seed in 0..seed_count(3, 6, 300) {
         println!("seed {seed}");
