@@ -446,7 +446,7 @@ impl Log {
     }
 
     fn check_rate_limit(&self, state: &State, request: &Request) -> Option<ErrorDetail> {
-        if let Command::WriteKv { attempt, write } = &request.command {
+        if let Command::WriteKv { attempt, write, .. } = &request.command {
             let job = state.service_of_attempt(*attempt)?;
             return self.admit_kv(state, job, KvCall::Write, stored::footprint(write)).err();
         }

@@ -200,6 +200,8 @@ pub enum Command {
     WriteKv {
         attempt: AttemptHandle,
         write: KvWrite,
+        /// When the instance made the request, in milliseconds on its node's boot clock.
+        requested_ms: u64,
     },
     /// Ends sessions that were not renewed in time. Those that exceed the entry's budget are left as they are.
     ExpireSessions(Vec<(JobHandle, SessionId)>),
@@ -386,7 +388,7 @@ canonical!(enum Command {
     241: DecideServices(decisions),
     242: RecordHealth(report),
     243: CordonNode { 1: node },
-    300: WriteKv { 1: attempt, 2: write },
+    300: WriteKv { 1: attempt, 2: write, 3: requested_ms },
     301: ExpireSessions(sessions),
     360: StartBackups,
     361: RecordBackup(as_of),

@@ -59,9 +59,11 @@ pub struct Session {
     /// The attempt that created the session. If it was abandoned on a lost node, its record may be gone.
     pub attempt: AttemptHandle,
     pub options: SessionOptions,
+    /// The latest `requested_ms` of a write that acquired a lock with this session, or 0.
+    pub acquired_ms: u64,
 }
 
-canonical!(Session { 1: attempt, 2: options });
+canonical!(Session { 1: attempt, 2: options, 3: acquired_ms });
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionOptions {

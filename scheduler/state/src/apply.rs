@@ -213,7 +213,7 @@ impl<'a> Change<'a> {
             }
             Command::DecideServices(decisions) => Ok(self.decide_services(decisions)),
             Command::RecordHealth(report) => self.record_health(report),
-            Command::WriteKv { attempt, write } => self.write_kv(attempt, write),
+            Command::WriteKv { attempt, write, requested_ms } => self.write_kv(attempt, write, requested_ms),
             Command::ExpireSessions(sessions) => Ok(self.expire_sessions(&sessions)),
             Command::RaiseLevel(level) => Ok(self.raise_level(level)),
             Command::SetRetention(change) => self.set_retention(change),

@@ -85,12 +85,17 @@ impl State {
                     .to_owned(),
             )
         })?;
-        let wait = session_lifetime(self.tables.key_space(job).restored_ttl.max(UNKNOWN_TTL));
-        let resumed = self.restore().and_then(|restore| restore.resumed);
-        if self.is_frozen() || resumed.is_some_and(|resumed| now < resumed + wait) {
+        if self.are_locks_suspended(job, now) {
             return Err(Rejection::LocksSuspended);
         }
         Ok(job)
+    }
+
+    /// Returns true while a holder of one of a service's locks from before a restore may still be running.
+    pub fn are_locks_suspended(&self, job: JobHandle, now: Timestamp) -> bool {
+        let wait = session_lifetime(self.tables.key_space(job).restored_ttl.max(UNKNOWN_TTL));
+        let resumed = self.restore().and_then(|restore| restore.resumed);
+        self.is_frozen() || resumed.is_some_and(|resumed| now < resumed + wait)
     }
 
     /// Returns the service of which a live attempt is an instance.

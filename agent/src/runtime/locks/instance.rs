@@ -73,9 +73,22 @@ impl Instance {
     }
 
     pub(super) async fn write(&self, servers: &Servers, write: Write) -> Result<KvWriteReply, Error> {
-        let reply = servers
-            .write(KvWriteRequest { attempt: self.task.attempt.0, write: Some(write.clone()) })
-            .await?;
+        let (attempt, requested_ms) = (self.task.attempt.0, clock::boot_ms());
+        let reply =
+            servers.write(KvWriteRequest { attempt, write: Some(write.clone()), requested_ms }).await?;
+        match self.fence_after_write(servers, write, &reply).await {
+            Ok(()) => Ok(reply),
+            Err(Error::Unavailable(cause)) => Err(Error::OutcomeUnknown(cause)),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn fence_after_write(
+        &self,
+        servers: &Servers,
+        write: Write,
+        reply: &KvWriteReply,
+    ) -> Result<(), Error> {
         match (write, reply.outcome()) {
             (_, KvOutcome::InvalidSession) => return Err(Error::InvalidSession),
             // The session may have expired right after it got the lock, in which case `leader` no longer names it.
@@ -89,7 +102,7 @@ impl Instance {
             }
             _ => self.reconcile(servers, reply.leader).await?,
         }
-        Ok(reply)
+        Ok(())
     }
 
     /// Returns `None` if the instance has no such session.

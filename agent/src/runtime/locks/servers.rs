@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use berth_proto::agent::kv_write_request::Write;
 use berth_proto::agent::locks_client::LocksClient;
 use berth_proto::agent::{
     KvReadReply, KvReadRequest, KvWriteReply, KvWriteRequest, RenewSessionReply, RenewSessionRequest,
@@ -172,8 +173,21 @@ impl Servers {
         Some(timeout(wait + HEDGE_DELAY, client.locks.read(request)).await.ok()?.ok()?.into_inner())
     }
 
-    /// Sends a write once, because it is not idempotent.
+    /// Sends a write once, unless it is idempotent.
     pub(super) async fn write(&self, request: KvWriteRequest) -> Result<KvWriteReply, Error> {
+        if let Some(Write::DestroySession(_)) = request.write {
+            // Only the reply disarms the fence, so losing it would kill a leader that has stepped down.
+            return match self.write_once(request.clone()).await {
+                Err(Error::OutcomeUnknown(cause)) => {
+                    self.write_once(request).await.map_err(|_| Error::OutcomeUnknown(cause))
+                }
+                result => result,
+            };
+        }
+        self.write_once(request).await
+    }
+
+    async fn write_once(&self, request: KvWriteRequest) -> Result<KvWriteReply, Error> {
         let mut client = self.find_server(request.attempt).await?;
         let _permit = client.calls.acquire().await;
         match timeout(CALL_TIMEOUT, client.locks.write(request)).await {
@@ -189,11 +203,12 @@ impl Servers {
     /// Returns a server that has just answered a read, and so can reach a quorum.
     async fn find_server(&self, attempt: u64) -> Result<Client, Error> {
         self.hedge(|mut client| async move {
-            client
-                .locks
-                .read(KvReadRequest { attempt, key: PROBE_KEY.to_owned(), ..KvReadRequest::default() })
-                .await?;
-            Ok(client)
+            let probe = KvReadRequest { attempt, key: PROBE_KEY.to_owned(), ..KvReadRequest::default() };
+            match client.locks.read(probe).await {
+                Err(status) if error_code(&status) != Some(ErrorCode::Overloaded) => Err(status),
+                // The rate limit for reads must not block writes.
+                Ok(_) | Err(_) => Ok(client),
+            }
         })
         .await
     }

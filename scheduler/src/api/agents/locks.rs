@@ -45,7 +45,8 @@ impl Locks for Api {
         let write = parse_write(request.write.ok_or_else(|| invalid("write", "the write is missing"))?);
         // An oversized write must not enter the log.
         check_write(&write).map_err(rejected)?;
-        let (outcome, session) = match admitted.write(None, Command::WriteKv { attempt, write }).await?.1 {
+        let command = Command::WriteKv { attempt, write, requested_ms: request.requested_ms };
+        let (outcome, session) = match admitted.write(None, command).await?.1 {
             Reply::Kv(KvOutcome::Applied) => (agent::KvOutcome::Applied, 0),
             Reply::Kv(KvOutcome::SessionCreated(id)) => (agent::KvOutcome::Applied, id.0),
             Reply::Kv(KvOutcome::ConditionFailed) => (agent::KvOutcome::ConditionFailed, 0),

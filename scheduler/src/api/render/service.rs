@@ -246,6 +246,9 @@ impl<'a> ServiceSnapshot<'a> {
         warnings.extend(admission::services::unmeasured_memory(self.task, nodes.map(|node| &**node)));
         warnings.extend(self.status.blocked.clone());
         warnings.extend(self.vacant_lock().map(|lock| {
+            if state.are_locks_suspended(self.job, state.time()) {
+                return format!("no instance can acquire `{lock}` until the sessions from before the restore have expired");
+            }
             format!(
                 "no instance holds the lock `{lock}`, so connections to the leader wait; if this lasts, check the \
                  logs, and that `leader.lock` is the key that the application acquires"

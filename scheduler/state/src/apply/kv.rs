@@ -20,13 +20,19 @@ use crate::kv::{check_write, entry_bytes, session_bytes};
 struct Caller {
     job: JobHandle,
     attempt: AttemptHandle,
+    requested_ms: u64,
 }
 
 impl Change<'_> {
-    pub(super) fn write_kv(&mut self, attempt: AttemptHandle, write: KvWrite) -> Result<Reply, Rejection> {
+    pub(super) fn write_kv(
+        &mut self,
+        attempt: AttemptHandle,
+        write: KvWrite,
+        requested_ms: u64,
+    ) -> Result<Reply, Rejection> {
         check_write(&write)?;
         let job = self.state.key_space_of(attempt, self.now)?;
-        let caller = Caller { job, attempt };
+        let caller = Caller { job, attempt, requested_ms };
         let outcome = match write {
             KvWrite::CreateSession(options) => self.create_session(caller, options)?,
             KvWrite::DestroySession(id) => self.destroy_session(caller, id)?,
@@ -43,7 +49,7 @@ impl Change<'_> {
     }
 
     fn create_session(&mut self, caller: Caller, options: SessionOptions) -> Result<KvOutcome, Rejection> {
-        let Caller { job, attempt } = caller;
+        let Caller { job, attempt, .. } = caller;
         let own =
             self.state.tables.sessions_of(job).filter(|(_, session)| session.attempt == attempt).count();
         if own >= SESSIONS_PER_ATTEMPT_MAX {
@@ -51,8 +57,9 @@ impl Change<'_> {
             return Err(Rejection::Full { what, limit: SESSIONS_PER_ATTEMPT_MAX as u64 });
         }
         self.check_key_space(job, session_bytes(&options))?;
-        let id =
-            self.change_key_space(job, |tables| tables.create_session(job, Session { attempt, options }));
+        let id = self.change_key_space(job, |tables| {
+            tables.create_session(job, Session { attempt, options, acquired_ms: 0 })
+        });
         Ok(KvOutcome::SessionCreated(id))
     }
 
@@ -67,7 +74,7 @@ impl Change<'_> {
     }
 
     fn put_key(&mut self, caller: Caller, put: Put) -> Result<KvOutcome, Rejection> {
-        let Caller { job, attempt } = caller;
+        let Caller { job, attempt, requested_ms } = caller;
         let before = self.state.kv_entry(job, &put.key);
         let holder = before.and_then(|entry| entry.session);
         let modified = before.map_or(0, |entry| entry.modified);
@@ -78,7 +85,10 @@ impl Change<'_> {
             Some(PutCondition::Cas(expected)) if expected == modified => holder,
             Some(PutCondition::Acquire(id)) if !is_own(id) => return Ok(KvOutcome::InvalidSession),
             Some(PutCondition::Acquire(id)) if is_free || holder == Some(id) => Some(id),
-            Some(PutCondition::Release(id)) if is_own(id) && holder == Some(id) => None,
+            Some(PutCondition::Release(id)) if is_own(id) && holder == Some(id) => {
+                self.check_not_overtaken(caller, id)?;
+                None
+            }
             Some(_) => return Ok(KvOutcome::ConditionFailed),
         };
         let is_acquired = holder.is_none() && session.is_some();
@@ -96,6 +106,12 @@ impl Change<'_> {
             self.check_key_space(job, entry_bytes(&put.key, &entry).saturating_sub(replaced))?;
             self.change_key_space(job, |tables| tables.put_key(job, put.key, entry));
         }
+        if let Some(PutCondition::Acquire(id)) = put.condition {
+            self.state
+                .tables
+                .sessions
+                .update(&(job, id), |session| session.acquired_ms = session.acquired_ms.max(requested_ms));
+        }
         Ok(KvOutcome::Applied)
     }
 
@@ -108,6 +124,7 @@ impl Change<'_> {
                 "cannot delete `{key}`: another instance has locked it; stop that instance first"
             )));
         }
+        keys.iter().filter_map(|key| holder(key)).try_for_each(|id| self.check_not_overtaken(caller, id))?;
         self.change_key_space(caller.job, |tables| {
             keys.iter().for_each(|key| tables.delete_key(caller.job, key))
         });
@@ -149,6 +166,19 @@ impl Change<'_> {
 
     fn keys_with_prefix(&self, job: JobHandle, prefix: &str) -> Vec<String> {
         self.state.tables.keys_of(job, prefix).map(|(key, _)| key.to_owned()).collect()
+    }
+
+    /// Checks that a write may free a lock of its own session. If it was delayed until after the instance had
+    /// acquired the lock again, it would let another instance lead while this one is not fenced.
+    fn check_not_overtaken(&self, caller: Caller, id: SessionId) -> Result<(), Rejection> {
+        let session = self.state.tables.sessions.get(&(caller.job, id));
+        if session.is_some_and(|session| session.acquired_ms > caller.requested_ms) {
+            return Err(Rejection::InUse(
+                "cannot free the lock: a later `acquire` of its session overtook this request; try again"
+                    .to_owned(),
+            ));
+        }
+        Ok(())
     }
 
     fn is_foreign_session(&self, caller: Caller, id: SessionId) -> bool {

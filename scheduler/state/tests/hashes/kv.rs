@@ -13,7 +13,7 @@ use crate::Hashes;
 pub(crate) fn add(hashes: &mut Hashes) {
     let (attempt, id, value) = (AttemptHandle(1), SessionId(2), || Bytes(vec![3]));
     let options = SessionOptions { name: "s".into(), ttl: Millis(4), delete_keys: true };
-    hashes.add("kv-session", &Session { attempt, options: options.clone() });
+    hashes.add("kv-session", &Session { attempt, options: options.clone(), acquired_ms: 9 });
     let entry = KvEntry {
         value: value().into(),
         flags: 1,
@@ -40,7 +40,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
         KvWrite::Delete { key: "k".into(), cas: Some(1) },
         KvWrite::DeletePrefix("k".into()),
     ];
-    hashes.add_all("kv-write", &writes.map(|write| Command::WriteKv { attempt, write }));
+    hashes.add_all("kv-write", &writes.map(|write| Command::WriteKv { attempt, write, requested_ms: 9 }));
     hashes.add("expire-sessions", &Command::ExpireSessions(vec![(JobHandle(1), id)]));
     let outcomes = [
         KvOutcome::Applied,

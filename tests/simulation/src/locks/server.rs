@@ -60,7 +60,7 @@ impl Simulation {
             Request::Acquire(id) => put(PutCondition::Acquire(id)),
             Request::Release(id) => put(PutCondition::Release(id)),
         };
-        let command = Command::WriteKv { attempt: call.attempt, write };
+        let command = Command::WriteKv { attempt: call.attempt, write, requested_ms: 0 };
         let request = raft_log::Request::from_agent(&self.agents[call.agent].name, command);
         self.propose(call.server, term, request, Waiter::Instance(call));
         self.drive(call.server);

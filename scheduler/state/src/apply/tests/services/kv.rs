@@ -39,7 +39,7 @@ fn delete(key: &str, cas: Option<u64>) -> KvWrite {
 }
 
 fn write(world: &mut World, attempt: AttemptHandle, write: KvWrite) -> Reply {
-    world.cluster.execute(Command::WriteKv { attempt, write })
+    world.cluster.execute(Command::WriteKv { attempt, write, requested_ms: 0 })
 }
 
 fn session(world: &mut World, attempt: AttemptHandle, options: SessionOptions) -> SessionId {
@@ -74,6 +74,25 @@ fn no_other_instance_can_take_a_lock_away() {
     assert_eq!(write(&mut world, a, put("lock", "", Some(Release(first)))), APPLIED);
     assert_eq!(acquire(&mut world, b, second), APPLIED);
     assert_eq!(world.cluster.state.kv_entry(WEB, "lock").unwrap().acquisitions, 2);
+}
+
+#[test]
+fn a_delayed_write_cannot_undo_a_later_acquire() {
+    let (mut world, [attempt, _]) = two_instances();
+    let id = session(&mut world, attempt, options());
+    let releases =
+        [put("lock", "", Some(Release(id))), delete("lock", None), KvWrite::DeletePrefix(String::new())];
+    for (start, release) in [10, 20, 30].into_iter().zip(releases) {
+        let mut write_at = |requested_ms, write| {
+            let reply = world.cluster.execute(Command::WriteKv { attempt, write, requested_ms });
+            (reply == APPLIED, world.cluster.state.lock_holder(WEB, "lock"))
+        };
+        for requested_ms in [start, start + 2, start] {
+            assert_eq!(write_at(requested_ms, put("lock", "", Some(Acquire(id)))), (true, Some(attempt)));
+        }
+        assert_eq!(write_at(start + 1, release.clone()), (false, Some(attempt)));
+        assert_eq!(write_at(start + 3, release), (true, None));
+    }
 }
 
 #[test]
