@@ -96,7 +96,7 @@ impl Services for Api {
     ) -> Result<Response<v1::PromoteServiceReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::Tenant(&request.tenant))?;
         let key = parse_idempotency_key(&request.idempotency_key)?;
-        let action = ServiceAction::Promote;
+        let action = ServiceAction::Promote { version: request.version };
         let command = Command::ControlService { tenant: request.tenant, service: request.name, action };
         let (index, _) = admitted.write(key, command).await?;
         Ok(Response::new(v1::PromoteServiceReply { index }))

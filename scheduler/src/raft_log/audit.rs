@@ -56,7 +56,9 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
                 ServiceAction::Restart { index } => {
                     ("restart service", index.map(|index| format!("instance {index}")))
                 }
-                ServiceAction::Promote => ("promote service", None),
+                ServiceAction::Promote { version } => {
+                    ("promote service", version.map(|version| format!("version {version}")))
+                }
                 ServiceAction::Rollback { version } => {
                     ("roll back service", version.map(|version| format!("to version {version}")))
                 }

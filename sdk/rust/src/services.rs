@@ -101,10 +101,10 @@ impl Client {
     /// Continues an update beyond its canaries, or after a pause.
     ///
     /// # Errors
-    /// Fails if there is no such update.
-    pub async fn promote_service(&self, tenant: &str, name: &str) -> Result<(), Error> {
+    /// Fails if there is no such update, or if it is not to `version`.
+    pub async fn promote_service(&self, tenant: &str, name: &str, version: Option<u64>) -> Result<(), Error> {
         let (key, tenant, name) = (IdempotencyKey::random(), tenant.to_owned(), name.to_owned());
-        let request = PromoteServiceRequest { tenant, name, idempotency_key: key.wire() };
+        let request = PromoteServiceRequest { tenant, name, version, idempotency_key: key.wire() };
         self.write(key, call!(ServicesClient::promote, request)).await.map(drop)
     }
 

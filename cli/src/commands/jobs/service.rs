@@ -145,8 +145,8 @@ impl Service {
             }
             Service::Promote(change) => {
                 let service = get(&change.service).await?;
-                client.promote_service(&service.tenant, &service.name).await?;
                 let version = update_version(&service);
+                client.promote_service(&service.tenant, &service.name, version).await?;
                 (service, version, change.wait)
             }
             Service::Rollback { change, to } => {

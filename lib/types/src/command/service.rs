@@ -15,8 +15,10 @@ pub enum ServiceAction {
     Restart {
         index: Option<u32>,
     },
-    /// Continues an update beyond its canaries, or after a pause.
-    Promote,
+    /// Continues an update beyond its canaries, or after a pause. With `version`, fails unless the update is to that one.
+    Promote {
+        version: Option<u64>,
+    },
     /// Creates a new version from an earlier one. The default is the last stable version with a different task.
     Rollback {
         version: Option<u64>,
@@ -26,7 +28,7 @@ pub enum ServiceAction {
 canonical!(enum ServiceAction {
     1: Scale { 1: replicas },
     2: Restart { 1: index },
-    3: Promote,
+    3: Promote { 1: version },
     4: Rollback { 1: version },
 });
 

@@ -43,7 +43,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     let actions = [
         ServiceAction::Scale { replicas: 1 },
         ServiceAction::Restart { index: Some(2) },
-        ServiceAction::Promote,
+        ServiceAction::Promote { version: Some(2) },
         ServiceAction::Rollback { version: Some(3) },
     ];
     hashes.add_all(

@@ -365,9 +365,10 @@ class AsyncClient:
     async def promote_service(self, name: str) -> Applied:
         """Continues an update beyond its canaries or after a pause, and returns it."""
         service = await self.service(name)
-        request = services_pb2.PromoteServiceRequest(tenant=service.tenant, name=service.name)
+        version = service.view.update.version
+        request = services_pb2.PromoteServiceRequest(tenant=service.tenant, name=service.name, version=version)
         await self._write("Services/Promote", request, services_pb2.PromoteServiceReply, None)
-        return Applied(f"{service.tenant}/{service.name}", service.view.update.version, False)
+        return Applied(f"{service.tenant}/{service.name}", version, False)
 
     async def rollback_service(self, name: str, version: int | None = None) -> Applied:
         """Starts an update to an earlier version, by default the last stable one, and returns it."""

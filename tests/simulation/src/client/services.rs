@@ -138,7 +138,7 @@ pub(super) fn next_command(random: &mut Random) -> Command {
         }
         8..=10 => profile.control(ServiceAction::Scale { replicas: random.pick(&[0, 1, 2, 3, 3, 4]) }),
         11..=13 => profile.control(ServiceAction::Restart { index: random.pick(&[None, Some(0), Some(2)]) }),
-        14..=15 => profile.control(ServiceAction::Promote),
+        14..=15 => profile.control(ServiceAction::Promote { version: None }),
         16 => profile.control(ServiceAction::Rollback { version: None }),
         17 => profile.stop(),
         _ => {

@@ -21,7 +21,7 @@ impl Change<'_> {
         let verb = match action {
             ServiceAction::Scale { .. } => "scale",
             ServiceAction::Restart { .. } => "restart",
-            ServiceAction::Promote => "promote",
+            ServiceAction::Promote { .. } => "promote",
             ServiceAction::Rollback { .. } => "roll back",
         };
         let reject = |cause: &str| Rejection::Invalid(format!("cannot {verb} `{name}`: {cause}"));
@@ -43,9 +43,15 @@ impl Change<'_> {
                     index.is_none() || run.cause.instance_index() == index
                 });
             }
-            ServiceAction::Promote => {
+            ServiceAction::Promote { version } => {
                 if service.rollout.promoted && service.rollout.state != RolloutState::Paused {
                     return Err(reject("no update is waiting for a promotion"));
+                }
+                let waiting = service.rollout.version;
+                if version.is_some_and(|version| version != waiting) {
+                    return Err(reject(&format!(
+                        "the waiting update is to version {waiting}; check its instances first"
+                    )));
                 }
                 self.promote(job);
             }

@@ -17,7 +17,8 @@ export const Restart = ({ service, instance }) =>
   <//>`;
 
 export const Promote = ({ service }) => html`<${Action} label="Promote" kind="primary"
-  title="Promote version ${service.update.version}" perform=${() => post(service, "promote")}>
+  title="Promote version ${service.update.version}"
+  perform=${() => post(service, "promote", { version: service.update.version })}>
   <p>This updates the remaining instances.</p>
 <//>`;
 

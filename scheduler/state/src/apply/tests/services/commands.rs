@@ -70,7 +70,7 @@ fn commands_that_do_not_apply_are_rejected() {
         (submit(with(web("v2", 0), |service| service.replicas = Replicas::PerNode), None), "`per_node`"),
         (control(ServiceAction::Scale { replicas: REPLICAS_MAX + 1 }), "at most"),
         (control(ServiceAction::Restart { index: Some(1) }), "no instance"),
-        (control(ServiceAction::Promote), "no update"),
+        (control(ServiceAction::Promote { version: None }), "no update"),
         (control(ServiceAction::Rollback { version: Some(9) }), "not retained"),
     ];
     for (command, expected) in cases {

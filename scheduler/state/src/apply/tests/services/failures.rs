@@ -186,7 +186,7 @@ fn a_restored_spec_does_not_restart_on_a_newer_volume() {
 fn a_restore_keeps_newer_instances_until_a_promotion() {
     let mut world = restored(web("v1", 2), web("v2", 3));
     let newer = world.attempts();
-    world.control(ServiceAction::Promote);
+    world.control(ServiceAction::Promote { version: None });
     world.run_for(600);
     assert!(world.status().settled && world.attempts().iter().all(|attempt| !newer.contains(attempt)));
 }

@@ -85,7 +85,7 @@ fn the_leader_is_not_a_canary_and_an_election_adds_none() {
         world.run_for(120);
         assert_eq!(world.labels(), ["v1", "v2", "v1"]);
     }
-    world.control(ServiceAction::Promote);
+    world.control(ServiceAction::Promote { version: None });
     world.run_for(600);
     assert_eq!((world.rollout(), leadership(&world).elections), (RolloutState::Done, 5));
 }

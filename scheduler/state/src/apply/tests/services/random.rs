@@ -43,7 +43,7 @@ fn kind() -> impl Strategy<Value = Kind> {
 fn op() -> impl Strategy<Value = Op> {
     let labels = select(vec!["v1", "v2", "v3", "exits", "hangs"]);
     let actions = vec![
-        ServiceAction::Promote,
+        ServiceAction::Promote { version: None },
         ServiceAction::Restart { index: None },
         ServiceAction::Rollback { version: None },
     ];
@@ -136,7 +136,7 @@ proptest! {
         world.apply(spec(last, kind, per_node));
         // Applying an unchanged spec does not resume a paused update.
         if world.rollout() == RolloutState::Paused {
-            world.control(ServiceAction::Promote);
+            world.control(ServiceAction::Promote { version: None });
         }
         world.run_for(600);
         let status = world.status();

@@ -87,7 +87,8 @@ fn only_canaries_are_updated_until_the_promotion() {
     world.run_for(600);
     assert_eq!(world.rollout(), RolloutState::Canary);
     assert_eq!(world.labels(), ["v2", "v1", "v1", "v1"]);
-    world.control(ServiceAction::Promote);
+    assert!(matches!(world.control(ServiceAction::Promote { version: Some(1) }), Reply::Rejected(_)));
+    world.control(ServiceAction::Promote { version: Some(2) });
     world.run_for(600);
     assert_eq!(world.labels(), ["v2"; 4]);
     world.control(ServiceAction::Rollback { version: None });
@@ -189,7 +190,7 @@ fn a_per_node_update_defers_lost_and_cordoned_nodes() {
         world.cluster.execute(Command::CordonNode { node: "n1".into() });
         world.deploy(spec("v2"));
         assert_eq!(world.rollout(), RolloutState::Canary);
-        world.control(ServiceAction::Promote);
+        world.control(ServiceAction::Promote { version: None });
         world.run_for(600);
         assert_eq!(world.rollout(), RolloutState::Done);
         assert_eq!(world.labels(), ["v1", "v1", "v2", "v2"]);
