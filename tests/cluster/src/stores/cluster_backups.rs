@@ -130,6 +130,32 @@ fn schedule_and_retention_survive_failures() {
     });
 }
 
+#[test]
+fn incomplete_backups_expire_nothing() {
+    with_cluster(1, async |cluster| {
+        let (code, to) = (cluster.path().join("code"), cluster.path().join("backups/"));
+        fs::create_dir(&code)?;
+        fs::create_dir_all(to.join("generations"))?;
+        fs::write(code.join("check.sh"), "true")?;
+        fs::write(code.join("check.yaml"), JOB.replace("{ secret: password }", "none"))?;
+        let spec = code.join("check.yaml").display().to_string();
+        check_output(&cluster.berth(&["job", "apply", &spec, "--upload"])?, 0, &[])?;
+        kill_all(cluster).await?;
+        start_all(cluster, &to, "1s")?;
+        eventually("two backups", || Ok(manifests(&to)?.len() == 2)).await?;
+
+        kill_all(cluster).await?;
+        let complete = manifests(&to)?;
+        fs::remove_dir_all(cluster.servers[0].data_dir.join("blobs"))?;
+        start_all(cluster, &to, "1s")?;
+        eventually("two more backups", || Ok((&manifests(&to)? - &complete).len() >= 2)).await?;
+        ensure!(complete.is_subset(&manifests(&to)?), "a complete backup has expired");
+        let status = String::from_utf8(cluster.berth(&["operator", "status"])?.stdout)?;
+        ensure!(status.contains("the backup lacks"), "{status}");
+        Ok(())
+    });
+}
+
 /// Kills the servers, and waits for the transfers that they have started.
 async fn kill_all(cluster: &mut Cluster) -> Result<()> {
     for mut daemon in cluster.servers.iter_mut().filter_map(|server| server.daemon.take()) {
