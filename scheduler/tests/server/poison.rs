@@ -3,7 +3,7 @@
 
 use std::fs::{self, File};
 use std::hint::black_box;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 use tonic::Status;
 
 use crate::requests::{submission, test_job};
-use crate::servers::{DEADLINE, Running, standalone_config};
+use crate::servers::{DEADLINE, Running, free_addresses, standalone_config};
 
 /// The environment variable that holds a child process's [`Member`].
 const MEMBER: &str = "BERTH_TEST_MEMBER";
@@ -93,8 +93,7 @@ impl Process {
 impl Member {
     /// Returns the members of a cluster, one for each of `crashes`.
     fn cluster<const N: usize>(dir: &Path, crashes: [Option<Crash>; N]) -> [Member; N] {
-        let free: Vec<_> = (0..2 * N).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-        let addresses: Vec<_> = free.iter().map(|listener| listener.local_addr().unwrap()).collect();
+        let addresses = free_addresses(2 * N);
         std::array::from_fn(|at| Member {
             id: at as u64 + 1,
             data_dir: dir.join(at.to_string()),

@@ -1,7 +1,8 @@
 //! Test helpers for configuring, starting and stopping in-process servers.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::{Duration, Instant};
 
 use berth_daemon::metrics::{Health, Registry};
@@ -38,11 +39,18 @@ pub(crate) fn standalone_config(data_dir: PathBuf) -> Config {
     config(data_dir, ([127, 0, 0, 1], 0).into(), Bootstrap::Standalone { cluster: "test".into() })
 }
 
+/// Returns addresses for servers that must know each other before they start. Each call uses its own loopback IP, so
+/// that no other test or outgoing connection can take a port while its server is down.
+pub(crate) fn free_addresses(count: usize) -> Vec<SocketAddr> {
+    static NEXT: AtomicU8 = AtomicU8::new(1);
+    let host = Ipv4Addr::new(127, 77, 0, NEXT.fetch_add(1, Ordering::Relaxed));
+    let free: Vec<_> = (0..count).map(|_| TcpListener::bind((host, 0)).unwrap()).collect();
+    free.iter().map(|listener| listener.local_addr().unwrap()).collect()
+}
+
 /// Returns the configurations of a three-member cluster. The member in the first directory has ID 1.
 pub(crate) fn three_configs(data_dirs: [PathBuf; 3]) -> Vec<Config> {
-    // Pick free ports up front, because the members must know each other's ports before they start.
-    let free: Vec<_> = (0..3).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
-    let addresses: Vec<_> = free.iter().map(|listener| listener.local_addr().unwrap()).collect();
+    let addresses = free_addresses(3);
     let members: Vec<_> = (1..).zip(addresses.iter().map(ToString::to_string)).collect();
     let initial = |id| Bootstrap::Initial { cluster: "test".into(), id, members: members.clone() };
     let per_member = (1..).zip(data_dirs).zip(addresses);
