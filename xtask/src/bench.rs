@@ -11,7 +11,7 @@ use crate::host::Host;
 use crate::setup::{Environment, Lifetime, Prerequisite};
 use crate::{connect, workspace};
 
-const BENCHMARKS: [&str; 16] = [
+const BENCHMARKS: [&str; 17] = [
     "all",
     "array",
     "group",
@@ -24,6 +24,7 @@ const BENCHMARKS: [&str; 16] = [
     "log",
     "placement",
     "proxy",
+    "python",
     "lineage",
     "search",
     "state",
