@@ -36,8 +36,10 @@ class BerthOperator(BaseOperator):
         **kwargs: Any,
     ) -> None:
         super().__init__(**kwargs)
-        self.job, self.job_params, self.conn_id = job, job_params, conn_id
-        self.force = force
+        # Airflow calls a template field that is callable, as a `Job` is.
+        self.job = job.name if isinstance(job, Job) else job
+        self._definition = job if isinstance(job, Job) else None
+        self.job_params, self.conn_id, self.force = job_params, conn_id, force
         self._active: tuple[Client, Callable[[], str]] | None = None
         """The client, and a function that returns the ID of the possibly active run."""
 
@@ -74,10 +76,9 @@ class BerthOperator(BaseOperator):
     def _start(self, client: Client, context: Context) -> str:
         """If the response is lost, `on_kill` finds the run by repeating the request with the same key."""
         key, as_of = secrets.token_hex(16), context.get("logical_date")
+        job = self.job if self._definition is None else self._definition
         run = cache(
-            lambda: client.start(
-                self.job, self.job_params, as_of=as_of, force=self.force, idempotency_key=key
-            )
+            lambda: client.start(job, self.job_params, as_of=as_of, force=self.force, idempotency_key=key)
         )
         self._active = client, run
         try:
