@@ -366,7 +366,9 @@ class AsyncClient:
         """Continues an update beyond its canaries or after a pause, and returns it."""
         service = await self.service(name)
         version = service.view.update.version
-        request = services_pb2.PromoteServiceRequest(tenant=service.tenant, name=service.name, version=version)
+        request = services_pb2.PromoteServiceRequest(
+            tenant=service.tenant, name=service.name, version=version
+        )
         await self._write("Services/Promote", request, services_pb2.PromoteServiceReply, None)
         return Applied(f"{service.tenant}/{service.name}", version, False)
 
