@@ -69,6 +69,7 @@ impl Change<'_> {
                 "cannot destroy the session: another instance owns it; stop that instance instead".to_owned(),
             ));
         }
+        self.check_not_overtaken(caller, id)?;
         self.end_sessions(caller.job, |other, _| other == id);
         Ok(KvOutcome::Applied)
     }

@@ -80,9 +80,13 @@ fn no_other_instance_can_take_a_lock_away() {
 fn a_delayed_write_cannot_undo_a_later_acquire() {
     let (mut world, [attempt, _]) = two_instances();
     let id = session(&mut world, attempt, options());
-    let releases =
-        [put("lock", "", Some(Release(id))), delete("lock", None), KvWrite::DeletePrefix(String::new())];
-    for (start, release) in [10, 20, 30].into_iter().zip(releases) {
+    let releases = [
+        put("lock", "", Some(Release(id))),
+        delete("lock", None),
+        KvWrite::DeletePrefix(String::new()),
+        KvWrite::DestroySession(id),
+    ];
+    for (start, release) in [10, 20, 30, 40].into_iter().zip(releases) {
         let mut write_at = |requested_ms, write| {
             let reply = world.cluster.execute(Command::WriteKv { attempt, write, requested_ms });
             (reply == APPLIED, world.cluster.state.lock_holder(WEB, "lock"))
