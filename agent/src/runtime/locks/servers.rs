@@ -286,20 +286,4 @@ fn is_final(status: &Status) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::runtime::save_servers;
-
-    #[tokio::test]
-    async fn calls_that_hang_on_one_server_do_not_block_another() {
-        let dir = tempfile::tempdir().unwrap();
-        let addresses = ["127.0.0.1:1", "127.0.0.1:2"].map(str::to_owned);
-        save_servers(dir.path(), &addresses).unwrap();
-        let servers = Servers::new(dir.path().to_owned(), None);
-        servers.reload().await.unwrap();
-        servers.pool().clients[&addresses[0]].calls.forget_permits(CALLS_MAX);
-
-        servers.hedge(|_| async { Ok(()) }).await.unwrap();
-        assert_eq!(servers.pool().preferred, addresses[1]);
-    }
-}
+mod tests;

@@ -1,0 +1,91 @@
+use berth_proto::agent::locks_server::{Locks, LocksServer};
+use tokio::net::TcpListener;
+use tokio_stream::wrappers::TcpListenerStream;
+use tonic::transport::Server;
+use tonic::{Request, Response};
+
+use super::*;
+use crate::runtime::save_servers;
+
+#[derive(Debug, Default)]
+struct FaultyServer {
+    throttles_reads: bool,
+    /// Number of initial writes whose replies are lost.
+    lost_replies: usize,
+    writes: Mutex<Vec<KvWriteRequest>>,
+}
+
+#[tonic::async_trait]
+impl Locks for FaultyServer {
+    async fn write(&self, request: Request<KvWriteRequest>) -> Result<Response<KvWriteReply>, Status> {
+        let mut writes = self.writes.lock().unwrap();
+        writes.push(request.into_inner());
+        if writes.len() <= self.lost_replies {
+            return Err(Status::unavailable("connection reset"));
+        }
+        Ok(Response::new(KvWriteReply::default()))
+    }
+
+    async fn read(&self, _: Request<KvReadRequest>) -> Result<Response<KvReadReply>, Status> {
+        if self.throttles_reads {
+            return Err(status::to_status(&status::detail(ErrorCode::Overloaded, "too many reads")));
+        }
+        Ok(Response::new(KvReadReply::default()))
+    }
+
+    async fn renew(&self, _: Request<RenewSessionRequest>) -> Result<Response<RenewSessionReply>, Status> {
+        Err(Status::unimplemented("renew"))
+    }
+}
+
+async fn connect(addresses: &[String]) -> Servers {
+    let dir = tempfile::tempdir().unwrap();
+    save_servers(dir.path(), addresses).unwrap();
+    let servers = Servers::new(dir.path().to_owned(), None);
+    servers.reload().await.unwrap();
+    servers
+}
+
+/// Returns the result of a write, and the number of times that the server received it.
+async fn send(server: FaultyServer, write: Write) -> (Result<KvWriteReply, Error>, usize) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let servers = connect(&[listener.local_addr().unwrap().to_string()]).await;
+    let server = Arc::new(server);
+    let router = Server::builder().add_service(LocksServer::from_arc(Arc::clone(&server)));
+    let request = KvWriteRequest { attempt: 1, write: Some(write), requested_ms: 7 };
+    let result = tokio::select! {
+        result = servers.write(request.clone()) => result,
+        result = router.serve_with_incoming(TcpListenerStream::new(listener)) => panic!("{result:?}"),
+    };
+    let writes = server.writes.lock().unwrap();
+    assert!(writes.iter().all(|write| *write == request), "a retry changed the request: {writes:?}");
+    (result, writes.len())
+}
+
+#[tokio::test]
+async fn calls_that_hang_on_one_server_do_not_block_another() {
+    let addresses = ["127.0.0.1:1", "127.0.0.1:2"].map(str::to_owned);
+    let servers = connect(&addresses).await;
+    servers.pool().clients[&addresses[0]].calls.forget_permits(CALLS_MAX);
+
+    servers.hedge(|_| async { Ok(()) }).await.unwrap();
+    assert_eq!(servers.pool().preferred, addresses[1]);
+}
+
+#[tokio::test]
+async fn throttled_reads_do_not_block_writes() {
+    let server = FaultyServer { throttles_reads: true, ..FaultyServer::default() };
+    let sent = send(server, Write::DeletePrefix("a".to_owned())).await;
+    assert!(matches!(sent, (Ok(_), 1)), "{sent:?}");
+}
+
+#[tokio::test]
+async fn retries_only_a_destroy_after_a_lost_reply() {
+    let losing = |lost_replies| FaultyServer { lost_replies, ..FaultyServer::default() };
+    let sent = send(losing(1), Write::DestroySession(1)).await;
+    assert!(matches!(sent, (Ok(_), 2)), "{sent:?}");
+    let sent = send(losing(2), Write::DestroySession(1)).await;
+    assert!(matches!(sent, (Err(Error::OutcomeUnknown(_)), 2)), "{sent:?}");
+    let sent = send(losing(1), Write::DeletePrefix("a".to_owned())).await;
+    assert!(matches!(sent, (Err(Error::OutcomeUnknown(_)), 1)), "{sent:?}");
+}
