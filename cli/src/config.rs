@@ -66,6 +66,8 @@ impl Sections for Settings {
         ("server.ui_key", Kind::String),
         ("server.backup.to", Kind::String),
         ("server.backup.connection_file", Kind::String),
+        ("server.backup.interval", Kind::String),
+        ("server.backup.generations", Kind::Integer),
         ("server.sso.issuer", Kind::String),
         ("server.sso.client_id", Kind::String),
         ("server.sso.client_secret_file", Kind::String),

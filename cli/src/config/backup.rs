@@ -12,7 +12,11 @@ use crate::args::duration::DurationArg;
 use crate::failure::Failure;
 use crate::transfer_program::{self, connection_of};
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+// Applied late, so that setting either one without `to` is an error even if the value is the default.
+const DEFAULT_INTERVAL: DurationArg = DurationArg::from_secs(3600);
+const DEFAULT_GENERATIONS: u32 = 48;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Backup {
     /// Directory for scheduled backups, as an absolute path or a URI such as `s3://CONNECTION/BUCKET/berth/`.
@@ -20,16 +24,10 @@ pub(crate) struct Backup {
     pub(crate) to: Option<String>,
     /// File with the connection that `to` names, as written by `berth connection set --local`.
     pub(crate) connection_file: Option<PathBuf>,
-    /// Time between backups, from 1s to 7d.
-    pub(crate) interval: DurationArg,
-    /// Number of backups to retain, from 1 to 1000.
-    pub(crate) generations: u32,
-}
-
-impl Default for Backup {
-    fn default() -> Backup {
-        Backup { to: None, connection_file: None, interval: DurationArg::from_secs(3600), generations: 48 }
-    }
+    /// Time between backups, from 1s to 7d. Defaults to 1h.
+    pub(crate) interval: Option<DurationArg>,
+    /// Number of backups to retain, from 1 to 1000. Defaults to 48.
+    pub(crate) generations: Option<u32>,
 }
 
 impl Backup {
@@ -55,10 +53,11 @@ impl Backup {
             ));
         }
         // Agents retain the attempt records that a restore needs for seven days.
-        if !(Duration::from_secs(1)..=Duration::from_secs(7 * 86_400)).contains(&self.interval.get()) {
+        let intervals = Duration::from_secs(1)..=Duration::from_secs(7 * 86_400);
+        if self.interval.is_some_and(|interval| !intervals.contains(&interval.get())) {
             return Err(("server.backup.interval", "use a value from 1s to 7d"));
         }
-        if !(1..=1000).contains(&self.generations) {
+        if self.generations.is_some_and(|generations| !(1..=1000).contains(&generations)) {
             return Err(("server.backup.generations", "use a value from 1 to 1000"));
         }
         Ok(())
@@ -80,8 +79,8 @@ impl Backup {
         Ok(Some(Config {
             to: to.clone(),
             connection: connection.transpose()?,
-            interval: self.interval.millis(),
-            generations: self.generations,
+            interval: self.interval.unwrap_or(DEFAULT_INTERVAL).millis(),
+            generations: self.generations.unwrap_or(DEFAULT_GENERATIONS),
             program: transfer_program::require()?,
         }))
     }
@@ -97,7 +96,8 @@ mod tests {
             ("", None),
             ("to = '/mnt/b/'", None),
             ("to = 's3://c/b/'\nconnection_file = 'c'", None),
-            ("interval = '5m'", Some("to")),
+            ("interval = '1h'", Some("to")),
+            ("generations = 48", Some("to")),
             ("to = 'b/'", Some("to")),
             ("to = '/mnt/b'", Some("to")),
             ("to = 'pg://c/t/'\nconnection_file = 'c'", Some("to")),
