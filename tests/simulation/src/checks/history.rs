@@ -6,7 +6,7 @@ use berth_raft::entry::EntryId;
 use berth_state::{State, invariants};
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Applied, Rejection, Reply};
-use berth_types::command::{Command, Envelope};
+use berth_types::command::{Command, Envelope, NodeReport};
 use berth_types::time::{Millis, Timestamp};
 
 use crate::checks::fires::Fires;
@@ -112,15 +112,13 @@ impl History {
     ) {
         self.store(entry, data, after);
         self.counts.entries += 1;
-        self.log_event(|| {
-            let command = Envelope::decode(data).map(|envelope| envelope.command);
-            format!("log {} {}: {command:?} -> {applied:?}", entry.term, entry.index)
-        });
+        let command = Envelope::decode(data).map(|envelope| envelope.command);
+        self.log_event(|| format!("log {} {}: {command:?} -> {applied:?}", entry.term, entry.index));
         for event in &applied.events {
             self.count(event, after);
         }
-        if let Reply::Rejected(rejection) = &applied.reply {
-            self.count_rejection(data, rejection);
+        if let Ok(Command::Report(report)) = &command {
+            self.check_report(report, before, &applied.reply);
         }
         let full_check = entry.index.is_multiple_of(CHECK_EVERY);
         let result = invariants::check_transition(before, after)
@@ -188,14 +186,20 @@ impl History {
         self.violation.get_or_insert(message);
     }
 
-    fn count_rejection(&mut self, data: &[u8], rejection: &Rejection) {
-        let count = match rejection {
-            Rejection::StaleEpoch => &mut self.counts.fenced_reports,
-            Rejection::ReportMissing { .. } => &mut self.counts.missing_reports,
-            _ => return,
-        };
-        let command = Envelope::decode(data).map(|envelope| envelope.command);
-        *count += u64::from(matches!(command, Ok(Command::Report(_))));
+    /// Checks that a report from before the node's latest registration is rejected. Accepting one loses work only
+    /// if its sequence numbers collide with newer reports, which is too rare for the other checks to detect.
+    fn check_report(&mut self, report: &NodeReport, before: &State, reply: &Reply) {
+        match reply {
+            Reply::Rejected(Rejection::StaleEpoch) => self.counts.fenced_reports += 1,
+            Reply::Rejected(Rejection::ReportMissing { .. }) => self.counts.missing_reports += 1,
+            Reply::Reported { .. } if before.node(report.node).epoch != report.epoch => {
+                self.record_violation(format!(
+                    "accepted a report from a stale epoch of node {}",
+                    report.node
+                ));
+            }
+            _ => {}
+        }
     }
 
     fn count(&mut self, event: &StateEvent, after: &State) {
