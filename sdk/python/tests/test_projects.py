@@ -1,6 +1,8 @@
 """Whole projects, through the CLI, a script and the pytest plugin."""
 
 import shutil
+import subprocess
+import sys
 import tomllib
 from importlib.metadata import version
 from pathlib import Path
@@ -84,3 +86,12 @@ def test_version_is_that_of_the_workspace() -> None:
         version("berth")
         == tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]["version"]
     )
+
+
+def test_unguarded_start_is_rejected_before_connecting(tmp_path: Path) -> None:
+    script = tmp_path / "start.py"
+    script.write_text("import berth\nberth.Client('127.0.0.1:1', timeout=1).start('report')\n")
+    export = [sys.executable, "-m", "berth._export", str(script), str(tmp_path / "jobs.json")]
+    result = subprocess.run(export, capture_output=True, text=True, check=False)
+    assert result.returncode == 1
+    assert "move it under `if __name__" in result.stderr

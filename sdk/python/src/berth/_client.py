@@ -420,11 +420,7 @@ class AsyncClient:
     async def _write(
         self, method: str, request: _WriteRequest, reply: type[Reply], idempotency_key: str | None
     ) -> Reply:
-        if _context.defined_jobs is not None:
-            raise GraphError(
-                "tasks and the CLI import this module, and each import would repeat this request; "
-                "move it under `if __name__ == '__main__':`"
-            )
+        _reject_write_during_import()
         key = idempotency_key or secrets.token_hex(16)
         # Users choose keys such as "nightly", so scope them to avoid collisions between tenants or runs.
         scope = request.tenant if isinstance(request, _TenantRequest) else f"{method}/{request.run}"
@@ -446,6 +442,8 @@ class AsyncClient:
         return tenant or await self._default_tenant(), name
 
     async def _prepare_submit(self, job: Spec | Job | str) -> jobs_pb2.SubmitRequest:
+        # A task may be unable to reach the servers, and that error would hide this one.
+        _reject_write_during_import()
         if isinstance(job, str):
             tenant, name = await self._split_name(job)
             return jobs_pb2.SubmitRequest(tenant=tenant, job=name)
@@ -469,6 +467,14 @@ class AsyncClient:
         for warning in filter(None, [parsed.report, report]):
             warnings.warn_explicit(warning, SpecWarning, spec.name, 0)
         return parsed.spec
+
+
+def _reject_write_during_import() -> None:
+    if _context.defined_jobs is not None:
+        raise GraphError(
+            "tasks and the CLI import this module, and each import would repeat this request; "
+            "move it under `if __name__ == '__main__':`"
+        )
 
 
 @contextmanager
