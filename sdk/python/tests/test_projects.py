@@ -88,9 +88,26 @@ def test_version_is_that_of_the_workspace() -> None:
     )
 
 
-def test_unguarded_start_is_rejected_before_connecting(tmp_path: Path) -> None:
-    script = tmp_path / "start.py"
-    script.write_text("import berth\nberth.Client('127.0.0.1:1', timeout=1).start('report')\n")
+@pytest.mark.parametrize(
+    "call",
+    [
+        "start('report')",
+        "run('report')",
+        "set_calendar('bank', [])",
+        "delete_calendar('bank')",
+        "set_semaphore('db', 1)",
+        "delete_semaphore('db')",
+        "scale_service('web', 1)",
+        "restart_service('web')",
+        "promote_service('web')",
+        "rollback_service('web')",
+        "stop_service('web')",
+        "delete_service('web')",
+    ],
+)
+def test_unguarded_write_is_rejected_before_connecting(tmp_path: Path, call: str) -> None:
+    script = tmp_path / "unguarded.py"
+    script.write_text(f"import berth\nberth.Client('127.0.0.1:1', timeout=1).{call}\n")
     export = [sys.executable, "-m", "berth._export", str(script), str(tmp_path / "jobs.json")]
     result = subprocess.run(export, capture_output=True, text=True, check=False)
     assert result.returncode == 1

@@ -95,7 +95,7 @@ class AsyncClient:
 
         For a service, this starts an update. Pass the result to `wait_for_service`.
         """
-        with _maybe_repeated(idempotency_key):
+        with _writing(idempotency_key):
             request = await self._prepare_submit(spec)
             reply = await self._write("Jobs/Submit", request, jobs_pb2.SubmitReply, idempotency_key)
         return Applied(f"{request.tenant}/{request.job}", reply.version, reply.changed)
@@ -109,7 +109,7 @@ class AsyncClient:
         idempotency_key: str | None = None,
     ) -> None:
         """Creates or replaces a business calendar, and reschedules the jobs that use it."""
-        with _maybe_repeated(idempotency_key):
+        with _writing(idempotency_key):
             tenant, name = await self._split_name(name)
             request = calendars_pb2.SetCalendarRequest(
                 tenant=tenant, name=name, weekdays=weekdays, holidays=map(as_text, holidays)
@@ -130,7 +130,7 @@ class AsyncClient:
 
     async def delete_calendar(self, name: str, *, idempotency_key: str | None = None) -> None:
         """Deletes a business calendar that no job uses."""
-        with _maybe_repeated(idempotency_key):
+        with _writing(idempotency_key):
             tenant, name = await self._split_name(name)
             request = calendars_pb2.DeleteCalendarRequest(tenant=tenant, name=name)
             await self._write("Calendars/Delete", request, calendars_pb2.DeleteCalendarReply, idempotency_key)
@@ -152,7 +152,7 @@ class AsyncClient:
         The run waits while the job is at its limit of concurrent runs, and, with `as_of` or `join: window`,
         until its upstream jobs have succeeded. With `force`, it waits only for its data inputs.
         """
-        with _maybe_repeated(idempotency_key):
+        with _writing(idempotency_key):
             return await self._start(job, params, as_of, force, idempotency_key)
 
     async def wait(self, run: Run | str, *, timeout: float | None = None, check: bool = True) -> Run:
@@ -183,7 +183,7 @@ class AsyncClient:
         Once the run has started, raises only `RunFailed` or `OutcomeUnknown`.
         """
         key = idempotency_key or secrets.token_hex(16)
-        with _maybe_repeated(idempotency_key):
+        with _writing(idempotency_key):
             run = await self._start(job, params, None, force, key)
         try:
             return await self.wait(run)
@@ -250,7 +250,7 @@ class AsyncClient:
         `force` implies that, and kills the running tasks without waiting for their `stop_grace`.
         """
         request = runs_pb2.CancelRunRequest(run=_id(run), skip_finally=skip_finally, force=force)
-        with _maybe_repeated(idempotency_key):
+        with _writing(idempotency_key):
             await self._write("Runs/Cancel", request, runs_pb2.CancelRunReply, idempotency_key)
 
     async def retry(
@@ -262,7 +262,7 @@ class AsyncClient:
         """
         request = runs_pb2.RetryRunRequest(run=_id(run), current=current)
         getattr(request, "from").extend(tasks)
-        with _maybe_repeated(idempotency_key):
+        with _writing(idempotency_key):
             await self._write("Runs/Retry", request, runs_pb2.RetryRunReply, idempotency_key)
 
     async def approve(
@@ -276,7 +276,7 @@ class AsyncClient:
     ) -> None:
         """Approves a task that is waiting for approval. An array also needs `index`."""
         request = runs_pb2.ApprovalRequest(run=_id(run), task=task, index=index, comment=comment)
-        with _maybe_repeated(idempotency_key):
+        with _writing(idempotency_key):
             await self._write("Runs/Approve", request, runs_pb2.ApprovalReply, idempotency_key)
 
     async def reject(
@@ -290,16 +290,17 @@ class AsyncClient:
     ) -> None:
         """Rejects a task that is waiting for approval, which fails it. An array also needs `index`."""
         request = runs_pb2.ApprovalRequest(run=_id(run), task=task, index=index, comment=comment)
-        with _maybe_repeated(idempotency_key):
+        with _writing(idempotency_key):
             await self._write("Runs/Reject", request, runs_pb2.ApprovalReply, idempotency_key)
 
     async def set_semaphore(self, name: str, permits: int, *, description: str | None = None) -> None:
         """Creates a semaphore (`NAME` or `TENANT/NAME`), or changes its number of permits."""
-        tenant, name = await self._split_name(name)
-        request = semaphores_pb2.SetSemaphoreRequest(
-            tenant=tenant, name=name, permits=permits, description=description
-        )
-        await self._write("Semaphores/Set", request, semaphores_pb2.SetSemaphoreReply, None)
+        with _writing():
+            tenant, name = await self._split_name(name)
+            request = semaphores_pb2.SetSemaphoreRequest(
+                tenant=tenant, name=name, permits=permits, description=description
+            )
+            await self._write("Semaphores/Set", request, semaphores_pb2.SetSemaphoreReply, None)
 
     async def semaphores(self) -> list[semaphores_pb2.SemaphoreView]:
         """Returns the tenant's semaphores, with their holders."""
@@ -315,9 +316,10 @@ class AsyncClient:
 
     async def delete_semaphore(self, name: str) -> None:
         """Deletes a semaphore that no job uses."""
-        tenant, name = await self._split_name(name)
-        request = semaphores_pb2.DeleteSemaphoreRequest(tenant=tenant, name=name)
-        await self._write("Semaphores/Delete", request, semaphores_pb2.DeleteSemaphoreReply, None)
+        with _writing():
+            tenant, name = await self._split_name(name)
+            request = semaphores_pb2.DeleteSemaphoreRequest(tenant=tenant, name=name)
+            await self._write("Semaphores/Delete", request, semaphores_pb2.DeleteSemaphoreReply, None)
 
     async def service(self, name: str) -> Service:
         """Returns a service (`NAME` or `TENANT/NAME`) with its instances."""
@@ -352,47 +354,53 @@ class AsyncClient:
 
     async def scale_service(self, name: str, replicas: int) -> None:
         """Sets the number of instances, until a spec with different `replicas` is applied."""
-        tenant, name = await self._split_name(name)
-        request = services_pb2.ScaleServiceRequest(tenant=tenant, name=name, replicas=replicas)
-        await self._write("Services/Scale", request, services_pb2.ScaleServiceReply, None)
+        with _writing():
+            tenant, name = await self._split_name(name)
+            request = services_pb2.ScaleServiceRequest(tenant=tenant, name=name, replicas=replicas)
+            await self._write("Services/Scale", request, services_pb2.ScaleServiceReply, None)
 
     async def restart_service(self, name: str, index: int | None = None) -> None:
         """Replaces one instance or all of them, within the disruption budget."""
-        tenant, name = await self._split_name(name)
-        request = services_pb2.RestartServiceRequest(tenant=tenant, name=name, instance=index)
-        await self._write("Services/Restart", request, services_pb2.RestartServiceReply, None)
+        with _writing():
+            tenant, name = await self._split_name(name)
+            request = services_pb2.RestartServiceRequest(tenant=tenant, name=name, instance=index)
+            await self._write("Services/Restart", request, services_pb2.RestartServiceReply, None)
 
     async def promote_service(self, name: str) -> Applied:
         """Continues an update beyond its canaries or after a pause, and returns it."""
-        service = await self.service(name)
-        version = service.view.update.version
-        request = services_pb2.PromoteServiceRequest(
-            tenant=service.tenant, name=service.name, version=version
-        )
-        await self._write("Services/Promote", request, services_pb2.PromoteServiceReply, None)
+        with _writing():
+            service = await self.service(name)
+            version = service.view.update.version
+            request = services_pb2.PromoteServiceRequest(
+                tenant=service.tenant, name=service.name, version=version
+            )
+            await self._write("Services/Promote", request, services_pb2.PromoteServiceReply, None)
         return Applied(f"{service.tenant}/{service.name}", version, False)
 
     async def rollback_service(self, name: str, version: int | None = None) -> Applied:
         """Starts an update to an earlier version, by default the last stable one, and returns it."""
-        service = await self.service(name)
-        request = services_pb2.RollbackServiceRequest(
-            tenant=service.tenant, name=service.name, version=version
-        )
-        reply = await self._write("Services/Rollback", request, services_pb2.RollbackServiceReply, None)
+        with _writing():
+            service = await self.service(name)
+            request = services_pb2.RollbackServiceRequest(
+                tenant=service.tenant, name=service.name, version=version
+            )
+            reply = await self._write("Services/Rollback", request, services_pb2.RollbackServiceReply, None)
         return Applied(f"{service.tenant}/{service.name}", reply.version, reply.version != service.version)
 
     async def stop_service(self, name: str) -> None:
         """Stops all instances, until the service is applied again."""
-        service = await self.service(name)
-        request = jobs_pb2.StopJobRequest(tenant=service.tenant, job=service.name)
-        await self._write("Jobs/Stop", request, jobs_pb2.StopJobReply, None)
+        with _writing():
+            service = await self.service(name)
+            request = jobs_pb2.StopJobRequest(tenant=service.tenant, job=service.name)
+            await self._write("Jobs/Stop", request, jobs_pb2.StopJobReply, None)
 
     async def delete_service(self, name: str, *, timeout: float | None = None) -> None:
         """Stops a service, waits for its instances to exit, and deletes it. Its volumes are kept."""
-        await self.stop_service(name)
-        service = await self.wait_for_service(name, timeout=timeout)
-        request = jobs_pb2.DeleteJobRequest(tenant=service.tenant, job=service.name)
-        await self._write("Jobs/Delete", request, jobs_pb2.DeleteJobReply, None)
+        with _writing():
+            await self.stop_service(name)
+            service = await self.wait_for_service(name, timeout=timeout)
+            request = jobs_pb2.DeleteJobRequest(tenant=service.tenant, job=service.name)
+            await self._write("Jobs/Delete", request, jobs_pb2.DeleteJobReply, None)
 
     async def _get_service(self, name: str, awaited_version: int | None) -> Service:
         tenant, name = await self._split_name(name)
@@ -420,7 +428,6 @@ class AsyncClient:
     async def _write(
         self, method: str, request: _WriteRequest, reply: type[Reply], idempotency_key: str | None
     ) -> Reply:
-        _reject_write_during_import()
         key = idempotency_key or secrets.token_hex(16)
         # Users choose keys such as "nightly", so scope them to avoid collisions between tenants or runs.
         scope = request.tenant if isinstance(request, _TenantRequest) else f"{method}/{request.run}"
@@ -442,8 +449,6 @@ class AsyncClient:
         return tenant or await self._default_tenant(), name
 
     async def _prepare_submit(self, job: Spec | Job | str) -> jobs_pb2.SubmitRequest:
-        # A task may be unable to reach the servers, and that error would hide this one.
-        _reject_write_during_import()
         if isinstance(job, str):
             tenant, name = await self._split_name(job)
             return jobs_pb2.SubmitRequest(tenant=tenant, job=name)
@@ -469,22 +474,21 @@ class AsyncClient:
         return parsed.spec
 
 
-def _reject_write_during_import() -> None:
+@contextmanager
+def _writing(key: str | None = None) -> Iterator[None]:
+    """Encloses a write and the lookups before it. `key` is the caller's idempotency key."""
+    # Checked before any request, because a connection error in a task would hide the remedy.
     if _context.defined_jobs is not None:
         raise GraphError(
             "tasks and the CLI import this module, and each import would repeat this request; "
             "move it under `if __name__ == '__main__':`"
         )
-
-
-@contextmanager
-def _maybe_repeated(key: str | None) -> Iterator[None]:
-    """An earlier call may have sent the caller's key, so only a leader can say that it had no effect."""
     try:
         yield
     except Unavailable as error:
         if not key:
             raise
+        # An earlier call may have sent the same key, so only a leader can say that it had no effect.
         message = f"the request may have been applied earlier; retry with idempotency_key={key!r}\n{error}"
         raise OutcomeUnknown(message, key) from error
 
