@@ -99,8 +99,16 @@ impl Sections for Settings {
 
 /// Loads all configuration layers and validates interdependent settings, before any port is opened.
 pub(crate) fn load(file: Option<&Path>, flags: Vec<Flag>) -> Result<Loaded<Settings>, Failure> {
-    let loaded = config::load::<Settings>(file, config::environment(), flags)?;
+    Ok(finish(config::load(file, config::environment(), flags)?)?)
+}
+
+/// Applies the rules and defaults that involve several settings.
+fn finish(mut loaded: Loaded<Settings>) -> Result<Loaded<Settings>, config::Error> {
     config::Error::from_problems(problems(&loaded))?;
+    if loaded.value.server.backup.to.is_some() {
+        loaded.show_default("server.backup.interval", backup::DEFAULT_INTERVAL.to_string());
+        loaded.show_default("server.backup.generations", backup::DEFAULT_GENERATIONS);
+    }
     Ok(loaded)
 }
 

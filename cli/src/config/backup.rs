@@ -13,8 +13,8 @@ use crate::failure::Failure;
 use crate::transfer_program::{self, connection_of};
 
 // Applied late, so that setting either one without `to` is an error even if the value is the default.
-const DEFAULT_INTERVAL: DurationArg = DurationArg::from_secs(3600);
-const DEFAULT_GENERATIONS: u32 = 48;
+pub(super) const DEFAULT_INTERVAL: DurationArg = DurationArg::from_secs(3600);
+pub(super) const DEFAULT_GENERATIONS: u32 = 48;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -6,9 +6,7 @@ fn loaded(flags: Vec<Flag>) -> Result<Loaded<Settings>, config::Error> {
 
 fn loaded_with(env: &[(&str, &str)], flags: Vec<Flag>) -> Result<Loaded<Settings>, config::Error> {
     let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-    let loaded = config::load::<Settings>(None, env, flags)?;
-    config::Error::from_problems(problems(&loaded))?;
-    Ok(loaded)
+    finish(config::load(None, env, flags)?)
 }
 
 #[test]
@@ -18,6 +16,17 @@ fn defaults_and_member_flags_are_valid() {
         Flag::new("server.members", "--member", "1=127.0.0.1:7071,2=127.0.0.1:7171,3=127.0.0.1:7271");
     let loaded = loaded(vec![members, Flag::new("server.id", "--id", 2)]).unwrap();
     assert_eq!(super::members(&loaded.value.server).unwrap().len(), 3);
+}
+
+#[test]
+fn shows_backup_defaults_only_while_they_apply() {
+    let show = |flags| loaded(flags).unwrap().show();
+    let to = || Flag::new("server.backup.to", "--to", "/backups/");
+    assert!(show(Vec::new()).contains("# server.backup.interval "));
+    assert!(show(vec![to()]).contains("\nserver.backup.generations = 48 "));
+    let shown = show(vec![to(), Flag::new("server.backup.generations", "--generations", 3)]);
+    assert!(shown.contains("\nserver.backup.generations = 3 "), "{shown}");
+    assert!(shown.contains("\nserver.backup.interval = \"1h\" "), "{shown}");
 }
 
 #[test]

@@ -41,6 +41,13 @@ impl<T> Loaded<T> {
         Problem::new(self.origin(key).clone(), format!("{key}: {}", message.as_ref()), None)
     }
 
+    /// Lists `value` for an optional key that is unset, because another setting has put that default into effect.
+    /// The typed configuration does not change.
+    pub fn show_default(&mut self, key: &str, value: impl Into<Value>) {
+        let setting = self.settings.entry(key.to_owned()).or_default();
+        setting.get_or_insert_with(|| Setting { value: value.into(), origin: Origin::Default });
+    }
+
     /// Iterates over `(key, TOML value, origin)` in key order. The value is `None` if the key is unset.
     pub fn settings(&self) -> impl Iterator<Item = (&str, Option<String>, &Origin)> {
         self.settings.iter().map(|(key, setting)| match setting {
