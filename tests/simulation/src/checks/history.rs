@@ -7,6 +7,7 @@ use berth_state::{State, invariants};
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Applied, Rejection, Reply};
 use berth_types::command::{Command, Envelope, NodeReport};
+use berth_types::model::NodeState;
 use berth_types::time::{Millis, Timestamp};
 
 use crate::checks::fires::Fires;
@@ -117,9 +118,10 @@ impl History {
         for event in &applied.events {
             self.count(event, after);
         }
-        if let Ok(Command::Report(report)) = &command {
-            self.check_report(report, before, &applied.reply);
-        }
+        let fence = match &command {
+            Ok(Command::Report(report)) => self.check_report(report, before, &applied.reply),
+            _ => Ok(()),
+        };
         let full_check = entry.index.is_multiple_of(CHECK_EVERY);
         let result = invariants::check_transition(before, after)
             .and_then(|()| if full_check { invariants::check(after) } else { Ok(()) });
@@ -127,7 +129,7 @@ impl History {
         let fires = time.and_then(|()| self.fires.check(before, after, &applied.events));
         let services = self.services.check(after, &mut self.counts);
         if let Some(message) =
-            services.err().or(result.err().map(|result| result.to_string())).or(fires.err())
+            services.err().or(result.err().map(|result| result.to_string())).or(fires.err()).or(fence.err())
         {
             self.record_violation(format!("at log index {}: {message}", entry.index));
         }
@@ -186,20 +188,25 @@ impl History {
         self.violation.get_or_insert(message);
     }
 
-    /// Checks that a report from before the node's latest registration is rejected. Accepting one loses work only
-    /// if its sequence numbers collide with newer reports, which is too rare for the other checks to detect.
-    fn check_report(&mut self, report: &NodeReport, before: &State, reply: &Reply) {
+    /// Counts rejected reports, and checks that accepted ones come from the latest registration of a ready node. A
+    /// stale report loses work only if its sequence numbers collide with newer ones, which the other checks rarely see.
+    fn check_report(&mut self, report: &NodeReport, before: &State, reply: &Reply) -> Result<(), String> {
         match reply {
             Reply::Rejected(Rejection::StaleEpoch) => self.counts.fenced_reports += 1,
             Reply::Rejected(Rejection::ReportMissing { .. }) => self.counts.missing_reports += 1,
-            Reply::Reported { .. } if before.node(report.node).epoch != report.epoch => {
-                self.record_violation(format!(
-                    "accepted a report from a stale epoch of node {}",
-                    report.node
-                ));
+            Reply::Reported { .. } => {
+                let node = before.node(report.node);
+                let (reported, current) = ((&report.epoch, &report.journal), (&node.epoch, &node.journal));
+                if reported != current || node.state != NodeState::Ready {
+                    return Err(format!(
+                        "accepted a report from a stale epoch of node {}: {reported:?}, but it is {:?} at {current:?}",
+                        report.node, node.state
+                    ));
+                }
             }
             _ => {}
         }
+        Ok(())
     }
 
     fn count(&mut self, event: &StateEvent, after: &State) {
