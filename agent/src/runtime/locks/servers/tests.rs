@@ -10,6 +10,7 @@ use crate::runtime::save_servers;
 #[derive(Debug, Default)]
 struct FaultyServer {
     throttles_reads: bool,
+    throttles_writes: bool,
     /// Number of initial writes whose replies are lost.
     lost_replies: usize,
     writes: Mutex<Vec<KvWriteRequest>>,
@@ -22,6 +23,9 @@ impl Locks for FaultyServer {
         writes.push(request.into_inner());
         if writes.len() <= self.lost_replies {
             return Err(Status::unavailable("connection reset"));
+        }
+        if self.throttles_writes {
+            return Err(status::to_status(&status::detail(ErrorCode::Overloaded, "too many writes")));
         }
         Ok(Response::new(KvWriteReply::default()))
     }
@@ -80,11 +84,13 @@ async fn throttled_reads_do_not_block_writes() {
 }
 
 #[tokio::test]
-async fn retries_only_a_destroy_after_a_lost_reply() {
+async fn retries_only_destroy_session_after_lost_reply() {
     let losing = |lost_replies| FaultyServer { lost_replies, ..FaultyServer::default() };
     let sent = send(losing(1), Write::DestroySession(1)).await;
     assert!(matches!(sent, (Ok(_), 2)), "{sent:?}");
     let sent = send(losing(2), Write::DestroySession(1)).await;
+    assert!(matches!(sent, (Err(Error::OutcomeUnknown(_)), 2)), "{sent:?}");
+    let sent = send(FaultyServer { throttles_writes: true, ..losing(1) }, Write::DestroySession(1)).await;
     assert!(matches!(sent, (Err(Error::OutcomeUnknown(_)), 2)), "{sent:?}");
     let sent = send(losing(1), Write::DeletePrefix("a".to_owned())).await;
     assert!(matches!(sent, (Err(Error::OutcomeUnknown(_)), 1)), "{sent:?}");
