@@ -76,6 +76,8 @@ pub(crate) fn short(value: f64) -> String {
         large if large >= 100.0 => format!("{value:.0}"),
         middle if middle >= 10.0 => format!("{value:.1}"),
         small if small >= 1.0 => format!("{value:.2}"),
+        // A saved ratio that is rounded to zero would make every later result a regression.
+        tiny if tiny > 0.0 && tiny < 0.01 => format!("{value:.2e}"),
         _ => format!("{value:.3}"),
     }
 }

@@ -111,6 +111,14 @@ The end.
     }
 
     #[test]
+    fn saves_tiny_ratios_precisely_enough_to_compare() {
+        let lookup = |seconds| Row::time("search: lookup", seconds, &LOOP);
+        let page = Page(TEXT.to_owned()).with_rows(&[lookup(2.5e-7)]);
+        assert!(!page.is_slower(&lookup(2.5e-7)));
+        assert!(page.is_slower(&lookup(3.5e-7)));
+    }
+
+    #[test]
     fn lists_unmeasured_rows() {
         let shown = Page(TEXT.to_owned()).compare(&[Row::rate("launch: jobs", 100.0, &LOOP)]);
         let words: Vec<Vec<&str>> = shown.lines().map(|line| line.split_whitespace().collect()).collect();
