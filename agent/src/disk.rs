@@ -4,7 +4,6 @@
 use std::io;
 
 pub use files::{FsDisk, TRASH};
-#[cfg(any(test, feature = "sim"))]
 pub use simulated::SimulatedDisk;
 
 pub mod quota;
@@ -14,7 +13,6 @@ pub mod trash;
 mod files;
 pub(crate) mod measure;
 pub(crate) mod reserve;
-#[cfg(any(test, feature = "sim"))]
 mod simulated;
 pub(crate) mod space;
 

@@ -18,7 +18,7 @@ pub(crate) fn locate() -> Option<PathBuf> {
 pub(crate) fn require() -> Result<PathBuf, Failure> {
     locate().ok_or_else(|| {
         Failure::new(Exit::NotFound, None, "cannot find berth-transfer next to the berth binary")
-            .help("run `cargo build -p berth-transfer` with the same profile as berth")
+            .help("run `cargo build --bin berth-transfer` with the same profile as berth")
     })
 }
 

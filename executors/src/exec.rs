@@ -273,7 +273,7 @@ impl Executor for ExecExecutor {
                 Health::Ready { detail: "berth-transfer".to_owned(), missing: missing.clone() }
             }
             (None, Health::Ready { .. }) => Health::Unavailable {
-                reason: "berth-transfer not found next to the berth binary; run `cargo build -p berth-transfer` with \
+                reason: "berth-transfer not found next to the berth binary; run `cargo build --bin berth-transfer` with \
             the same build profile"
                     .to_owned(),
             },

@@ -13,7 +13,6 @@
 #![forbid(unsafe_code)]
 
 pub mod cgroups;
-#[cfg(any(test, feature = "contract"))]
 pub mod contract;
 pub mod devices;
 pub mod discovery;

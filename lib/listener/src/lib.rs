@@ -117,8 +117,11 @@ impl Limiter {
 
     /// Registers a new connection, and evicts another one if necessary.
     pub fn admit(&self, source: Source) -> Connection {
+        self.admit_until(source, Instant::now() + UNAUTHENTICATED_LIFETIME)
+    }
+
+    fn admit_until(&self, source: Source, deadline: Instant) -> Connection {
         let (key, outcome) = self.table().insert(source);
-        let deadline = Instant::now() + UNAUTHENTICATED_LIFETIME;
         Connection(Arc::new(Registration { limiter: self.clone(), key, source, deadline, outcome }))
     }
 

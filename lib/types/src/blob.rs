@@ -205,7 +205,6 @@ impl Stored for Digest {
     }
 }
 
-#[cfg(any(test, feature = "fixtures"))]
 impl stored::sampled::Sampled for Digest {
     fn sample(from: &mut stored::sampled::Random) -> Self {
         Digest::of(&u64::sample(from).to_le_bytes())

@@ -169,7 +169,6 @@ macro_rules! base32_id {
             }
         }
 
-        #[cfg(any(test, feature = "fixtures"))]
         impl stored::sampled::Sampled for $name {
             fn sample(from: &mut stored::sampled::Random) -> Self {
                 $name(u128::sample(from))

@@ -24,5 +24,4 @@ pub mod command;
 pub mod model;
 pub mod assignment;
 
-#[cfg(any(test, feature = "fixtures"))]
 pub mod fixtures;

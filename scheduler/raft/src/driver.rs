@@ -44,7 +44,6 @@ use site_lease::SiteLease;
 use snapshots::Snapshots;
 
 pub(crate) use batching::ProposalBatcher;
-#[cfg(any(test, feature = "sim"))]
 pub(crate) use election::splitmix64;
 pub use input::{Applied, ChangeRequest, Input};
 pub use output::{

@@ -45,7 +45,6 @@ pub mod machine;
 pub mod membership;
 pub mod metrics;
 pub mod node;
-#[cfg(any(test, feature = "sim"))]
 pub mod sim;
 pub mod storage;
 pub mod transport;

@@ -1,5 +1,10 @@
-//! Bugs that tests inject to prove that they detect them, or that a cluster survives them. They are compiled out unless the
-//! `injected-bugs` feature is enabled.
+//! Bugs that tests inject to prove that they detect them, or that a cluster survives them.
+//!
+//! Only a test can inject one, by calling a function of this module. Without debug assertions every check is the constant
+//! `false`, so release builds contain none of the bugs.
+
+use std::cell::Cell;
+use std::sync::OnceLock;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bug {
@@ -17,46 +22,38 @@ pub enum Bug {
     UnlockOnAbandon,
 }
 
-#[cfg(feature = "injected-bugs")]
+/// The name of the job whose submission calls the function given to [`inject_crash`].
+pub const POISON_JOB: &str = "poison";
+
+const IS_ENABLED: bool = cfg!(debug_assertions);
+
 thread_local! {
-    static INJECTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
+    static INJECTED: Cell<Option<Bug>> = const { Cell::new(None) };
 }
 
-/// Sets the bug to inject into all commands applied on this thread, or clears it.
-#[cfg(feature = "injected-bugs")]
+static CRASH: OnceLock<fn()> = OnceLock::new();
+
+/// Sets the bug to inject into all commands applied on this thread, or clears it. Has no effect in a release build.
 pub fn inject(bug: Option<Bug>) {
     INJECTED.set(bug);
 }
 
-#[cfg(feature = "injected-bugs")]
+#[inline]
 pub(crate) fn is_injected(bug: Bug) -> bool {
-    INJECTED.get() == Some(bug)
+    IS_ENABLED && INJECTED.get() == Some(bug)
 }
-
-#[cfg(not(feature = "injected-bugs"))]
-pub(crate) const fn is_injected(_: Bug) -> bool {
-    false
-}
-
-/// The name of the job whose submission calls the function given to `inject_crash`.
-pub const POISON_JOB: &str = "poison";
-
-#[cfg(feature = "injected-bugs")]
-static CRASH: std::sync::OnceLock<fn()> = std::sync::OnceLock::new();
 
 /// Makes every thread of this process call `crash` in the middle of applying a submission of [`POISON_JOB`]. Only
-/// the first call has an effect.
-#[cfg(feature = "injected-bugs")]
+/// the first call has an effect, and none in a release build.
 pub fn inject_crash(crash: fn()) {
     CRASH.get_or_init(|| crash);
 }
 
-#[cfg(feature = "injected-bugs")]
 pub(crate) fn crash_if_poison(job: &str) {
-    if let Some(crash) = CRASH.get().filter(|_| job == POISON_JOB) {
+    if IS_ENABLED
+        && job == POISON_JOB
+        && let Some(crash) = CRASH.get()
+    {
         crash();
     }
 }
-
-#[cfg(not(feature = "injected-bugs"))]
-pub(crate) const fn crash_if_poison(_: &str) {}

@@ -43,7 +43,6 @@ pub mod shares;
 pub mod templates;
 
 pub mod injected_bugs;
-#[cfg(any(test, feature = "testing"))]
 pub mod testing;
 
 pub use state::{

@@ -12,7 +12,8 @@ use crate::error::ApiError;
 
 /// Maximum size of a request body from an authenticated caller, in bytes.
 const DEFAULT_BYTES_MAX: usize = 2 << 20;
-const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// The unit tests send each body at once or never, so they need not wait as long.
+const READ_TIMEOUT: Duration = if cfg!(test) { Duration::from_millis(50) } else { Duration::from_secs(30) };
 
 /// A body of at most `BYTES_MAX` bytes.
 pub(crate) struct RawBody<const BYTES_MAX: usize>(pub(crate) Bytes);

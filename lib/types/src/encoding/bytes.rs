@@ -23,7 +23,6 @@ impl Stored for Bytes {
     }
 }
 
-#[cfg(any(test, feature = "fixtures"))]
 impl stored::sampled::Sampled for Bytes {
     fn sample(from: &mut stored::sampled::Random) -> Self {
         Bytes(Vec::sample(from))

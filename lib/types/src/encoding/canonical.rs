@@ -38,7 +38,6 @@ macro_rules! canonical {
     ($($list:tt)+) => {
         $crate::encoding::canonical::digest!($($list)+);
         $crate::encoding::stored::stored!($($list)+);
-        #[cfg(any(test, feature = "fixtures"))]
         $crate::encoding::stored::sampled::sampled!($($list)+);
     };
 }

@@ -382,7 +382,6 @@ impl<'a> Reader<'a> {
 }
 
 mod primitives;
-#[cfg(any(test, feature = "fixtures"))]
 pub mod sampled;
 #[cfg(test)]
 mod tests;

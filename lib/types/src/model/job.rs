@@ -352,7 +352,6 @@ impl Stored for SpecRecord {
     }
 }
 
-#[cfg(any(test, feature = "fixtures"))]
 impl stored::sampled::Sampled for SpecRecord {
     fn sample(from: &mut stored::sampled::Random) -> SpecRecord {
         let mut spec = JobSpec::sample(from);

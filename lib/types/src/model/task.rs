@@ -164,7 +164,6 @@ impl Stored for Previous {
     }
 }
 
-#[cfg(any(test, feature = "fixtures"))]
 impl crate::encoding::stored::sampled::Sampled for Previous {
     fn sample(from: &mut crate::encoding::stored::sampled::Random) -> Previous {
         Option::sample(from).into()

@@ -159,7 +159,7 @@ impl RenderOptions {
             "narrow the search with more words, `job:`, `since:` or `until:`"
         } else {
             "the server has no search index; install `berth-search` next to the server binary \
-             (`cargo build -p berth-search` with the same profile)"
+             (`cargo build --bin berth-search` with the same profile)"
         };
         format!(
             "the search stopped early, so lines from {} and earlier may be missing; {help}",

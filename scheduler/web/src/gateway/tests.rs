@@ -202,7 +202,7 @@ async fn bodies_have_size_limits() {
     }
 }
 
-#[tokio::test(start_paused = true)]
+#[tokio::test]
 async fn a_stalled_body_times_out_and_is_not_read_before_authentication() {
     let fixture = Fixture::new().await;
     for line in ["POST /v1/jobs/a/b", "POST /v1/live"] {

@@ -2,7 +2,7 @@
 //! command and one new spec field.
 //!
 //! It is built from a patched copy of the source, so the real binary contains none of these. The copy shares
-//! compiled dependencies with the real build, and its own crates are not optimized.
+//! compiled dependencies with the real build.
 
 mod additions;
 
@@ -34,12 +34,6 @@ fn build() -> Result<PathBuf> {
     copy(programs::repository(), &source, &edits())?;
     let mut build = programs::build(&source);
     build.args(["--offline", "--bin", NAME]);
-    let lock = fs::read_to_string(source.join("Cargo.lock"))?;
-    for name in lock.lines().filter_map(|line| line.strip_prefix("name = \"berth-")?.strip_suffix('"')) {
-        for setting in ["opt-level=0", "debug=0"] {
-            build.args(["--config", &format!("profile.dev.package.berth-{name}.{setting}")]);
-        }
-    }
     ensure!(build.status()?.success(), "the additions do not compile in {}", source.display());
     Ok(programs::output_dir().join(NAME))
 }
@@ -51,6 +45,7 @@ fn edits() -> Vec<Edit> {
         // A different version and name also stop Cargo from overwriting the real build's files.
         ("Cargo.toml", version.clone(), format!("{version}-next")),
         ("cli/Cargo.toml", "name = \"berth\"".to_owned(), format!("name = \"{NAME}\"")),
+        ("cli/Cargo.toml", "default-run = \"berth\"".to_owned(), String::new()),
         ("lib/types/src/encoding/level.rs", constant(level::MAX_SUPPORTED), constant(LEVEL)),
     ];
     let added = ADDITIONS.iter().map(|&(file, anchor, text)| {

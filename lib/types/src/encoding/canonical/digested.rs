@@ -54,7 +54,6 @@ impl<T: Canonical + Stored> Stored for Digested<T> {
     }
 }
 
-#[cfg(any(test, feature = "fixtures"))]
 impl<T: Canonical + crate::encoding::stored::sampled::Sampled> crate::encoding::stored::sampled::Sampled
     for Digested<T>
 {
