@@ -31,6 +31,7 @@ use berth_executors::exec::{self, ExecExecutor, IsolationChoice};
 use berth_executors::executor::{Event, Executor, Health, Isolation};
 use berth_executors::policy::Policy;
 use berth_shim::record::{Contact, Record as _};
+use berth_test_support::skip;
 use berth_types::command::AttemptUpdate;
 use berth_types::fixtures::test_launch;
 use berth_types::id::{AttemptHandle, ClusterId, EntryId, JournalId, NodeEpoch};
@@ -133,7 +134,7 @@ fn orphans_are_killed_after_a_minute() {
     let mut agent = Agent::start(wiped.path(), &cgroup);
     let orphans = agent.executor().orphans();
     if lacks_cgroups(&**agent.executor()) {
-        println!("SKIPPED: orphan detection requires cgroups");
+        skip("orphan detection requires cgroups");
         (1..=2).for_each(|number| {
             std::fs::write(marker_dir(home.path()).join(format!("go{number}")), "").unwrap()
         });

@@ -426,7 +426,6 @@ mod tests {
     use std::time::{Duration, Instant};
 
     use nix::sched::unshare;
-    use nix::unistd::Uid;
 
     use super::*;
 
@@ -440,7 +439,7 @@ mod tests {
 
     #[test]
     fn reuses_network_across_runs_only_without_open_sockets() {
-        if !Uid::effective().is_root() {
+        if !berth_test_support::require_root() {
             return;
         }
         let owner = format!("test-networks-{}", std::process::id());
@@ -471,7 +470,7 @@ mod tests {
 
     #[test]
     fn drops_packets_with_forged_source_addresses() {
-        if !Uid::effective().is_root() {
+        if !berth_test_support::require_root() {
             return;
         }
         let first_sender = thread::spawn(|| {

@@ -182,10 +182,10 @@ mod tests {
             let mounted =
                 run(&format!("mkdir data; truncate -s 300M disk; {format} disk; mount -o loop disk data"));
             if !mounted.status.success() {
-                eprintln!(
-                    "SKIPPED: cannot create a file system with `{format}`: {}",
+                berth_test_support::skip(format!(
+                    "cannot create a file system with `{format}`: {}",
                     String::from_utf8_lossy(&mounted.stderr)
-                );
+                ));
                 continue;
             }
             let new = |name| NewDir { dir: format!("attempts/{name}"), file: "spec", bytes: b"x".to_vec() };

@@ -18,6 +18,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use berth_executors::cgroups::{Mounts, detect};
+use berth_test_support::skip;
 
 /// A test's name and function.
 type Case = (&'static str, fn());
@@ -45,8 +46,8 @@ fn main() -> ExitCode {
     match detect(&root()) {
         Ok(found) => println!("cgroups: {}", found.mode()),
         Err(error) => {
-            eprintln!("SKIPPED: cgroups are unavailable: {error}");
-            println!("0 passed, 0 failed, all skipped");
+            skip(format!("cgroups are unavailable: {error}"));
+            println!("0 passed, 0 failed");
             return ExitCode::SUCCESS;
         }
     }

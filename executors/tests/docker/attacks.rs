@@ -12,11 +12,11 @@ use berth_executors::executor::{Executor, Health, Launch, Program};
 use berth_executors::policy::{Policy, PortRange};
 use berth_executors::secrets::Secrets;
 use berth_shim::log::Stream;
+use berth_test_support::require_root;
 use berth_types::assignment::{FileSource, LaunchFile, Part, Volume};
 use berth_types::job_spec::Port;
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
-use nix::unistd::Uid;
 
 use crate::attack_scripts;
 use crate::faults::stdout;
@@ -28,7 +28,7 @@ const A: u32 = 1_900_000_021;
 const B: u32 = 1_900_000_022;
 
 fn privileged_fixture() -> Option<DockerFixture> {
-    DockerFixture::new().filter(|_| Uid::effective().is_root())
+    DockerFixture::new().filter(|_| require_root())
 }
 
 fn with_policy(fixture: &DockerFixture, policy: Policy) -> Agent {

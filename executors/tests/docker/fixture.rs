@@ -17,6 +17,7 @@ use berth_executors::policy::{ImageGrant, Policy};
 use berth_shim::log::{Chunk, Reader, Stream};
 use berth_shim::process::boot_id;
 use berth_shim::record::LogSizes;
+use berth_test_support::require_variable;
 use berth_types::assignment;
 use berth_types::fixtures::test_launch;
 use berth_types::id::AttemptHandle;
@@ -43,12 +44,7 @@ pub(crate) struct DockerFixture {
 impl DockerFixture {
     /// Creates a fixture, or returns `None` if no Docker engine is configured for the tests.
     pub(crate) fn new() -> Option<DockerFixture> {
-        let Ok(host) = std::env::var("BERTH_TEST_DOCKER_HOST") else {
-            let ci = std::env::var("CI").is_ok_and(|value| value == "true" || value == "1");
-            assert!(!ci, "BERTH_TEST_DOCKER_HOST is not set, and CI must not skip these tests");
-            eprintln!("SKIPPED: no Docker engine: run `cargo xtask setup` and set BERTH_TEST_DOCKER_HOST");
-            return None;
-        };
+        let host = require_variable("BERTH_TEST_DOCKER_HOST")?.display().to_string();
         let image =
             std::env::var("BERTH_TEST_DOCKER_IMAGE").unwrap_or_else(|_| "berth-test:local".to_owned());
         let dir = tempfile::tempdir().unwrap();

@@ -10,6 +10,7 @@ use berth_executors::executor::{AttemptResult, Executor, Health, Launch, Recover
 use berth_shim::log::Stream;
 use berth_shim::process::Process;
 use berth_shim::record::{RUN_FILE, Record, RunRecord};
+use berth_test_support::{require, skip};
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 use nix::sys::signal::{Signal, kill};
@@ -35,7 +36,7 @@ impl Array {
         let fully_isolated =
             matches!(agent.executor.health(), Health::Ready { missing, .. } if missing.is_empty());
         if !fully_isolated || !Uid::effective().is_root() {
-            eprintln!("SKIPPED: shim reuse requires root, sandboxes and cgroups");
+            skip("shim reuse requires root, sandboxes and cgroups");
             return None;
         }
         Some(Array { agent, fixture })
@@ -97,7 +98,10 @@ fn task_sees_no_files_or_processes_of_previous_task() {
 
 #[test]
 fn task_sees_no_ipc_objects_of_previous_task() {
-    let Some(mut array) = Array::new().filter(|_| Path::new("/usr/bin/perl").exists()) else { return };
+    let Some(mut array) = Array::new().filter(|_| require(Path::new("/usr/bin/perl").exists(), "Perl"))
+    else {
+        return;
+    };
     // Each command below creates an IPC object exclusively, so it fails if the object already exists.
     let (new, open_queue) = (0o3600, if cfg!(target_arch = "x86_64") { 240 } else { 180 });
     for create in [
@@ -128,7 +132,10 @@ fn stop_reaches_task_that_just_started() {
 
 #[test]
 fn each_task_has_its_own_progress() {
-    let Some(mut array) = Array::new().filter(|_| Path::new("/usr/bin/perl").exists()) else { return };
+    let Some(mut array) = Array::new().filter(|_| require(Path::new("/usr/bin/perl").exists(), "Perl"))
+    else {
+        return;
+    };
     let report = |done: u32, times: u32| {
         format!(
             r#"perl -MSocket -e 'socket(S, AF_UNIX, SOCK_DGRAM, 0); send(S, q({{"done": {done}}}), 0, sockaddr_un($ENV{{BERTH_SOCK}})) for 1..{times}'"#
@@ -217,7 +224,10 @@ fn shims_are_not_shared_across_arrays_and_exit_when_idle() {
 
 #[test]
 fn restart_removes_pooled_cgroups_of_killed_agent() {
-    let Some(array) = Array::new().filter(|_| has_cgroups() == Some(Mode::Hybrid)) else { return };
+    let Some(array) = Array::new().filter(|_| require(has_cgroups() == Some(Mode::Hybrid), "cgroup v1"))
+    else {
+        return;
+    };
     let groups = cgroups::detect(&array.fixture.cgroup_root).unwrap().groups("run.step.0.1");
     groups.v1.values().for_each(|group| fs::create_dir_all(group).unwrap());
     let mut next = array.fixture.start();

@@ -15,6 +15,7 @@ use berth_executors::networks::allow_cloud_endpoints;
 use berth_executors::policy::{HostPath, Policy};
 use berth_executors::secrets::{SecretError, SecretSource, Secrets};
 use berth_shim::log::Stream;
+use berth_test_support::{require_root, skip};
 use berth_types::assignment::{FileSource, LaunchFile, Part, Volume};
 use berth_types::id::AttemptHandle;
 use berth_types::job_spec::SecurityOptions;
@@ -35,7 +36,7 @@ fn privileged_fixture() -> Option<(ExecFixture, Agent)> {
         Health::Ready { missing, .. } if missing.is_empty() => Some((fixture, agent)),
         health => {
             assert!(!nix::unistd::Uid::effective().is_root(), "sandboxes must work for root: {health:?}");
-            eprintln!("SKIPPED: sandboxes are unavailable: {health:?}");
+            skip(format!("sandboxes are unavailable: {health:?}"));
             None
         }
     }
@@ -75,8 +76,7 @@ fn array_tasks_are_isolated_like_other_tasks() {
 #[test]
 fn agent_data_is_hidden_from_array_tasks_in_any_location() {
     crate::fixture::IN_ARRAY.set(true);
-    for parent in ["/opt", "/var/tmp", "/run"].into_iter().filter(|_| nix::unistd::Uid::effective().is_root())
-    {
+    for parent in ["/opt", "/var/tmp", "/run"].into_iter().filter(|_| require_root()) {
         let fixture = ExecFixture::new_in(parent, Best);
         fs::write(fixture.path().join("journal"), "secret").unwrap();
         let (mut agent, data) = (fixture.start(), fixture.path().display());
@@ -269,7 +269,7 @@ fn task_sees_policy_paths_and_error_explains_hidden_ones() {
 
     let mut agent = fixture.start();
     if !matches!(agent.executor.health(), Health::Ready { missing, .. } if missing.is_empty()) {
-        return;
+        return skip("sandboxes are unavailable");
     }
     let launch = fixture.command(&[path]);
     agent.executor.start(launch.clone());
@@ -297,7 +297,7 @@ fn agent_data_is_hidden_under_visible_directory() {
         };
         let mut agent = fixture.start();
         if !matches!(agent.executor.health(), Health::Ready { missing, .. } if missing.is_empty()) {
-            return;
+            return skip("sandboxes are unavailable");
         }
         let seen = run(&fixture, &mut agent, A, &format!("echo 1 > file; ls {}", fixture.path().display()));
         assert_eq!(seen.lines().count(), 1, "only the path to the task's own directory is visible: {seen}");
@@ -368,7 +368,7 @@ fn host_directory_files_belong_to_tenant_across_runs() {
     fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o777)).unwrap();
     fixture.policy = Policy { writable_paths: vec![dir.path().to_owned().into()], ..Policy::default() };
     let mut agent = fixture.start();
-    if !nix::unistd::Uid::effective().is_root() {
+    if !require_root() {
         return;
     }
     let (file, other) = (dir.path().join("file"), dir.path().join("other"));
@@ -461,6 +461,25 @@ fn volume_mount_error_names_the_path() {
 
 #[test]
 fn private_network_reaches_remote_hosts_but_not_local_services_or_cloud_endpoints() {
+    if !require_root() {
+        return;
+    }
+    // A new network namespace stands in for the host. The real host may need the addresses that the test takes over: one is
+    // the DNS server of Azure's virtual machines.
+    let test = || {
+        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNET).unwrap();
+        ip("link set lo up");
+        check_private_network();
+    };
+    std::thread::spawn(test).join().unwrap();
+}
+
+fn ip(arguments: &str) {
+    let status = Command::new("ip").args(arguments.split(' ')).status().unwrap();
+    assert!(status.success(), "ip {arguments}");
+}
+
+fn check_private_network() {
     let Some((fixture, mut agent)) = privileged_fixture() else { return };
     let remote = RemoteHost::new();
     let host_listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
@@ -517,19 +536,20 @@ impl RemoteHost {
     const HOST: &str = "203.0.113.1";
     const CLOUD_ENDPOINTS: [&str; 2] = ["168.63.129.16", "100.100.100.200"];
 
+    fn namespace() -> String {
+        format!("berth-test-{}-world", std::process::id())
+    }
+
     fn new() -> RemoteHost {
-        let ip = |arguments: &str| {
-            let status = Command::new("ip").args(arguments.split(' ')).status().unwrap();
-            assert!(status.success(), "ip {arguments}");
-        };
-        ip("netns add berth-test-world");
-        ip("link add world type veth peer name eth0 netns berth-test-world");
+        let world = RemoteHost::namespace();
+        ip(&format!("netns add {world}"));
+        ip(&format!("link add world type veth peer name eth0 netns {world}"));
         ip(&format!("addr add {}/24 dev world", RemoteHost::HOST));
         ip("link set world up");
-        ip(&format!("-n berth-test-world addr add {}/24 dev eth0", RemoteHost::ADDRESS));
-        ip("-n berth-test-world link set eth0 up");
+        ip(&format!("-n {world} addr add {}/24 dev eth0", RemoteHost::ADDRESS));
+        ip(&format!("-n {world} link set eth0 up"));
         for address in RemoteHost::CLOUD_ENDPOINTS {
-            ip(&format!("-n berth-test-world addr add {address}/32 dev eth0"));
+            ip(&format!("-n {world} addr add {address}/32 dev eth0"));
             ip(&format!("route add {address} via {}", RemoteHost::ADDRESS));
         }
         let text = "import socket\n\
@@ -538,7 +558,7 @@ impl RemoteHost {
                  caller, address = server.accept()\n    \
                  caller.sendall(address[0].encode())\n    \
                  caller.close()\n";
-        let python = ["netns", "exec", "berth-test-world", "python3", "-c", text];
+        let python = ["netns", "exec", &world, "python3", "-c", text];
         let server = RemoteHost(Command::new("ip").args(python).spawn().unwrap());
         crate::fixture::wait_for("the remote host", || TcpStream::connect((RemoteHost::ADDRESS, 80)).is_ok());
         server
@@ -549,7 +569,7 @@ impl Drop for RemoteHost {
     fn drop(&mut self) {
         let _ = self.0.kill();
         let _ = self.0.wait();
-        let _ = Command::new("ip").args(["netns", "del", "berth-test-world"]).status();
+        let _ = Command::new("ip").args(["netns", "del", &RemoteHost::namespace()]).status();
     }
 }
 

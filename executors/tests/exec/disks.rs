@@ -9,6 +9,7 @@ use berth_executors::executor::Executor;
 use berth_shim::OUTPUT_FILE;
 use berth_shim::log::{Chunk, Reader, Stream};
 use berth_shim::record::{EXIT_FILE, ExitRecord, Outcome, Record};
+use berth_test_support::skip;
 use berth_types::reason::EndReason;
 use nix::mount::{MsFlags, mount};
 
@@ -25,9 +26,14 @@ fn mount_small_disk(dir: &Path, bytes: u64) -> bool {
         .and_then(|()| mount(none, "/", none, private, none))
         .and_then(|()| mount(Some("tmpfs"), dir, Some("tmpfs"), MsFlags::empty(), Some(size.as_str())));
     if let Err(error) = mounted {
-        eprintln!("SKIPPED: cannot mount a tmpfs: {error}");
+        skip(format!("cannot mount a tmpfs: {error}"));
     }
     mounted.is_ok()
+}
+
+/// Unmounts lazily, because a shim reports its task's result before it has closed all of its files.
+fn unmount(dir: &Path) {
+    nix::mount::umount2(dir, nix::mount::MntFlags::MNT_DETACH).unwrap();
 }
 
 #[test]
@@ -47,7 +53,7 @@ fn exit_code_is_recorded_on_full_disk() {
         assert_eq!(reader.read(&mut [0; 64]).unwrap(), Chunk::End);
         let fill = fs::metadata(launch.dir.join("task/work/fill")).unwrap().len();
         assert!(fill < 256 << 10, "the disk was not full");
-        nix::mount::umount(&launch.dir).unwrap();
+        unmount(&launch.dir);
     }
 }
 
@@ -66,7 +72,7 @@ fn exit_record_is_retried_until_space_is_free() {
     assert!(agent.events.try_recv().is_err(), "no result is reported until it is recorded");
     fs::remove_file(launch.dir.join("task/work/fill")).unwrap();
     assert_eq!(agent.wait_ended(&launch).reason, EndReason::Succeeded);
-    nix::mount::umount(&launch.dir).unwrap();
+    unmount(&launch.dir);
 }
 
 #[test]
@@ -83,23 +89,23 @@ fn reported_result_survives_power_loss() {
         if !mount_small_disk(&launch.dir, 4 << 10) {
             return;
         }
-        nix::mount::umount(&launch.dir).unwrap();
+        unmount(&launch.dir);
         let mounted =
             run(&format!("truncate -s 300M disk; {format} disk; mount -o loop disk $DIR; sync -f $DIR"));
         if !mounted.status.success() {
-            eprintln!(
-                "SKIPPED: cannot create a file system with `{format}`: {}",
+            skip(format!(
+                "cannot create a file system with `{format}`: {}",
                 String::from_utf8_lossy(&mounted.stderr)
-            );
+            ));
             continue;
         }
         assert_eq!(fixture.start().run_to_completion(&launch).reason, EndReason::FailedExit(7));
         // The copy contains only what the file system has flushed to its device.
-        let after = run("cp disk copy; umount $DIR; mount -o loop copy $DIR");
+        let after = run("cp disk copy; umount --lazy $DIR; mount -o loop copy $DIR");
         assert!(after.status.success(), "{format}: {after:?}");
         let (record, output) =
             (ExitRecord::read(&launch.dir.join(EXIT_FILE)), fs::read(launch.dir.join(OUTPUT_FILE)));
-        nix::mount::umount(&launch.dir).unwrap();
+        unmount(&launch.dir);
         assert_eq!(record.unwrap().map(|record| record.outcome), Some(Outcome::Exited(7)), "{format}");
         assert_eq!(output.unwrap(), b"a=b\n", "{format}");
     }

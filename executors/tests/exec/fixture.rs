@@ -18,6 +18,7 @@ use berth_executors::secrets::Secrets;
 use berth_shim::log::{Chunk, Reader, Stream};
 use berth_shim::process::{Process, boot_id};
 use berth_shim::record::LogSizes;
+use berth_test_support::skip;
 use berth_types::assignment;
 use berth_types::fixtures::test_launch;
 use berth_types::id::AttemptHandle;
@@ -259,7 +260,7 @@ pub(crate) fn has_cgroups() -> Option<Mode> {
     match found {
         Ok(cgroups) => Some(cgroups.mode()),
         Err(error) => {
-            eprintln!("SKIPPED: cgroups are unavailable: {error}");
+            skip(format!("cgroups are unavailable: {error}"));
             None
         }
     }

@@ -12,13 +12,14 @@ use berth_executors::executor::{AttemptResult, Event, Executor, Launch, Program}
 use berth_executors::secrets::{SecretError, SecretSource, Secrets};
 use berth_shim::log::Stream;
 use berth_shim::record::{RUN_FILE, Record, RunRecord};
+use berth_test_support::{require_root, require_variable};
 use berth_types::id::AttemptHandle;
 use berth_types::job_spec::{Network, PackageIndex, Python, PythonEntry};
 use berth_types::model::UserIds;
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::{Pid, Uid};
+use nix::unistd::Pid;
 
 use crate::fixture::{Agent, ExecFixture, IN_ARRAY, wait_for};
 
@@ -35,10 +36,7 @@ struct Node {
 
 impl Node {
     fn new(isolation: IsolationChoice) -> Option<Node> {
-        let Some(uv_dir) = std::env::var_os("BERTH_TEST_UV") else {
-            eprintln!("SKIPPED: BERTH_TEST_UV is not set; run `cargo xtask setup python`");
-            return None;
-        };
+        let uv_dir = require_variable("BERTH_TEST_UV")?;
         let mut fixture = ExecFixture::new_in("/tmp", isolation);
         let mut server = Command::new("python3")
             .args(["-c", include_str!("../support/package_index.py")])
@@ -50,14 +48,13 @@ impl Node {
             .unwrap();
         let port = BufReader::new(server.stdout.take().unwrap()).lines().next().unwrap().unwrap();
         let url = format!("http://127.0.0.1:{port}");
-        fixture.python.search_path = vec![uv_dir.into()];
+        fixture.python.search_path = vec![uv_dir];
         fixture.python.index = Some(format!("{url}/simple"));
         Some(Node { fixture, server, url })
     }
 
     fn sandboxed() -> Option<Node> {
-        if !Uid::effective().is_root() {
-            eprintln!("SKIPPED: requires root");
+        if !require_root() {
             return None;
         }
         Node::new(Best)

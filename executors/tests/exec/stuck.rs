@@ -10,6 +10,7 @@ use berth_executors::exec::IsolationChoice::{self, Best, Plain};
 use berth_executors::executor::{Executor, Health, Launch, Recovered};
 use berth_shim::process::Process;
 use berth_shim::record::{EXIT_FILE, ExitRecord, RUN_FILE, Record};
+use berth_test_support::skip;
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 use nix::sys::signal::Signal;
@@ -107,7 +108,7 @@ impl Freezer {
     fn new(name: &str) -> Option<Freezer> {
         let mounts = Mounts::read().unwrap();
         let Some(mount) = mounts.v1.get("freezer").filter(|_| has_cgroups().is_some()) else {
-            eprintln!("SKIPPED: unkillable processes require the cgroup v1 freezer");
+            skip("unkillable processes require the cgroup v1 freezer");
             return None;
         };
         let group = mount.join(name);

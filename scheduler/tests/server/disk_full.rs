@@ -1,8 +1,6 @@
 //! Tests with a small disk that fills up. They need root to mount it, and are skipped with a message
 //! otherwise.
 
-#![allow(clippy::print_stderr, reason = "a test reports when it is skipped")]
-
 use std::error::Error as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,6 +11,7 @@ use berth_proto::v1::{ErrorCode, ErrorDetail, StatusReply, StatusRequest};
 use berth_scheduler::clock;
 use berth_scheduler::raft_log::Request;
 use berth_scheduler::server::Server;
+use berth_test_support::skip;
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, Origin, Submit, TenantSpec};
 use berth_types::id::{RequestId, RunId};
@@ -39,7 +38,7 @@ impl Disk {
         match mounted {
             Ok(()) => Some(Disk { dir }),
             Err(error) => {
-                eprintln!("SKIPPED: cannot mount a tmpfs: {error}");
+                skip(format!("cannot mount a tmpfs: {error}"));
                 None
             }
         }

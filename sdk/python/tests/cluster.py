@@ -1,6 +1,5 @@
 """Three real servers with TLS, and one agent, in a temporary directory."""
 
-import itertools
 import json
 import os
 import re
@@ -10,7 +9,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -21,8 +20,6 @@ ROOT = Path(__file__).parents[3]
 TIMEOUT_S = 60
 # Run the agent unprivileged, so that it leaves no cgroups or networks behind.
 NOBODY = 65534 if os.geteuid() == 0 else None
-# Below the ephemeral port range, so that a port stays free while its server is down.
-_ports = itertools.count(10_000 + os.getpid() % 9_000)
 
 
 def wait_until(what: str, probe: Callable[[], object]) -> None:
@@ -30,6 +27,18 @@ def wait_until(what: str, probe: Callable[[], object]) -> None:
     while not probe():
         assert time.monotonic() < end, f"timed out waiting for {what}"
         time.sleep(0.05)
+
+
+def _reserve_ports() -> Iterator[int]:
+    """Reserves blocks of ports by listening on the first of each, as tests/support does."""
+    reservations = []
+    for first in range(10_000, 30_000, 100):
+        with suppress(OSError):
+            reservations.append(socket.create_server(("127.0.0.1", first)))
+            yield from range(first + 1, first + 100)
+
+
+_ports = _reserve_ports()
 
 
 def free_address() -> str:

@@ -7,6 +7,12 @@ from cluster import Cluster
 import berth
 
 
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+    """Reports skipped tests in the form that `cargo xtask test` counts."""
+    for report in terminalreporter.stats.get("skipped", []):
+        terminalreporter.write_line(f"SKIPPED: {report.nodeid}")
+
+
 @pytest.fixture(autouse=True)
 def no_settings(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     """Isolates the tests from the user's own cluster configuration."""

@@ -1,6 +1,7 @@
 //! End-to-end tests that run real servers, agents and clients as processes, on loopback or in network namespaces.
 //!
-//! `harness` starts the processes, and each other module tests one area. Only one cluster uses loopback at a time.
+//! `harness` starts the processes, and each other module tests one area. Several clusters run at once, each
+//! with its own directory, ports and cgroups.
 //! Everything that a test starts is killed and removed when it ends, even after a panic.
 //!
 //! `BERTH_TEST_PROGRAMS=DIR` uses prebuilt binaries. `BERTH_TEST_KEEP=1` preserves the clusters' directories.

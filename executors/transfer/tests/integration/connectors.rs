@@ -21,11 +21,12 @@ use std::time::{Duration, Instant};
 use std::{env, fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
+use berth_test_support::{free_port, require_variable};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::databases::servers::start_postgres;
-use crate::support::{Run, Server, Workspace, env_or_skip, free_port, stdout_of, wait_for};
+use crate::support::{Run, Server, Workspace, stdout_of, wait_for};
 
 /// Kills a transfer and its connectors, as the loss of its node would.
 fn kill_with_connectors(mut transfer: Child) -> Result<()> {
@@ -62,7 +63,7 @@ struct Fixture {
 impl Fixture {
     fn start() -> Result<Option<Fixture>> {
         let (Some(postgres), Some(python)) =
-            (env_or_skip("BERTH_TEST_POSTGRES")?, env_or_skip("BERTH_TEST_CLIENTS")?)
+            (require_variable("BERTH_TEST_POSTGRES"), require_variable("BERTH_TEST_CLIENTS"))
         else {
             return Ok(None);
         };
@@ -80,8 +81,8 @@ impl Fixture {
     }
 
     fn start_mongodb(self, arguments: &[String]) -> Result<Option<Fixture>> {
-        let Some(program) = env_or_skip("BERTH_TEST_MONGODB")? else { return Ok(None) };
-        let (port, data) = (free_port()?, self.workspace.path("mongodb"));
+        let Some(program) = require_variable("BERTH_TEST_MONGODB") else { return Ok(None) };
+        let (port, data) = (free_port(), self.workspace.path("mongodb"));
         fs::create_dir(&data)?;
         let mut command = Command::new(program);
         command.args(["--bind_ip=127.0.0.1", "--nounixsocket", "--setParameter=enableTestCommands=1"]);

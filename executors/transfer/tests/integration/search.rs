@@ -60,6 +60,9 @@ fn loads_into_opensearch() -> Result<()> {
 
 fn run_cases<S>(server: &S, cases: &[(&str, Case<S>)]) -> Result<()> {
     let filter = std::env::var("BERTH_TEST_CASE").unwrap_or_default();
+    if !filter.is_empty() {
+        berth_test_support::skip("BERTH_TEST_CASE selects only some cases");
+    }
     let cases = cases.iter().filter(|(name, _)| name.contains(&filter));
     let failures: Vec<String> =
         cases.filter_map(|(name, case)| Some(format!("{name}: {:?}", case(server).err()?))).collect();

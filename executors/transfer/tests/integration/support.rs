@@ -25,6 +25,6 @@ pub(crate) use certificates::{PrivateCa, ServerFiles};
 pub(crate) use client::{ObjectStore, Reply, stdout_of};
 pub(crate) use gcs::FakeGcs;
 pub(crate) use seaweedfs::SeaweedFs;
-pub(crate) use server::{Server, env_or_skip, free_port, wait_for};
+pub(crate) use server::{Server, wait_for};
 pub(crate) use sshd::Sshd;
 pub(crate) use workspace::{Run, Workspace, random_bytes};

@@ -7,9 +7,10 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use berth_test_support::require_variable;
 
 use crate::databases::servers::Databases;
-use crate::support::{Run, env_or_skip, stdout_of};
+use crate::support::{Run, stdout_of};
 
 mod conversions;
 mod exports;
@@ -67,7 +68,8 @@ impl Servers {
                 &format!("SET time_zone = '+00:00'; {text}"),
             ]);
         } else {
-            client = Command::new(env_or_skip("BERTH_TEST_POSTGRES")?.context("no PostgreSQL")?.join("psql"));
+            client =
+                Command::new(require_variable("BERTH_TEST_POSTGRES").context("no PostgreSQL")?.join("psql"));
             client.args([
                 "-XAtq",
                 "-h127.0.0.1",

@@ -26,13 +26,26 @@ export async function until(what, probe, timeoutMs = TIMEOUT_MS) {
   assert.fail(`timed out waiting for ${what}`);
 }
 
-/** Below the ephemeral port range, so that a port stays free while its server is down. */
-let nextPort = 10_000 + (process.pid % 9_000);
+/** Listens on a loopback port. Returns null if it is in use. */
+async function tryListen(port) {
+  const server = net.createServer().listen(port, "127.0.0.1").unref();
+  return (await once(server, "listening").catch(() => null)) && server;
+}
+
+/** Reserves blocks of ports by listening on the first of each, as tests/support does. */
+async function* reservePorts() {
+  for (let first = 10_000; first < 30_000; first += 100) {
+    if (!(await tryListen(first))) continue;
+    for (let port = first + 1; port < first + 100; port++) yield port;
+  }
+}
+
+const ports = reservePorts();
 
 export async function freeAddress() {
-  const port = nextPort++;
-  const probe = net.createServer().listen(port, "127.0.0.1");
-  if (!(await once(probe, "listening").catch(() => null))) return freeAddress();
+  const { value: port } = await ports.next();
+  const probe = await tryListen(port);
+  if (!probe) return freeAddress();
   await once(probe.close(), "close");
   return `127.0.0.1:${port}`;
 }

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::{Client, Config, Submit};
+use berth_test_support::{require_root, skip};
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
@@ -39,7 +40,7 @@ impl Drop for CleanupGuard {
 
 #[test]
 fn array_tasks_use_warm_sandbox_and_allow_huge_pages() -> Result<()> {
-    if !nix::unistd::geteuid().is_root() {
+    if !require_root() {
         return Ok(());
     }
     // Avoid /tmp, because tasks that mount a directory under it do not get a warm (reused) sandbox.
@@ -120,8 +121,7 @@ pub(crate) fn unprivileged_dev(cluster: &mut Cluster, name: &str) -> Result<(Pat
     for path in [cluster.path(), &dir] {
         fs::set_permissions(path, Permissions::from_mode(0o777))?;
     }
-    let program = dir.join("berth");
-    fs::copy(programs::program("berth"), &program)?;
+    let program = programs::install("berth", &dir)?;
     let mut command = programs::command_at(&program);
     command.arg("dev").current_dir(&dir).env("TMPDIR", &dir).env("HOME", &dir).stdin(Stdio::null());
     drop_privileges(&mut command);
@@ -177,7 +177,7 @@ fn rootless_task_is_sandboxed_and_allows_exec() {
         check_output(&shown, 0, &["`exec` tasks have reduced isolation on node dev", "(not root)"])?;
         let nodes = programs::command("berth").args(["node", "show", "dev", "--server", &listen]).output()?;
         if !String::from_utf8_lossy(&nodes.stdout).contains("sandbox (not root)") {
-            eprintln!("SKIPPED: unprivileged user namespaces are not available");
+            skip("unprivileged user namespaces are not available");
             return Ok(());
         }
         let output = exec(

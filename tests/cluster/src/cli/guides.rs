@@ -6,7 +6,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{self, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 
@@ -124,7 +124,7 @@ fn run_standalone(guides: &[&str]) {
 
 fn prepare(dir: &Path) -> Result<Shell> {
     for name in ["berth-transfer", "berth-search"] {
-        fs::copy(programs::program(name), dir.join(name))?;
+        programs::install(name, dir)?;
     }
     for example in fs::read_dir(programs::repository().join("examples/import"))? {
         let example = example?;
@@ -134,10 +134,9 @@ fn prepare(dir: &Path) -> Result<Shell> {
 }
 
 async fn run_guide(guide: &str, shell: &mut Shell) -> Result<()> {
-    // The guides use the default ports, so each test process gets its own loopback addresses.
-    let [.., high, low] = process::id().to_be_bytes();
+    // The guides use the default ports, so each shell gets its own loopback addresses.
     let text = fs::read_to_string(programs::repository().join("docs").join(guide))?
-        .replace("127.0.7.", &format!("127.{}.{low}.", high.max(1)));
+        .replace("127.0.7.", &shell.loopback_prefix);
     for block in text.split("```").skip(1).step_by(2) {
         if let Some(file) = block.strip_prefix("yaml\n# ") {
             let (name, content) = file.split_once('\n').context("an empty file")?;

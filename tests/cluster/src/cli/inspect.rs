@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::{Submit, TaskFilter};
-use nix::unistd::Uid;
+use berth_test_support::require_root;
 
 use crate::harness::cluster::{Cluster, with_cluster};
 use crate::harness::specs;
@@ -51,7 +51,7 @@ fn exec_runs_with_the_privileges_of_the_task() {
         std::io::Write::write_all(&mut uppercase.stdin.take().expect("stdin is piped"), b"loud\n")?;
         ensure!(uppercase.wait_with_output()?.stdout == b"LOUD\n");
 
-        if Uid::effective().is_root() {
+        if require_root() {
             let report = exec(
                 "id -u; grep -c . /proc/self/status; grep NoNewPrivs /proc/self/status; \
                               grep CapEff /proc/self/status; grep ^Seccomp: /proc/self/status; ls /proc | grep -c '^[0-9]'",
@@ -190,7 +190,7 @@ fn reports_usage_of_running_task() {
         let top: serde_json::Value = serde_json::from_slice(&top.stdout)?;
         let task = &top["tasks"][0];
         ensure!(task["run"] == *run && task["task"] == "work", "{top:#}");
-        if Uid::effective().is_root() {
+        if require_root() {
             ensure!(task["usage"]["memory_bytes"].as_u64().is_some_and(|bytes| bytes > 4096), "{top:#}");
             ensure!(task["cpu_now_milli"].as_u64().is_some_and(|cpu| cpu > 50), "{top:#}");
             let shown = text(&cluster.berth(&["run", "show", &run])?);

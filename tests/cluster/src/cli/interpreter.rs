@@ -4,6 +4,7 @@ use std::process::Command;
 use std::{env, fs};
 
 use anyhow::{Context as _, Result, ensure};
+use berth_test_support::require_variable;
 
 use crate::cli::command_line::check_output;
 use crate::harness::programs;
@@ -20,10 +21,8 @@ const FLOWS: &str = "import berth, greeting\n@berth.task\ndef work(): pass\n@ber
 
 #[test]
 fn uv_installs_declared_dependencies_unless_there_is_a_virtualenv() -> Result<()> {
-    let Ok(uv_dir) = env::var("BERTH_TEST_UV") else {
-        eprintln!("SKIPPED: BERTH_TEST_UV is not set; run `cargo xtask setup python`");
-        return Ok(());
-    };
+    let Some(uv_dir) = require_variable("BERTH_TEST_UV") else { return Ok(()) };
+    let uv_dir = uv_dir.display();
     let home = tempfile::tempdir()?;
     let (project, config) = (home.path().join("project"), home.path().join("uv.toml"));
     fs::create_dir(&project)?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use berth_proto::v1::ExecutorKind;
+use berth_test_support::require_variable;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
@@ -45,10 +46,8 @@ pub(crate) async fn wait_for_engine(cluster: &Cluster, is_ready: bool) -> Result
 
 #[test]
 fn container_runs_uploaded_script_and_waits_for_missing_engine() {
-    let Ok(host) = std::env::var("BERTH_TEST_DOCKER_HOST") else {
-        eprintln!("SKIPPED: no Docker engine: run `cargo xtask setup` and set BERTH_TEST_DOCKER_HOST");
-        return;
-    };
+    let Some(host) = require_variable("BERTH_TEST_DOCKER_HOST") else { return };
+    let host = host.display().to_string();
     with_cluster(1, async |cluster| {
         let (home, jobs) = (tempfile::tempdir()?, tempfile::tempdir()?);
         let (engine, socket) = (host.trim_start_matches("unix://"), home.path().join("docker.sock"));

@@ -2,12 +2,14 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::TaskFilter;
+use berth_test_support::{require, require_variable};
 
 use crate::docker::containers::wait_for_engine;
 use crate::harness::cluster::{Cluster, with_cluster};
@@ -28,35 +30,33 @@ fn run_example(cluster: &Cluster, name: &str) -> Result<String> {
     Ok(String::from_utf8_lossy(&cluster.berth(&["logs", id])?.stdout).into_owned())
 }
 
+fn build_images(names: &[&str]) -> bool {
+    // The first build may have to create the base image.
+    static BUILDING: Mutex<()> = Mutex::new(());
+    let _building = BUILDING.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut script = Command::new(programs::repository().join("examples/images/build.sh"));
+    script.args(names).status().is_ok_and(|status| status.success())
+}
+
+async fn start_agent(cluster: &mut Cluster, docker_host: &Path) -> Result<()> {
+    let at = cluster.add_agent("a", "4")?;
+    cluster.stop_agent(at).await?;
+    cluster.agents[at].docker = docker_host.to_string_lossy().strip_prefix("unix://").map(PathBuf::from);
+    cluster.start_agent(at)?;
+    wait_for_engine(cluster, true).await
+}
+
 #[test]
 fn container_examples_run_on_their_images() {
-    let Ok(host) = std::env::var("BERTH_TEST_DOCKER_HOST") else {
-        eprintln!("SKIPPED: no Docker engine: run `cargo xtask test images`");
-        return;
-    };
-    let build = |images: &[&str]| {
-        let mut script = Command::new(programs::repository().join("examples/images/build.sh"));
-        script.args(images).env("DOCKER_HOST", &host).status().is_ok_and(|status| status.success())
-    };
-    assert!(build(&["python", "postgres", "nginx"]));
-    let spark = build(&["spark"]);
+    let Some(host) = require_variable("DOCKER_HOST") else { return };
+    assert!(build_images(&["python", "postgres", "nginx"]));
     with_cluster(1, async |cluster| {
-        let at = cluster.add_agent("a", "4")?;
-        cluster.stop_agent(at).await?;
-        cluster.agents[at].docker = host.strip_prefix("unix://").map(PathBuf::from);
-        cluster.start_agent(at)?;
-        wait_for_engine(cluster, true).await?;
+        start_agent(cluster, &host).await?;
         let text = run_example(cluster, "python")?;
         ensure!(text.contains("the best customer is acme"), "{text}");
         for run in 1..=2 {
             let text = run_example(cluster, "postgres")?;
             ensure!(text.contains(&format!("runs so far: {run}")), "{text}");
-        }
-        if spark {
-            let text = run_example(cluster, "spark")?;
-            ensure!(text.contains("5 a") && text.contains("3 rose"), "{text}");
-        } else {
-            eprintln!("SKIPPED: the Spark example, because containers cannot reach PyPI here");
         }
 
         let site = programs::repository().join("examples/nginx.yaml").display().to_string();
@@ -81,6 +81,26 @@ fn container_examples_run_on_their_images() {
         ensure!(page.ends_with(&format!("This is run {run}.\n")), "{page}");
         ensure!(cluster.berth(&["run", "cancel", &run])?.status.success());
         cluster.berth(&["run", "wait", &run])?;
+        Ok(())
+    });
+}
+
+#[test]
+fn spark_example_runs_on_its_image() {
+    let Some(host) = require_variable("DOCKER_HOST") else { return };
+    assert!(build_images(&["python"]));
+    let request =
+        "import urllib.request; urllib.request.urlopen('https://pypi.org/simple/pyspark/', timeout=30)";
+    let mut probe = Command::new("docker");
+    probe.args(["run", "--rm", "--network=host", "berth-example-python", "python3", "-c", request]);
+    if !require(probe.output().unwrap().status.success(), "containers that can reach PyPI") {
+        return;
+    }
+    assert!(build_images(&["spark"]));
+    with_cluster(1, async |cluster| {
+        start_agent(cluster, &host).await?;
+        let text = run_example(cluster, "spark")?;
+        ensure!(text.contains("5 a") && text.contains("3 rose"), "{text}");
         Ok(())
     });
 }

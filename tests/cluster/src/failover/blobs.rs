@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::{Digest, Upload};
-use nix::unistd::Uid;
+use berth_test_support::require_root;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, with_cluster};
@@ -76,7 +76,7 @@ async fn wait_for_copies(cluster: &Cluster, count: usize) -> Result<()> {
 
 #[test]
 fn upload_survives_killed_leader_and_agent() {
-    if !Uid::effective().is_root() {
+    if !require_root() {
         return;
     }
     let is_long = std::env::var("BERTH_TEST_SIZE").is_ok_and(|size| size == "long");
@@ -120,7 +120,7 @@ fn upload_survives_killed_leader_and_agent() {
 
 #[test]
 fn corrupt_copies_are_replaced_and_lost_blobs_are_reported() {
-    if !Uid::effective().is_root() {
+    if !require_root() {
         return;
     }
     with_cluster(3, async |cluster| {

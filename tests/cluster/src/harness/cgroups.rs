@@ -1,6 +1,7 @@
-//! Removes the cgroups and network namespaces left behind by agents.
+//! Names the cgroups of agents, and removes the cgroups and network namespaces that they leave behind.
 
 use std::fs;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,6 +16,14 @@ const NETWORKS: &str = "/run/netns";
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
+/// Returns the root cgroup for the agents of a node. `dir` is the directory of the node's cluster, which makes the name
+/// unique among concurrent tests. No name is a prefix of another.
+pub(crate) fn root_name(dir: &Path, node: &str) -> String {
+    let mut hasher = DefaultHasher::new();
+    (dir, node).hash(&mut hasher);
+    format!("berth-test-{:016x}", hasher.finish())
+}
+
 /// Kills all processes in the cgroups whose names start with `prefix`, then removes those cgroups and their
 /// agents' networks.
 pub(crate) fn remove(prefix: &str) {
@@ -24,6 +33,8 @@ pub(crate) fn remove(prefix: &str) {
             thread::sleep(RETRY_INTERVAL);
         }
     }
+    // An agent that never ran a task has firewall rules but no namespace.
+    berth_executors::networks::remove(prefix);
     for network in fs::read_dir(NETWORKS).into_iter().flatten().flatten() {
         let name = network.file_name().to_string_lossy().into_owned();
         let owner = name.strip_prefix("berth.").and_then(|name| name.rsplit_once('.'));

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{PoisonError, RwLock};
 use std::thread;
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ use crate::harness::{attempts, cgroups, ports, programs};
 /// Timeout for a cluster to become ready, allowing for a busy host.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Ensures that only one cluster exists at a time.
-static CLUSTER_LOCK: Mutex<()> = Mutex::new(());
+/// Clusters run concurrently and share this lock, except for those that need the host to themselves.
+static HOST: RwLock<()> = RwLock::new(());
 
 #[derive(Debug)]
 pub(crate) struct Cluster {
@@ -31,7 +31,6 @@ pub(crate) struct Cluster {
     /// Extra environment variables for servers and agents started from now on.
     pub(crate) daemon_env: Vec<(&'static str, &'static str)>,
     dir: TempDir,
-    _lock: MutexGuard<'static, ()>,
 }
 
 /// A server, running or not.
@@ -72,6 +71,17 @@ pub(crate) struct Agent {
 /// Runs a test against a new cluster with `servers` servers. Creates the tenant `default` unless `servers` is
 /// 0. Prints the daemons' logs on failure.
 pub(crate) fn with_cluster(servers: u64, test: impl AsyncFnOnce(&mut Cluster) -> Result<()>) {
+    let _shared = HOST.read().unwrap_or_else(PoisonError::into_inner);
+    run(servers, test);
+}
+
+/// Like [`with_cluster`], while no other cluster runs. This is for a test that saturates the CPUs or depends on timing.
+pub(crate) fn with_only_cluster(servers: u64, test: impl AsyncFnOnce(&mut Cluster) -> Result<()>) {
+    let _exclusive = HOST.write().unwrap_or_else(PoisonError::into_inner);
+    run(servers, test);
+}
+
+fn run(servers: u64, test: impl AsyncFnOnce(&mut Cluster) -> Result<()>) {
     // Build the binaries before any of the test's timeouts start.
     programs::program("berth");
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
@@ -89,7 +99,6 @@ pub(crate) fn with_cluster(servers: u64, test: impl AsyncFnOnce(&mut Cluster) ->
 
 impl Cluster {
     fn new(servers: u64) -> Result<Cluster> {
-        let lock = CLUSTER_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let mut dir = tempfile::Builder::new().prefix("berth-test-").tempdir()?;
         // Make the directory accessible to all users, because each run has a different user ID.
         fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
@@ -105,7 +114,7 @@ impl Cluster {
             daemon: None,
         };
         let servers = (1..=servers).map(server).collect();
-        Ok(Cluster { servers, agents: Vec::new(), daemon_env: Vec::new(), dir, _lock: lock })
+        Ok(Cluster { servers, agents: Vec::new(), daemon_env: Vec::new(), dir })
     }
 
     async fn start(&mut self) -> Result<()> {
@@ -252,7 +261,7 @@ impl Cluster {
 
     /// Starts a new agent. Returns its index in `agents`.
     pub(crate) fn add_agent(&mut self, name: &str, cpu: &str) -> Result<usize> {
-        let cgroup = format!("berth-test-{}-{name}-", std::process::id());
+        let cgroup = cgroups::root_name(self.path(), name);
         let data_dir = self.path().join(format!("agent-{name}-{}", self.agents.len()));
         self.agents.push(Agent {
             name: name.to_owned(),

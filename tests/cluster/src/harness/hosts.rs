@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 
 use anyhow::{Context as _, Result};
+use berth_test_support::skip;
 use serde_json::Value;
 
 use crate::cli::command_line::check_output;
@@ -34,10 +35,9 @@ impl Drop for Hosts {
 
 impl Hosts {
     /// Creates hosts that keep their files in `dir`. Returns `None` if the test must be skipped.
-    #[expect(clippy::print_stderr, reason = "reports why the test was skipped")]
     pub(crate) fn new(dir: &Path) -> Result<Option<Hosts>> {
         let Some(network) = Network::new()? else {
-            eprintln!("SKIPPED: cannot create network namespaces as this user");
+            skip("cannot create network namespaces as this user");
             return Ok(None);
         };
         Ok(Some(Hosts { dir: dir.to_owned(), network, daemon_env: Vec::new(), agents: Vec::new() }))

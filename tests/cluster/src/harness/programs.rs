@@ -30,6 +30,16 @@ pub(crate) fn command_at(program: &Path) -> Command {
     command
 }
 
+/// Copies a binary into `dir`, where other users can run it, and returns its new path.
+///
+/// A separate process writes the copy. If this one did, a child that another test forks would inherit the open file, and
+/// running the copy would fail with `ETXTBSY` until that child has called `exec`.
+pub(crate) fn install(name: &str, dir: &Path) -> Result<PathBuf> {
+    let output = Command::new("cp").arg(program(name)).arg(dir).output().context("cannot run cp")?;
+    ensure!(output.status.success(), "cannot copy {name}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(dir.join(name))
+}
+
 /// Compiles a C program or library to `target`.
 pub(crate) fn compile_c(source: &str, flags: &[&str], target: &Path) -> Result<()> {
     let file = target.with_extension("c");
@@ -69,11 +79,9 @@ pub(crate) fn output_dir() -> PathBuf {
 pub(crate) fn build(workspace: &Path) -> Command {
     let dir = output_dir();
     let mut build = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    // `--examples` enables the features of dev-dependencies, as a test build does.
-    build.current_dir(workspace).args(["build", "--quiet", "--workspace", "--examples"]);
-    // The build script of `ring` depends on these variables. Inheriting this package's values would rebuild
-    // `ring` and everything that depends on it.
-    remove_variables(&mut build, &["CARGO_PKG_", "CARGO_MANIFEST_"]);
+    build.current_dir(workspace).args(["build", "--quiet", "--workspace"]);
+    // Build scripts track these variables, which Cargo and xtask set for a test. Inheriting them would rebuild most crates.
+    remove_variables(&mut build, &["CARGO_PKG_", "CARGO_MANIFEST_", "RUSTC_BOOTSTRAP"]);
     build
         .arg("--target-dir")
         .arg(dir.parent().expect("the profile directory is inside the target directory"));

@@ -101,7 +101,7 @@ impl SecureServer {
 
     async fn start_node(&self, name: &str, flags: &[&str], variables: &[(&str, &str)]) -> Result<Node> {
         let data_dir = self.dir.join(format!("agent-{name}"));
-        let cgroup = format!("berth-test-{}-secure-{name}", std::process::id());
+        let cgroup = cgroups::root_name(&self.dir, name);
         let mut agent = programs::command("berth");
         agent.args(["agent", "--name", name, "--metrics-listen", "127.0.0.1:0"]).args(flags);
         agent.arg("--data-dir").arg(&data_dir).stdout(Stdio::null());

@@ -9,6 +9,7 @@ use std::time::Duration;
 use std::{env, fs};
 
 use anyhow::{Context as _, Result};
+use berth_test_support::free_port;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
@@ -19,6 +20,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) struct Shell {
     pub(crate) dir: PathBuf,
+    /// The first three bytes of loopback addresses that no other shell uses, such as `127.39.16.`.
+    pub(crate) loopback_prefix: String,
     bash: Child,
 }
 
@@ -29,7 +32,13 @@ impl Shell {
         command.current_dir(dir).env_clear().env("HOME", dir).stdin(Stdio::piped()).process_group(0);
         command.env("PATH", format!("{}:{}", dir.display(), env::var("PATH")?));
         drop_privileges(&mut command);
-        Ok(Shell { dir: dir.to_owned(), bash: command.spawn()? })
+        // A reserved port serves as a number that is unique on this host.
+        let [high, low] = free_port().to_be_bytes();
+        Ok(Shell {
+            dir: dir.to_owned(),
+            loopback_prefix: format!("127.{high}.{low}."),
+            bash: command.spawn()?,
+        })
     }
 
     /// Runs a command line. Returns its exit code and combined output.

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::ensure;
-use nix::unistd::Uid;
+use berth_test_support::require_root;
 
 use crate::harness::cluster::with_cluster;
 use crate::harness::waiting::until;
@@ -45,7 +45,7 @@ fn distinct_array_tasks_run_on_separate_nodes_with_their_files() {
 
 #[test]
 fn task_over_disk_limit_fails_with_disk_exceeded() {
-    if !Uid::effective().is_root() {
+    if !require_root() {
         return;
     }
     with_cluster(1, async |cluster| {

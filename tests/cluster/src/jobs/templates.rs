@@ -3,7 +3,7 @@
 use std::fs;
 
 use anyhow::{Context as _, ensure};
-use nix::unistd::Uid;
+use berth_test_support::require_root;
 use serde_json::Value;
 
 use crate::cli::command_line::check_output;
@@ -30,7 +30,7 @@ const SCRIPT: &str = "echo \"$BERTH_PARAM_REGION has a key of ${#KEY} bytes\"; e
 
 #[test]
 fn children_run_the_parents_upload_with_their_own_values_and_secrets() {
-    if !Uid::effective().is_root() {
+    if !require_root() {
         return;
     }
     with_cluster(0, async |cluster| {

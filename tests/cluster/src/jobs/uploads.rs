@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use anyhow::ensure;
-use nix::unistd::Uid;
+use berth_test_support::require_root;
 
 use crate::harness::cluster::with_cluster;
 
@@ -23,7 +23,7 @@ tasks:
 
 #[test]
 fn uploaded_scripts_reach_every_node() {
-    if !Uid::effective().is_root() {
+    if !require_root() {
         return;
     }
     with_cluster(3, async |cluster| {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use berth_client::Submit;
+use berth_test_support::require_root;
 use berth_types::job_spec::VolumeMount;
-use nix::unistd::Uid;
 
 use crate::harness::cluster::with_cluster;
 use crate::harness::specs;
@@ -16,7 +16,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[test]
 fn volume_persists_on_its_node_until_deleted() {
-    if !Uid::effective().is_root() {
+    if !require_root() {
         return;
     }
     with_cluster(1, async |cluster| {

@@ -8,11 +8,11 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use berth_client::api::TenantSpec;
 use berth_client::{EndReason, JobSpec, Submit};
+use berth_test_support::require_root;
 use berth_types::job_spec::VolumeMount;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::signal::Signal;
 use nix::sys::statvfs::statvfs;
-use nix::unistd::Uid;
 use tokio::time::timeout;
 
 use crate::harness::cluster::{Cluster, with_cluster};
@@ -117,7 +117,7 @@ fn quota_applies_only_when_disk_is_low_and_hint_names_right_directory() {
 }
 
 fn with_small_node(test: impl AsyncFnOnce(&mut Cluster, &Path) -> Result<()>) {
-    if !Uid::effective().is_root() {
+    if !require_root() {
         return;
     }
     with_cluster(1, async |cluster| {

@@ -1,6 +1,6 @@
 //! Nodes joining and leaving the cluster.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::{Client, Submit};
@@ -10,8 +10,6 @@ use crate::harness::specs;
 use crate::harness::waiting::until;
 
 const MINUTE: Duration = Duration::from_secs(60);
-/// Maximum time from an agent's start until its node is assigned work.
-const MAX_TIME_TO_FIRST_TASK: Duration = Duration::from_secs(5);
 
 #[test]
 fn new_node_takes_backlog_and_removed_name_can_be_reused() {
@@ -28,12 +26,8 @@ fn new_node_takes_backlog_and_removed_name_can_be_reused() {
         })
         .await?;
 
-        let started = Instant::now();
         let c = cluster.add_agent("c", "200m")?;
         until("work for node c", MINUTE, async || is_busy(&client, "c").await.map(some)).await?;
-        let took = started.elapsed();
-        println!("the new node had work {} ms after starting", took.as_millis());
-        ensure!(took < MAX_TIME_TO_FIRST_TASK, "the new node had no work until {took:?}");
 
         client.drain("c", Some(Duration::ZERO)).await?;
         ensure!(

@@ -7,6 +7,7 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
 use berth_client::JobSpec;
+use berth_test_support::require_root;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{READY_TIMEOUT, with_cluster};
@@ -32,10 +33,10 @@ fn rejects_unauthenticated_requests() {
         for command in commands {
             check_output(&secure.with_token("", command)?, 5, &["E404", "no token", "berth login"])?;
             check_output(&secure.with_token("berth_wrong", command)?, 5, &["E404", "invalid token"])?;
-            if nix::unistd::geteuid().is_root() {
+            if require_root() {
                 let program = secure.dir.join("berth");
                 if !program.exists() {
-                    fs::copy(programs::program("berth"), &program)?;
+                    programs::install("berth", &secure.dir)?;
                 }
                 let mut nobody = programs::command_at(&program);
                 nobody.env("BERTH_SERVER", &secure.socket).env("HOME", "/").current_dir("/");

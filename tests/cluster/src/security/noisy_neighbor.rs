@@ -10,7 +10,7 @@ use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
 use crate::cli::command_line::check_output;
-use crate::harness::cluster::with_cluster;
+use crate::harness::cluster::with_only_cluster;
 use crate::harness::secure_cluster::SecureServer;
 use attacks::{Attack, Attacker};
 
@@ -28,7 +28,7 @@ const GOOD_JOB: &str = "apiVersion: berth/v1\nkind: Job\nname: work\ntenant: goo
 fn hostile_tenant_cannot_fail_the_work_of_another() {
     // On a shared runtime, the attacker would delay the good tenant's requests before they reach the server.
     let attacker_runtime = Runtime::new().expect("cannot build the runtime");
-    with_cluster(0, async |cluster| {
+    with_only_cluster(0, async |cluster| {
         let mut secure = SecureServer::start(cluster).await?;
         let mut node = secure.node("n1").await?;
         let limits = ["--limit", "cpu=1,memory=1Gi", "--max-running", "1"];

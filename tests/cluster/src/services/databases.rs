@@ -6,9 +6,9 @@ mod mariadb;
 mod patroni;
 mod postgres;
 
-use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::net::TcpStream;
+use std::path::Path;
 
 use anyhow::{Result, ensure};
 
@@ -36,7 +36,7 @@ fn edit(tenant: &Tenant, file: &str, old: &str, new: &str) -> Result<()> {
 }
 
 /// Starts Azurite, and creates the connection `lake` to it.
-async fn start_blob_store(tenant: &Tenant, azurite: &OsStr) -> Result<Daemon> {
+async fn start_blob_store(tenant: &Tenant, azurite: &Path) -> Result<Daemon> {
     let mut command = tenant.site.hosts.network.command_on(SPARE_HOST, azurite);
     command.args(["--silent", "--skipApiVersionCheck", "--disableTelemetry", "--inMemoryPersistence"]);
     let store =

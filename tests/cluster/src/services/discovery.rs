@@ -8,11 +8,12 @@ use std::process::Command;
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
+use berth_test_support::{require_root, require_variable};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::app::{self, Event};
-use super::fixture::{Tenant, merge, required, stdout_of, with_containers, with_tenant};
+use super::fixture::{Tenant, merge, stdout_of, with_containers, with_tenant};
 use super::lease::Lease;
 use super::site::{NODES, PUBLISHED_PORTS, SERVERS};
 use crate::harness::cluster::with_cluster;
@@ -172,7 +173,7 @@ fn running_tasks_learn_new_names_and_survive_a_crash_of_the_proxy() {
 #[test]
 fn rootless_dev_publishes_ports_and_leaves_no_proxy() {
     const NOBODY: &str = "65534";
-    if required("BERTH_TEST_SERVICE_TOOLS").is_none() || !nix::unistd::geteuid().is_root() {
+    if require_variable("BERTH_TEST_SERVICE_TOOLS").is_none() || !require_root() {
         return;
     }
     with_cluster(0, async |_| {
@@ -180,8 +181,7 @@ fn rootless_dev_publishes_ports_and_leaves_no_proxy() {
         let (dir, published) = (home.path(), ports::free());
         std::os::unix::fs::chown(dir, Some(NOBODY.parse()?), None)?;
         // The build directory may be inaccessible to that user.
-        let (built, program) = (programs::program("berth"), dir.join("berth"));
-        fs::hard_link(&built, &program).or_else(|_| fs::copy(&built, &program).map(drop))?;
+        let program = programs::install("berth", dir)?;
         let berth = |arguments: &str| {
             let mut command = programs::command_at("setpriv".as_ref());
             command.args(["--reuid", NOBODY, "--regid", NOBODY, "--clear-groups"]).arg(&program);

@@ -4,9 +4,10 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use berth_test_support::require_variable;
 use serde_json::Value;
 
-use super::fixture::{Tenant, required, stdout_of, with_tenant};
+use super::fixture::{Tenant, stdout_of, with_tenant};
 use super::lease::Lease;
 use super::load::Load;
 use crate::harness::programs;
@@ -71,7 +72,7 @@ fn elected_command_runs_on_one_instance_and_moves_in_a_restart() {
 
 #[test]
 fn opensearch_keeps_its_data_through_a_rolling_restart() {
-    let Some(distribution) = required("BERTH_TEST_OPENSEARCH") else { return };
+    let Some(distribution) = require_variable("BERTH_TEST_OPENSEARCH") else { return };
     with_tenant(Lease::exclusive, async |tenant| {
         tenant.timeout *= 10;
         stdout_of(Command::new("cp").arg("-r").arg(&distribution).arg(tenant.site.path("tools/opensearch")))?;
@@ -102,7 +103,7 @@ fn opensearch_keeps_its_data_through_a_rolling_restart() {
 
 #[test]
 fn concurrent_spark_runs_shuffle_across_nodes_and_leave_no_process() {
-    let Some(distribution) = required("BERTH_TEST_SPARK") else { return };
+    let Some(distribution) = require_variable("BERTH_TEST_SPARK") else { return };
     with_tenant(Lease::exclusive, async |tenant| {
         tenant.timeout *= 10;
         stdout_of(Command::new("cp").arg("-r").arg(&distribution).arg(tenant.site.path("tools/spark")))?;

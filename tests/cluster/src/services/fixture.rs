@@ -1,14 +1,14 @@
 //! A tenant for each test, with commands and specs for its service `web`.
 
-use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
-use std::{env, fs, thread};
+use std::{fs, thread};
 
 use anyhow::{Context as _, Result, ensure};
+use berth_test_support::require_variable;
 use serde_json::{Value, json};
 
 use super::app::{self, Events};
@@ -36,7 +36,7 @@ pub(super) fn with_tenant(
     site: fn() -> Result<Option<Arc<Lease>>>,
     test: impl AsyncFnOnce(&mut Tenant) -> Result<()> + Send,
 ) {
-    if required("BERTH_TEST_SERVICE_TOOLS").is_none() {
+    if require_variable("BERTH_TEST_SERVICE_TOOLS").is_none() {
         return;
     }
     let run = move || {
@@ -61,21 +61,11 @@ pub(super) fn with_containers(
     site: fn() -> Result<Option<Arc<Lease>>>,
     test: impl AsyncFnOnce(&mut Tenant) -> Result<()> + Send,
 ) {
-    let Some(image) = required("BERTH_TEST_DOCKER_IMAGE") else { return };
+    let Some(image) = require_variable("BERTH_TEST_DOCKER_IMAGE") else { return };
     with_tenant(site, async move |tenant| {
         tenant.image = Some(image.to_string_lossy().into_owned());
         test(tenant).await
     });
-}
-
-/// Returns a variable that `cargo xtask setup` prints, or `None` if the test must be skipped.
-#[expect(clippy::print_stderr, reason = "reports why the test was skipped")]
-pub(super) fn required(variable: &str) -> Option<OsString> {
-    let value = env::var_os(variable);
-    if value.is_none() {
-        eprintln!("SKIPPED: run `cargo xtask setup services service-examples databases` and set {variable}");
-    }
-    value
 }
 
 /// Runs a command that must succeed, and returns its stdout.

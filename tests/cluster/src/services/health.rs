@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use berth_test_support::{require_root, require_variable};
 use serde_json::Value;
 
 use crate::cli::command_line::check_output;
@@ -64,10 +65,8 @@ fn checks_processes() {
 
 #[test]
 fn checks_containers() {
-    let Ok(host) = std::env::var("BERTH_TEST_DOCKER_HOST") else {
-        eprintln!("SKIPPED: no Docker engine: run `cargo xtask setup` and set BERTH_TEST_DOCKER_HOST");
-        return;
-    };
+    let Some(host) = require_variable("BERTH_TEST_DOCKER_HOST") else { return };
+    let host = host.display().to_string();
     with_cluster(1, async |cluster| {
         let at = cluster.add_agent("a", "4")?;
         cluster.stop_agent(at).await?;
@@ -97,7 +96,7 @@ async fn exercise(cluster: &mut Cluster, program: &str) -> Result<()> {
     }
 
     // Only root can create the cgroups that measure memory.
-    let leak = nix::unistd::geteuid().is_root().then_some(("leaky", "leak"));
+    let leak = require_root().then_some(("leaky", "leak"));
     let faults: Vec<_> = [("stuck", "sick")].into_iter().chain(leak).collect();
     for (name, file) in &faults {
         wait_for(cluster, name, |service| service["ready"] == 2).await?;

@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use berth_test_support::require_variable;
 use serde_json::{Value, json};
 
 use super::health::{EXEC, TIMEOUT, compile, write_spec};
@@ -18,10 +19,7 @@ const SECRET: &str = "open-sesame";
 
 #[test]
 fn scrapes_only_the_instances_of_its_tenant() {
-    let Ok(program) = std::env::var("BERTH_TEST_PROMETHEUS") else {
-        eprintln!("SKIPPED: no Prometheus: run `cargo xtask test services`");
-        return;
-    };
+    let Some(program) = require_variable("BERTH_TEST_PROMETHEUS") else { return };
     with_cluster(0, async |cluster| {
         let server = SecureServer::start(cluster).await?;
         let viewer = |tenant: &str| {

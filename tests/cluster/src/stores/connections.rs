@@ -9,10 +9,10 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use nix::unistd::Uid;
+use berth_test_support::{require_root, require_variable};
 use ring::hmac;
 
-use super::transfers::{ACCOUNT, KEY, StoreServer, path_from_env};
+use super::transfers::{ACCOUNT, KEY, StoreServer};
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{Cluster, READY_TIMEOUT, with_cluster};
 use crate::harness::secure_cluster::SecureServer;
@@ -29,7 +29,7 @@ struct Database {
 
 impl Database {
     async fn start(cluster: &Cluster, secure: &SecureServer) -> Result<Option<Database>> {
-        let Some(programs) = path_from_env("BERTH_TEST_POSTGRES")? else { return Ok(None) };
+        let Some(programs) = require_variable("BERTH_TEST_POSTGRES") else { return Ok(None) };
         let database = Database { server: StoreServer::postgres(&programs, cluster.path()).await?, programs };
         until("the database", READY_TIMEOUT, async || Ok(database.query("SELECT 1").ok())).await?;
         let rules = "host all ann all scram-sha-256\nhost all postgres all trust\n";
@@ -180,7 +180,7 @@ fn queue_triggers_one_event_per_message_despite_agent_crashes() {
 
 #[test]
 fn bundled_connector_runs_in_the_sandbox_and_under_a_read_grant() {
-    if !Uid::effective().is_root() {
+    if !require_root() {
         return;
     }
     with_cluster(0, async |cluster| {

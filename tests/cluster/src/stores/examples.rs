@@ -9,13 +9,14 @@ use anyhow::{Result, ensure};
 use axum::Router;
 use axum::routing::get;
 use berth_daemon::tasks::{OnFailure, Tasks};
+use berth_test_support::require_variable;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::{READY_TIMEOUT, with_cluster};
 use crate::harness::programs;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
-use crate::stores::transfers::{StoreServer, path_from_env};
+use crate::stores::transfers::StoreServer;
 
 /// The initial contents of the databases.
 const TABLES: [(&str, &str); 2] = [
@@ -34,7 +35,7 @@ fn job_examples_work_against_real_stores() {
     with_cluster(0, async |cluster| {
         let Some(blobs) = StoreServer::azurite(cluster.path()).await? else { return Ok(()) };
         let Some(objects) = StoreServer::seaweedfs(cluster.path()).await? else { return Ok(()) };
-        let Some(tools) = path_from_env("BERTH_TEST_POSTGRES")? else { return Ok(()) };
+        let Some(tools) = require_variable("BERTH_TEST_POSTGRES") else { return Ok(()) };
         let database = StoreServer::postgres(&tools, cluster.path()).await?;
         let secure = SecureServer::start(cluster).await?;
         let _node = secure.node("a").await?;

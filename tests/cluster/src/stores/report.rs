@@ -4,13 +4,14 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use berth_test_support::require_variable;
 
 use crate::cli::command_line::check_output;
 use crate::harness::cluster::with_cluster;
 use crate::harness::programs;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
-use crate::stores::transfers::{StoreServer, TRANSFER_TIMEOUT, path_from_env};
+use crate::stores::transfers::{StoreServer, TRANSFER_TIMEOUT};
 
 const CUSTOMERS: &str =
     "CREATE TABLE customers (customer, region) AS VALUES (1, 'north'), (2, 'north'), (3, 'south')";
@@ -39,9 +40,9 @@ fn stdout_of(command: &mut Command) -> Result<String> {
 #[test]
 fn four_databases_are_aggregated_exactly() {
     with_cluster(0, async |cluster| {
-        let Some(tools) = path_from_env("BERTH_TEST_POSTGRES")? else { return Ok(()) };
-        let Some(python) = path_from_env("BERTH_TEST_CLIENTS")? else { return Ok(()) };
-        let Some(uv) = path_from_env("BERTH_TEST_UV")? else { return Ok(()) };
+        let Some(tools) = require_variable("BERTH_TEST_POSTGRES") else { return Ok(()) };
+        let Some(python) = require_variable("BERTH_TEST_CLIENTS") else { return Ok(()) };
+        let Some(uv) = require_variable("BERTH_TEST_UV") else { return Ok(()) };
         let Some(mariadb) = StoreServer::mariadb(cluster.path()).await? else { return Ok(()) };
         let Some(mongodb) = StoreServer::mongodb(cluster.path()).await? else { return Ok(()) };
         let Some(cassandra) = StoreServer::cassandra(cluster.path()).await? else { return Ok(()) };

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
+use berth_test_support::require_variable;
 use serde_json::{Value, json};
 
 use crate::cli::command_line::check_output;
@@ -13,7 +14,7 @@ use crate::harness::cluster::{READY_TIMEOUT, with_cluster};
 use crate::harness::programs;
 use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
-use crate::stores::transfers::{StoreServer, TRANSFER_TIMEOUT, path_from_env};
+use crate::stores::transfers::{StoreServer, TRANSFER_TIMEOUT};
 
 /// The tenants, and how many pages each has.
 const TENANTS: [(&str, usize); 3] = [("acme", 40), ("globex", 50), ("initech", 60)];
@@ -109,8 +110,8 @@ impl Stores {
 #[test]
 fn three_tenants_get_their_own_indexes_despite_a_node_crash() {
     with_cluster(0, async |cluster| {
-        let Some(tools) = path_from_env("BERTH_TEST_POSTGRES")? else { return Ok(()) };
-        let Some(python) = path_from_env("BERTH_TEST_CLIENTS")? else { return Ok(()) };
+        let Some(tools) = require_variable("BERTH_TEST_POSTGRES") else { return Ok(()) };
+        let Some(python) = require_variable("BERTH_TEST_CLIENTS") else { return Ok(()) };
         let Some(stores) = Stores::start(cluster.path(), &tools).await? else { return Ok(()) };
         let secure = SecureServer::start(cluster).await?;
         let berth = |arguments: &[&str]| check_output(&secure.local(arguments)?, 0, &[]);

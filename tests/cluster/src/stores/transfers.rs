@@ -10,6 +10,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use berth_test_support::{require_root, require_variable};
 use nix::unistd::{Uid, User, chown};
 use serde_json::Value;
 
@@ -28,18 +29,6 @@ pub(crate) const KEY: &str =
 pub(super) const TRANSFER_TIMEOUT: Duration = Duration::from_secs(120);
 const FILES: usize = 3000;
 
-/// Reads a path from an environment variable. Returns `None` if it is unset, which is an error in CI.
-#[expect(clippy::print_stderr, reason = "reports why the test was skipped")]
-pub(crate) fn path_from_env(variable: &str) -> Result<Option<PathBuf>> {
-    let found = std::env::var_os(variable).map(PathBuf::from);
-    if found.is_none() {
-        let ci = std::env::var("CI").is_ok_and(|value| value == "true" || value == "1");
-        ensure!(!ci, "{variable} is not set, and CI must not skip this test");
-        eprintln!("SKIPPED: no store: run `cargo xtask setup` and set {variable}");
-    }
-    Ok(found)
-}
-
 /// A store process that is killed when the test ends.
 pub(crate) struct StoreServer {
     pub(crate) address: SocketAddr,
@@ -53,7 +42,7 @@ impl StoreServer {
         dir: &Path,
         arguments: impl FnOnce(SocketAddr) -> Vec<String>,
     ) -> Result<Option<StoreServer>> {
-        let Some(program) = path_from_env(variable)? else { return Ok(None) };
+        let Some(program) = require_variable(variable) else { return Ok(None) };
         let address = ports::free();
         let mut command = Command::new(program);
         command.args(arguments(address)).current_dir(dir).stdout(Stdio::null());
@@ -76,7 +65,7 @@ impl StoreServer {
     }
 
     pub(crate) async fn azurite_queues(dir: &Path) -> Result<Option<StoreServer>> {
-        let Some(blobs) = path_from_env("BERTH_TEST_AZURITE")? else { return Ok(None) };
+        let Some(blobs) = require_variable("BERTH_TEST_AZURITE") else { return Ok(None) };
         let (address, mut command) = (ports::free(), Command::new(blobs.with_file_name("azurite-queue")));
         command.args(["--silent", "--skipApiVersionCheck", "--disableTelemetry", "--inMemoryPersistence"]);
         command.args(["--queuePort", &address.port().to_string()]).current_dir(dir).stdout(Stdio::null());
@@ -158,7 +147,7 @@ impl StoreServer {
 
     /// Starts Cassandra from the files of `berth-transfer`'s own tests, but without passwords and TLS.
     pub(super) async fn cassandra(dir: &Path) -> Result<Option<StoreServer>> {
-        let Some(jars) = path_from_env("BERTH_TEST_CASSANDRA")? else { return Ok(None) };
+        let Some(jars) = require_variable("BERTH_TEST_CASSANDRA") else { return Ok(None) };
         let files = programs::repository().join("executors/transfer/tests/integration/connectors/cassandra");
         let (address, config) = (ports::free(), dir.join("cassandra.yaml"));
         let settings = fs::read_to_string(files.join("cassandra.yaml"))?
@@ -175,7 +164,7 @@ impl StoreServer {
 
     /// Starts Solr with empty cores, from the files of `berth-transfer`'s own tests.
     pub(super) async fn solr(dir: &Path, cores: &[&str]) -> Result<Option<StoreServer>> {
-        let Some(jars) = path_from_env("BERTH_TEST_SOLR")? else { return Ok(None) };
+        let Some(jars) = require_variable("BERTH_TEST_SOLR") else { return Ok(None) };
         let files = programs::repository().join("executors/transfer/tests/integration/search/solr");
         let (address, home) = (ports::free(), dir.join("solr"));
         for core in cores {
@@ -202,7 +191,7 @@ impl StoreServer {
 
     /// Starts the Elasticsearch or OpenSearch that a variable names, with the script of `berth-transfer`'s own tests.
     pub(super) async fn search(variable: &str, dir: &Path) -> Result<Option<StoreServer>> {
-        let Some(distribution) = path_from_env(variable)? else { return Ok(None) };
+        let Some(distribution) = require_variable(variable) else { return Ok(None) };
         let address = ports::free();
         let script = "executors/transfer/tests/integration/search/start-server.sh";
         let mut command = Command::new("sh");
@@ -391,7 +380,7 @@ fn task_waits_for_preconditions_and_postconditions() {
         fs::write(work_dir.join("2"), "b\n")?;
         check_output(&cluster.berth(&["run", "wait", "load"])?, 0, &["succeeded"])?;
         check_output(&cluster.berth(&["logs", "load", "--task", "last"])?, 0, &["a\nb\n"])?;
-        if Uid::effective().is_root() {
+        if require_root() {
             for (path, code, words) in [
                 (format!("{shown}/*.lock"), 0, "succeeded"),
                 ("/srv/lock".into(), 20, "is not visible to tasks"),
@@ -409,7 +398,7 @@ fn task_waits_for_preconditions_and_postconditions() {
 #[test]
 fn table_transfer_is_atomic() {
     with_cluster(0, async |cluster| {
-        let Some(programs) = path_from_env("BERTH_TEST_POSTGRES")? else { return Ok(()) };
+        let Some(programs) = require_variable("BERTH_TEST_POSTGRES") else { return Ok(()) };
         let service = StoreServer::postgres(&programs, cluster.path()).await?;
         let sql = |database: &str, text: &str| -> Result<String> {
             let mut psql = Command::new(programs.join("psql"));
@@ -484,7 +473,7 @@ fn table_transfer_is_atomic() {
 #[test]
 fn array_loads_a_table_in_splits_and_a_rerun_loads_it_again() {
     with_cluster(0, async |cluster| {
-        let Some(programs) = path_from_env("BERTH_TEST_POSTGRES")? else { return Ok(()) };
+        let Some(programs) = require_variable("BERTH_TEST_POSTGRES") else { return Ok(()) };
         let database = StoreServer::postgres(&programs, cluster.path()).await?;
         let secure = SecureServer::start(cluster).await?;
         let _node = secure.node("a").await?;
@@ -527,7 +516,7 @@ fn array_loads_a_table_in_splits_and_a_rerun_loads_it_again() {
 fn search_example_indexes_directory_archive_and_table() {
     with_cluster(0, async |cluster| {
         let Some(azurite) = StoreServer::azurite(cluster.path()).await? else { return Ok(()) };
-        let Some(programs) = path_from_env("BERTH_TEST_POSTGRES")? else { return Ok(()) };
+        let Some(programs) = require_variable("BERTH_TEST_POSTGRES") else { return Ok(()) };
         let database = StoreServer::postgres(&programs, cluster.path()).await?;
         let Some(search) = StoreServer::search("BERTH_TEST_OPENSEARCH", cluster.path()).await? else {
             return Ok(());

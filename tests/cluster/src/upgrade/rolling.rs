@@ -13,7 +13,7 @@ use berth_types::encoding::level::MAX_SUPPORTED;
 use berth_types::job_spec::Constraint;
 use tokio::time::timeout;
 
-use crate::harness::cluster::{Cluster, with_cluster};
+use crate::harness::cluster::{Cluster, with_only_cluster};
 use crate::harness::waiting::until;
 use crate::harness::{attempts, programs, specs};
 use crate::upgrade::next_release::{self, LEVEL as NEXT};
@@ -39,7 +39,7 @@ tasks:
 
 #[test]
 fn upgrade_rollback_and_upgrade_under_load_lose_nothing() {
-    with_cluster(3, async |cluster| {
+    with_only_cluster(3, async |cluster| {
         let (old, new) = (programs::program("berth"), next_release::program());
         fs::write(cluster.path().join("warmup.yaml"), NEW_FIELD_SPEC)?;
         for name in ["a", "b"] {
@@ -102,7 +102,7 @@ fn upgrade_rollback_and_upgrade_under_load_lose_nothing() {
 
 #[test]
 fn new_cluster_starts_at_highest_common_feature_level() {
-    with_cluster(3, async |cluster| {
+    with_only_cluster(3, async |cluster| {
         let (old, new) = (programs::program("berth"), next_release::program());
         recreate_cluster(cluster, [&new, &new, &old]).await?;
         ensure!(level(cluster).await? == MAX_SUPPORTED);

@@ -1,10 +1,10 @@
 //! What every connector must do. To test your own, put it on `PATH` and set `BERTH_TEST_CONNECTION` to its
 //! connection file. The test overwrites the table `conformance`.
 
-use std::io::{self, Write as _};
 use std::{env, fs};
 
 use anyhow::Result;
+use berth_test_support::skip;
 
 use super::Fixture;
 
@@ -94,14 +94,11 @@ fn oracle() -> Result<()> {
     check_own_server("oracle", "BERTH_TEST_ORACLE")
 }
 
-/// Tests a server that the suite cannot install, if `variable` names its connection file. CI may skip this too.
+/// Tests a server that the suite cannot install, if `variable` names its connection file.
 fn check_own_server(scheme: &str, variable: &str) -> Result<()> {
     let Some(file) = env::var_os(variable) else {
-        // Unlike `eprintln!`, this is shown for a test that passes.
-        return Ok(writeln!(
-            io::stderr(),
-            "SKIPPED: conformance of {scheme}://; set {variable} to a connection file"
-        )?);
+        skip(format!("needs a server for {scheme}://, with its connection file in {variable}"));
+        return Ok(());
     };
     let Some(fixture) = Fixture::start()? else { return Ok(()) };
     fixture.workspace.connect("own", &fs::read_to_string(file)?)?;

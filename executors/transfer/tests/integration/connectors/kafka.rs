@@ -42,6 +42,9 @@ fn transfers_with_kafka() -> Result<()> {
     let (Some(fixture), Some(broker)) = (Fixture::start()?, Broker::start()?) else { return Ok(()) };
     broker.connect(&fixture.workspace)?;
     let filter = std::env::var("BERTH_TEST_CASE").unwrap_or_default();
+    if !filter.is_empty() {
+        berth_test_support::skip("BERTH_TEST_CASE selects only some cases");
+    }
     let cases = cases.iter().filter(|(name, _)| name.contains(&filter));
     let failures: Vec<String> = cases
         .filter_map(|(name, case)| Some(format!("{name}: {:?}", case(&fixture, &broker).err()?)))

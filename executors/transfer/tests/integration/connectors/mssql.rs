@@ -4,10 +4,11 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
+use berth_test_support::{free_port, require_variable};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{PrivateCa, Server, Workspace, env_or_skip, free_port};
+use crate::support::{PrivateCa, Server, Workspace};
 
 /// Parts of the statements that look up a table, list its columns, describe a query, and read rows.
 const TABLE: &str = "IN ('U', 'V')";
@@ -16,7 +17,7 @@ const DESCRIBE: &str = "(@P1, NULL, 0)";
 const READ: &str = "LEVEL SNAPSHOT; SELECT";
 
 fn start_mock(program: &Path, workspace: &Workspace, mut settings: Value) -> Result<Server> {
-    let port = free_port()?;
+    let port = free_port();
     settings["port"] = port.into();
     let log = workspace.path(format!("mock-{port}.log"));
     Server::start(Command::new(program).arg(settings.to_string()), port, &log, Signal::SIGKILL)
@@ -31,7 +32,7 @@ fn connect(workspace: &Workspace, port: u16, settings: &str) -> Result<()> {
 
 #[test]
 fn verifies_the_server_and_never_falls_back_to_plaintext() -> Result<()> {
-    let Some(program) = env_or_skip("BERTH_TEST_MOCK_MSSQL")? else { return Ok(()) };
+    let Some(program) = require_variable("BERTH_TEST_MOCK_MSSQL") else { return Ok(()) };
     let (workspace, ca) = (Workspace::new()?, PrivateCa::new()?);
     let files = ca.write_server_files(workspace.dir())?;
     let secure = start_mock(&program, &workspace, json!({"tls": [files.certificate, files.key]}))?;
@@ -44,7 +45,7 @@ fn verifies_the_server_and_never_falls_back_to_plaintext() -> Result<()> {
         (secure.port, "tls=require\n", 66, "does not exist"),
         (plain.port, "tls=require\n", 69, "encryption"),
         (plain.port, "", 66, "does not exist"),
-        (free_port()?, "", 69, "refused"),
+        (free_port(), "", 69, "refused"),
     ] {
         connect(&workspace, port, settings)?;
         workspace.run("from mssql://erp/dbo.t\nto $DIR/t.csv\n")?.expect(code, text)?;
@@ -55,7 +56,7 @@ fn verifies_the_server_and_never_falls_back_to_plaintext() -> Result<()> {
 
 #[test]
 fn reads_a_table_behind_a_gateway() -> Result<()> {
-    let Some(program) = env_or_skip("BERTH_TEST_MOCK_MSSQL")? else { return Ok(()) };
+    let Some(program) = require_variable("BERTH_TEST_MOCK_MSSQL") else { return Ok(()) };
     let workspace = Workspace::new()?;
     let responses = json!({
         TABLE: [["orders", "7", 1]],
@@ -83,7 +84,7 @@ fn reads_a_table_behind_a_gateway() -> Result<()> {
 
 #[test]
 fn statement_returns_outputs() -> Result<()> {
-    let Some(program) = env_or_skip("BERTH_TEST_MOCK_MSSQL")? else { return Ok(()) };
+    let Some(program) = require_variable("BERTH_TEST_MOCK_MSSQL") else { return Ok(()) };
     let workspace = Workspace::new()?;
     let responses = json!({"WHERE A = @P1": [[1], [2]], "SELECT ROWCOUNT_BIG()": [[7]]});
     let server = start_mock(&program, &workspace, json!({"responses": responses}))?;
@@ -100,7 +101,7 @@ fn statement_returns_outputs() -> Result<()> {
 
 #[test]
 fn errors_are_classified_and_nothing_is_exported() -> Result<()> {
-    let Some(program) = env_or_skip("BERTH_TEST_MOCK_MSSQL")? else { return Ok(()) };
+    let Some(program) = require_variable("BERTH_TEST_MOCK_MSSQL") else { return Ok(()) };
     let workspace = Workspace::new()?;
     let table =
         |native: &str, rows: Value| json!({TABLE: [["t", "7", 1]], COLUMNS: [["a", native]], READ: rows});

@@ -5,8 +5,9 @@ use std::net::TcpListener;
 use std::thread;
 
 use anyhow::Result;
+use berth_test_support::free_port;
 
-use crate::support::{PrivateCa, Workspace, free_port};
+use crate::support::{PrivateCa, Workspace};
 
 /// Returns a port that answers the first request of one client with these bytes.
 fn answer_once(answer: Vec<u8>) -> Result<u16> {
@@ -35,7 +36,7 @@ fn failures_to_connect_name_a_remedy() -> Result<()> {
     let local = |port: u16| format!("127.0.0.1:{port}/sales");
     let web_server = || answer_once(b"HTTP/1.1 400 Bad Request\r\n\r\n".to_vec());
     for (endpoint, settings, code, text) in [
-        (local(free_port()?), "", 69, "refused"),
+        (local(free_port()), "", 69, "refused"),
         (local(answer_once(refusal(12514)?)?), "", 64, "sales"),
         (local(answer_once(refusal(12516)?)?), "", 69, "12516"),
         (local(web_server()?), "", 69, "`endpoint`"),

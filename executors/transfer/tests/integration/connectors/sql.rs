@@ -4,9 +4,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
+use berth_test_support::require_variable;
 
 use super::Fixture;
-use crate::support::{Run, env_or_skip, stdout_of, wait_for};
+use crate::support::{Run, stdout_of, wait_for};
 
 /// Starts PostgreSQL with a second connection, `sql`, which reaches it through the shared code.
 pub(super) fn start() -> Result<Option<Fixture>> {
@@ -248,7 +249,7 @@ for prefix, dialect in [("mssql", "tsql"), ("oracle", "oracle")]:
 
 #[test]
 fn another_parser_accepts_the_golden_files() -> Result<()> {
-    let Some(python) = env_or_skip("BERTH_TEST_CLIENTS")? else { return Ok(()) };
+    let Some(python) = require_variable("BERTH_TEST_CLIENTS") else { return Ok(()) };
     let dir = concat!(env!("CARGO_MANIFEST_DIR"), "/../connect/src/sql/golden");
     let violations = stdout_of(Command::new(python).args(["-c", PARSE, dir]))?;
     ensure!(violations.is_empty(), "{violations}");

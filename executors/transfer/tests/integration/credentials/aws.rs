@@ -4,11 +4,12 @@
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use berth_test_support::free_port;
 use serde_json::json;
 
 use super::Cloud;
 use super::token_service::{Request, Response, serve};
-use crate::support::{PrivateCa, SeaweedFs, Workspace, free_port, stdout_of};
+use crate::support::{PrivateCa, SeaweedFs, Workspace, stdout_of};
 
 const ROLE: &str = "arn:aws:iam::role/loader";
 
@@ -86,7 +87,7 @@ fn iam_config() -> String {
 
 #[test]
 fn s3_works_with_every_kind_of_credential() -> Result<()> {
-    let (workspace, ca, https_port) = (Workspace::new()?, PrivateCa::new()?, free_port()?);
+    let (workspace, ca, https_port) = (Workspace::new()?, PrivateCa::new()?, free_port());
     let files = ca.write_server_files(workspace.dir())?;
     let arguments = [
         format!("-s3.iam.config={}", workspace.write("iam.json", iam_config())?.display()),

@@ -7,12 +7,13 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use anyhow::{Context as _, Result, ensure};
+use berth_test_support::{free_port, require_variable};
 use mysql::prelude::Queryable as _;
 use nix::sys::signal::Signal;
 use nix::unistd::{Uid, User};
 use tempfile::TempDir;
 
-use crate::support::{Server, env_or_skip, free_port, wait_for};
+use crate::support::{Server, wait_for};
 
 fn ensure_success(output: &Output) -> Result<()> {
     ensure!(output.status.success(), "{output:?}");
@@ -35,7 +36,7 @@ impl Databases {
     /// Like [`Databases::start`], with further arguments for MariaDB.
     pub(crate) fn start_with(mariadb_arguments: &[String]) -> Result<Option<Databases>> {
         let (Some(postgres), Some(mariadb)) =
-            (env_or_skip("BERTH_TEST_POSTGRES")?, env_or_skip("BERTH_TEST_MARIADB")?)
+            (require_variable("BERTH_TEST_POSTGRES"), require_variable("BERTH_TEST_MARIADB"))
         else {
             return Ok(None);
         };
@@ -110,7 +111,7 @@ impl Databases {
 
 /// Starts PostgreSQL, as another user if necessary, because it refuses to run as root.
 pub(crate) fn start_postgres(bin_dir: &Path, home: &Path) -> Result<Server> {
-    let (port, data) = (free_port()?, home.join("postgres"));
+    let (port, data) = (free_port(), home.join("postgres"));
     fs::create_dir(&data)?;
     let user = User::from_name("postgres")?.filter(|_| Uid::effective().is_root());
     if let Some(user) = &user {
@@ -134,7 +135,7 @@ pub(crate) fn start_postgres(bin_dir: &Path, home: &Path) -> Result<Server> {
 }
 
 fn start_mariadb(program: &Path, home: &Path, further: &[String]) -> Result<Server> {
-    let (port, data) = (free_port()?, home.join("mariadb"));
+    let (port, data) = (free_port(), home.join("mariadb"));
     fs::create_dir(&data)?;
     let data_dir = data.display();
     // Servers that share a temporary directory interfere with each other's temporary tables.

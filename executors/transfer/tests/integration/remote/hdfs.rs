@@ -8,13 +8,14 @@ use std::sync::mpsc;
 use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use berth_test_support::{free_port, require_variable};
 use nix::sys::signal::Signal;
 use serde_json::json;
 
 use super::service::{Request, Response, respond, serve, serve_tls};
 use super::{JVM_OPTIONS, exclusive_jvm};
 use crate::databases::servers::start_postgres;
-use crate::support::{Server, Workspace, env_or_skip, free_port, random_bytes, wait_for};
+use crate::support::{Server, Workspace, random_bytes, wait_for};
 
 const PART_SIZE: usize = 8 << 20;
 const SETTINGS: [(&str, &str); 11] = [
@@ -43,8 +44,8 @@ struct Cluster {
 
 impl Cluster {
     fn start() -> Result<Option<Cluster>> {
-        let Some(jars) = env_or_skip("BERTH_TEST_YARN")? else { return Ok(None) };
-        let (home, port, mut urls) = (Workspace::new()?, free_port()?, Vec::new());
+        let Some(jars) = require_variable("BERTH_TEST_YARN") else { return Ok(None) };
+        let (home, port, mut urls) = (Workspace::new()?, free_port(), Vec::new());
         let property = |name: &str, value: &str| {
             format!("<property><name>{name}</name><value>{value}</value></property>")
         };
@@ -53,7 +54,7 @@ impl Cluster {
             xml += &property(name, &format!("file://{}", home.path(name).display()));
         }
         for id in ["a", "b"] {
-            let [rpc, http] = [free_port()?, free_port()?].map(|port| format!("127.0.0.1:{port}"));
+            let [rpc, http] = [free_port(), free_port()].map(|port| format!("127.0.0.1:{port}"));
             xml += &property(&format!("dfs.namenode.rpc-address.lake.{id}"), &rpc);
             xml += &property(&format!("dfs.namenode.http-address.lake.{id}"), &http);
             urls.push(format!("http://{http}"));
@@ -168,7 +169,7 @@ fn archives_and_backups_work(cluster: &Cluster) -> Result<()> {
 }
 
 fn tables_are_exported_and_loaded(cluster: &Cluster) -> Result<()> {
-    let Some(programs) = env_or_skip("BERTH_TEST_POSTGRES")? else { return Ok(()) };
+    let Some(programs) = require_variable("BERTH_TEST_POSTGRES") else { return Ok(()) };
     let workspace = cluster.workspace()?;
     let postgres = start_postgres(&programs, workspace.dir())?;
     let endpoint = format!("127.0.0.1:{}/postgres", postgres.port);

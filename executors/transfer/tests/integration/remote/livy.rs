@@ -6,12 +6,13 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use berth_test_support::{free_port, require_variable};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::service::{Fault, serve_tls};
 use super::{JVM_OPTIONS, Task, exclusive_jvm, get_json};
-use crate::support::{Server, Workspace, env_or_skip, free_port, stdout_of, wait_for};
+use crate::support::{Server, Workspace, stdout_of, wait_for};
 
 /// Runs Python files with Spark. Any other batch is a shell script, which costs no JVM.
 const SPARK_SUBMIT: &str = r#"#!/bin/sh
@@ -38,11 +39,12 @@ struct Livy {
 
 impl Livy {
     fn start() -> Result<Option<Livy>> {
-        let (Some(jars), Some(_)) = (env_or_skip("BERTH_TEST_LIVY")?, env_or_skip("BERTH_TEST_SPARK")?)
+        let (Some(jars), Some(_)) =
+            (require_variable("BERTH_TEST_LIVY"), require_variable("BERTH_TEST_SPARK"))
         else {
             return Ok(None);
         };
-        let (home, port) = (Workspace::new()?, free_port()?);
+        let (home, port) = (Workspace::new()?, free_port());
         fs::set_permissions(home.write("bin/spark-submit", SPARK_SUBMIT)?, Permissions::from_mode(0o755))?;
         let settings = format!(
             "livy.server.host=127.0.0.1\nlivy.server.port={port}\nlivy.ui.enabled=false\n\

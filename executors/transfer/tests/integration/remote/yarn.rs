@@ -5,12 +5,13 @@ use std::fs;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use berth_test_support::{free_port, require_variable};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
 use super::service::{Fault, Response, serve};
 use super::{JVM_OPTIONS, Task, exclusive_jvm, get_json};
-use crate::support::{Server, Workspace, env_or_skip, free_port, stdout_of, wait_for};
+use crate::support::{Server, Workspace, stdout_of, wait_for};
 
 const ADDRESSES: [&str; 7] = [
     "resourcemanager.address",
@@ -44,8 +45,8 @@ struct Yarn {
 
 impl Yarn {
     fn start() -> Result<Option<Yarn>> {
-        let Some(jars) = env_or_skip("BERTH_TEST_YARN")? else { return Ok(None) };
-        let (home, port) = (Workspace::new()?, free_port()?);
+        let Some(jars) = require_variable("BERTH_TEST_YARN") else { return Ok(None) };
+        let (home, port) = (Workspace::new()?, free_port());
         home.write("yarn-site.xml", configuration(&home, port)?)?;
         let class_path = format!("{}:{}/*", home.dir().display(), jars.display());
         let mut javac = Command::new("javac");
@@ -99,7 +100,7 @@ fn configuration(home: &Workspace, web_port: u16) -> Result<String> {
     };
     set("resourcemanager.webapp.address", &format!("127.0.0.1:{web_port}"))?;
     for name in ADDRESSES {
-        set(name, &format!("127.0.0.1:{}", free_port()?))?;
+        set(name, &format!("127.0.0.1:{}", free_port()))?;
     }
     for name in ["local-dirs", "log-dirs"] {
         set(&format!("nodemanager.{name}"), &home.path(name).to_string_lossy())?;

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use berth_test_support::{free_port, require_variable};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{PrivateCa, Server, Workspace, env_or_skip, free_port, stdout_of, wait_for};
+use crate::support::{PrivateCa, Server, Workspace, stdout_of, wait_for};
 
 /// The privileges that the guide lists.
 const ROLES: &str = "loader: { cluster: [manage_index_templates], indices: [{ names: ['*'], privileges: [manage, read, write] }] }";
@@ -35,12 +36,12 @@ impl SearchServer {
             Product::Elasticsearch => "BERTH_TEST_ELASTICSEARCH",
             Product::OpenSearch => "BERTH_TEST_OPENSEARCH",
         };
-        let Some(distribution) = env_or_skip(variable)? else { return Ok(None) };
+        let Some(distribution) = require_variable(variable) else { return Ok(None) };
         let home = Workspace::new()?;
         if let Some(url) = distribution.to_str().filter(|text| text.starts_with("http://")) {
             return Ok(Some(SearchServer { url: url.to_owned(), ca: None, _process: None, _home: home }));
         }
-        let port = free_port()?;
+        let port = free_port();
         let mut command = Command::new("sh");
         command.arg(script()).arg(distribution).arg(home.path("server")).arg(port.to_string());
         command.arg("-Ehttp.max_content_length=1mb");

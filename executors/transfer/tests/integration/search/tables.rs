@@ -4,11 +4,12 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
+use berth_test_support::require_variable;
 use serde_json::{Value, json};
 
 use super::server::SearchServer;
 use crate::databases::servers::start_postgres;
-use crate::support::{Server, Workspace, env_or_skip, stdout_of, wait_for};
+use crate::support::{Server, Workspace, stdout_of, wait_for};
 
 pub(super) struct Postgres {
     psql: PathBuf,
@@ -30,7 +31,7 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) fn start(workspace: Workspace, sql: &str) -> Result<Source> {
-        let programs = env_or_skip("BERTH_TEST_POSTGRES")?.context("PostgreSQL is not installed")?;
+        let programs = require_variable("BERTH_TEST_POSTGRES").context("PostgreSQL is not installed")?;
         let database =
             Postgres { psql: programs.join("psql"), server: start_postgres(&programs, workspace.dir())? };
         wait_for("PostgreSQL", || database.sql("SELECT 1").ok())?;

@@ -6,12 +6,13 @@ use std::process::Command;
 use anyhow::Result;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use berth_test_support::{free_port, require_variable};
 use nix::sys::signal::Signal;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::hmac;
 use tempfile::TempDir;
 
-use super::{ObjectStore, Server, env_or_skip, free_port};
+use super::{ObjectStore, Server};
 
 const ACCOUNTS: [&str; 2] = ["acme", "other"];
 const VERSION: &str = "2021-08-06";
@@ -56,8 +57,8 @@ impl Azurite {
         kind: &'static str,
         options: &AzuriteOptions<'_>,
     ) -> Result<Option<Azurite>> {
-        let Some(program) = env_or_skip("BERTH_TEST_AZURITE")? else { return Ok(None) };
-        let (home, port) = (tempfile::tempdir()?, free_port()?);
+        let Some(program) = require_variable("BERTH_TEST_AZURITE") else { return Ok(None) };
+        let (home, port) = (tempfile::tempdir()?, free_port());
         let scheme = if options.arguments.contains(&"--cert") { "https" } else { "http" };
         let accounts = ACCOUNTS.map(|name| AzureAccount {
             name,

@@ -3,11 +3,12 @@
 use std::process::Command;
 
 use anyhow::Result;
+use berth_test_support::{free_port, require_variable};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{ObjectStore, Server, env_or_skip, free_port};
+use super::{ObjectStore, Server};
 
 /// A service that checks no credentials. The paths of [`ObjectStore::request`] start at its root.
 pub(crate) struct FakeGcs {
@@ -20,8 +21,8 @@ pub(crate) struct FakeGcs {
 impl FakeGcs {
     /// Starts the service with the bucket `raw`. Returns `None` if it is not installed.
     pub(crate) fn start() -> Result<Option<FakeGcs>> {
-        let Some(program) = env_or_skip("BERTH_TEST_GCS")? else { return Ok(None) };
-        let (home, port) = (tempfile::tempdir()?, free_port()?);
+        let Some(program) = require_variable("BERTH_TEST_GCS") else { return Ok(None) };
+        let (home, port) = (tempfile::tempdir()?, free_port());
         let mut command = Command::new(program);
         command.args(["-backend=memory", "-scheme=http", "-host=127.0.0.1", "-log-level=error"]);
         command.args([format!("-port={port}"), format!("-public-host=127.0.0.1:{port}")]);

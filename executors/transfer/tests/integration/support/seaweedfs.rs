@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Result;
+use berth_test_support::{free_port, require_variable};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{ObjectStore, Server, env_or_skip, free_port, wait_for};
+use super::{ObjectStore, Server, wait_for};
 
 /// An S3 service that checks signatures.
 pub(crate) struct SeaweedFs {
@@ -34,8 +35,8 @@ impl SeaweedFs {
 
     /// Starts the service with further identities (entries of `-s3.config`) and arguments.
     pub(crate) fn start_with(identities: &[Value], arguments: &[&str]) -> Result<Option<SeaweedFs>> {
-        let Some(program) = env_or_skip("BERTH_TEST_SEAWEEDFS")? else { return Ok(None) };
-        let (home, port) = (tempfile::tempdir()?, free_port()?);
+        let Some(program) = require_variable("BERTH_TEST_SEAWEEDFS") else { return Ok(None) };
+        let (home, port) = (tempfile::tempdir()?, free_port());
         let admin = json!({
             "name": "admin",
             "credentials": [{ "accessKey": Self::ACCESS_KEY, "secretKey": Self::SECRET_KEY }],
@@ -50,7 +51,7 @@ impl SeaweedFs {
         command.args(["-s3", "-s3.config=s3.json", "-s3.port.iceberg=0"]);
         let mut sockets = Vec::new();
         for component in ["master", "volume", "filer", "s3"] {
-            let (http, grpc) = (if component == "s3" { port } else { free_port()? }, free_port()?);
+            let (http, grpc) = (if component == "s3" { port } else { free_port() }, free_port());
             command.args([format!("-{component}.port={http}"), format!("-{component}.port.grpc={grpc}")]);
             sockets.push(format!("/tmp/seaweedfs-{component}-grpc-{grpc}.sock").into());
         }

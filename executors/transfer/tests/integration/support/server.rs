@@ -1,10 +1,9 @@
 //! Server processes that live as long as a test.
 
 use std::fs::{self, File};
-use std::net::{TcpListener, TcpStream};
-use std::path::{Path, PathBuf};
+use std::net::TcpStream;
+use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -15,21 +14,6 @@ use nix::unistd::Pid;
 const TIMEOUT: Duration = Duration::from_secs(180);
 /// MariaDB keeps returning a cached list of transactions if it is polled faster than this.
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
-/// Ports are taken from below the kernel's ephemeral range, so that no client gets one before its server does.
-const FIRST_PORT: u32 = 10_000;
-const PORT_COUNT: u32 = 10_000;
-
-/// Returns the path in an environment variable, or `None` if the test must be skipped.
-#[expect(clippy::print_stderr, reason = "reports skipped tests")]
-pub(crate) fn env_or_skip(variable: &str) -> Result<Option<PathBuf>> {
-    let found = std::env::var_os(variable).map(PathBuf::from);
-    if found.is_none() {
-        let ci = std::env::var("CI").is_ok_and(|value| value == "true" || value == "1");
-        ensure!(!ci, "{variable} is not set, and CI must not skip tests");
-        eprintln!("SKIPPED: run `cargo xtask setup` and set {variable}");
-    }
-    Ok(found)
-}
 
 /// Polls until `probe` returns a value.
 pub(crate) fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> Result<T> {
@@ -41,20 +25,6 @@ pub(crate) fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> R
         ensure!(started.elapsed() < TIMEOUT, "timed out waiting for {what}");
         thread::sleep(POLL_INTERVAL);
     }
-}
-
-/// Returns a free loopback port, a different one on each call.
-pub(crate) fn free_port() -> Result<u16> {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Concurrent test processes have similar IDs, and should start far apart.
-    let start = std::process::id() % PORT_COUNT * 997;
-    for _ in 0..PORT_COUNT {
-        let port = u16::try_from(FIRST_PORT + (start + NEXT.fetch_add(1, Ordering::Relaxed)) % PORT_COUNT)?;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return Ok(port);
-        }
-    }
-    bail!("no free port at or above {FIRST_PORT}")
 }
 
 /// A server process, which is stopped on drop.

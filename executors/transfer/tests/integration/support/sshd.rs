@@ -5,10 +5,11 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
+use berth_test_support::{free_port, require_variable};
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
 
-use super::{Server, env_or_skip, free_port, stdout_of};
+use super::{Server, stdout_of};
 
 /// A server that accepts logins from the current user, with a scratch directory as the home directory.
 pub(crate) struct Sshd {
@@ -24,8 +25,8 @@ impl Sshd {
 
     /// Starts the server with a command for the SFTP subsystem, to which `-d HOME` is appended.
     pub(crate) fn start_with(subsystem: &str) -> Result<Option<Sshd>> {
-        let Some(program) = env_or_skip("BERTH_TEST_SSHD")? else { return Ok(None) };
-        let (dir, port) = (tempfile::tempdir()?, free_port()?);
+        let Some(program) = require_variable("BERTH_TEST_SSHD") else { return Ok(None) };
+        let (dir, port) = (tempfile::tempdir()?, free_port());
         for name in ["host", "user"] {
             stdout_of(
                 Command::new("ssh-keygen")

@@ -4,12 +4,12 @@
 //! through any instance name counts, as with a load balancer that has no delay.
 
 use anyhow::Result;
+use berth_test_support::require_variable;
 
 use super::edit;
 use super::patroni::{Database, Fault, LEADER, SPEC, with_example};
 use crate::harness::daemon::Daemon;
 use crate::harness::network::address;
-use crate::services::fixture::required;
 use crate::services::site::SERVERS;
 use crate::size;
 
@@ -22,7 +22,7 @@ fn patroni_on_berth() {
 #[test]
 #[ignore = "a benchmark"]
 fn patroni_on_etcd() {
-    let Some(etcd) = required("BERTH_TEST_ETCD") else { return };
+    let Some(etcd) = require_variable("BERTH_TEST_ETCD") else { return };
     with_example(async |tenant| {
         let peers = SERVERS.map(|host| format!("{host}=http://{}:2380", address(host))).join(",");
         let start = |host: u32| {

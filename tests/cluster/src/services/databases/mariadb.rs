@@ -1,16 +1,19 @@
 //! Replication, backups and the manual failover of the MariaDB example.
 
 use anyhow::ensure;
+use berth_test_support::require_variable;
 
 use super::{PASSWORD, edit, set_passwords, start_blob_store};
 use crate::harness::waiting::eventually;
 use crate::services::examples::copy_example;
-use crate::services::fixture::{required, stdout_of, with_tenant};
+use crate::services::fixture::{stdout_of, with_tenant};
 use crate::services::lease::Lease;
 
 #[test]
 fn replicates_restores_and_fails_over_manually() {
-    let (Some(azurite), Some(_)) = (required("BERTH_TEST_AZURITE"), required("BERTH_TEST_MARIADB")) else {
+    let (Some(azurite), Some(_)) =
+        (require_variable("BERTH_TEST_AZURITE"), require_variable("BERTH_TEST_MARIADB"))
+    else {
         return;
     };
     with_tenant(Lease::disposable, async |tenant| {

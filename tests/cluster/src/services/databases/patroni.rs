@@ -7,6 +7,7 @@ use std::process::Command;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
+use berth_test_support::require_variable;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
@@ -15,7 +16,7 @@ use super::{PASSWORD, edit, set_passwords};
 use crate::harness::daemon::signal;
 use crate::harness::waiting::{eventually, observe, until};
 use crate::services::examples::copy_example;
-use crate::services::fixture::{Tenant, merge, required, stdout_of, with_tenant};
+use crate::services::fixture::{Tenant, merge, stdout_of, with_tenant};
 use crate::services::lease::Lease;
 use crate::services::site::NODES;
 
@@ -40,8 +41,8 @@ pub(super) enum Fault {
 
 /// Runs a test in a cluster of its own, with a copy of the example that is ready to be applied.
 pub(super) fn with_example(test: impl AsyncFnOnce(&Tenant) -> Result<()> + Send) {
-    let Some(patroni) = required("BERTH_TEST_PATRONI") else { return };
-    let Some(postgres) = required("BERTH_TEST_POSTGRES") else { return };
+    let Some(patroni) = require_variable("BERTH_TEST_PATRONI") else { return };
+    let Some(postgres) = require_variable("BERTH_TEST_POSTGRES") else { return };
     with_tenant(Lease::disposable, async |tenant| {
         tenant.timeout *= 3;
         let packages = tenant.site.path("tools/patroni");

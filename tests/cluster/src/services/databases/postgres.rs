@@ -4,6 +4,7 @@ use std::time::Duration;
 use std::{iter, thread};
 
 use anyhow::{Context as _, ensure};
+use berth_test_support::require_variable;
 
 use super::patroni::{Database, Fault, INSTANCES, LEADER, SPEC, now, with_example};
 use super::{edit, start_blob_store};
@@ -11,7 +12,6 @@ use crate::cli::command_line::check_output;
 use crate::harness::delay_proxy::{DelayProxy, Route};
 use crate::harness::network::CLIENT;
 use crate::harness::waiting::{eventually, observe};
-use crate::services::fixture::required;
 use crate::size;
 
 /// The latency between the primary and the remote replica, in each direction.
@@ -93,7 +93,7 @@ fn switchover_update_and_drain_each_change_the_primary_once() {
 
 #[test]
 fn remote_replica_and_backup_outlive_the_service() {
-    let Some(azurite) = required("BERTH_TEST_AZURITE") else { return };
+    let Some(azurite) = require_variable("BERTH_TEST_AZURITE") else { return };
     with_example(async |tenant| {
         let _store = start_blob_store(tenant, &azurite).await?;
         let route = Route { listen: (CLIENT, 5432).into(), target: tenant.published("a")?.parse()? };

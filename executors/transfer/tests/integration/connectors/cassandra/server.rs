@@ -6,10 +6,11 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, anyhow};
+use berth_test_support::{free_port, require_variable};
 use nix::sys::signal::Signal;
 
 use crate::connectors::Fixture;
-use crate::support::{PrivateCa, Server, env_or_skip, free_port, stdout_of, wait_for};
+use crate::support::{PrivateCa, Server, stdout_of, wait_for};
 
 const LOGBACK: &str = r#"<configuration><appender name="out" class="ch.qos.logback.core.ConsoleAppender">
     <encoder><pattern>%msg%n</pattern></encoder></appender><root level="WARN"><appender-ref ref="out"/></root></configuration>"#;
@@ -27,15 +28,15 @@ pub(super) struct Cassandra<'a> {
 
 impl Cassandra<'_> {
     pub(super) fn start(fixture: &Fixture) -> Result<Option<Cassandra<'_>>> {
-        let Some(jars) = env_or_skip("BERTH_TEST_CASSANDRA")? else { return Ok(None) };
-        let (home, ca, port) = (&fixture.workspace, PrivateCa::new()?, free_port()?);
+        let Some(jars) = require_variable("BERTH_TEST_CASSANDRA") else { return Ok(None) };
+        let (home, ca, port) = (&fixture.workspace, PrivateCa::new()?, free_port());
         let (node, user) = (ca.write_server_files(home.dir())?, ca.issue("user")?);
         home.write("node.pem", [fs::read(node.key)?, fs::read(node.certificate)?].concat())?;
         home.write("client.pem", format!("{}{}", user.key, user.certificate))?;
         home.write("logback.xml", LOGBACK)?;
         home.write("jvm.options", include_str!("jvm.options"))?;
         home.write("cqlshrc", CQLSHRC)?;
-        let settings = include_str!("cassandra.yaml").replace("$STORAGE_PORT", &free_port()?.to_string());
+        let settings = include_str!("cassandra.yaml").replace("$STORAGE_PORT", &free_port().to_string());
         let settings = home.write("cassandra.yaml", settings.replace("$PORT", &port.to_string()))?;
 
         let mut java = Command::new("java");

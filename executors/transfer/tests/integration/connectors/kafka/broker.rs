@@ -5,10 +5,11 @@ use std::net::{Shutdown, TcpStream};
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
+use berth_test_support::{free_port, require_variable};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{PrivateCa, Server, Workspace, env_or_skip, free_port};
+use crate::support::{PrivateCa, Server, Workspace};
 
 pub(crate) struct Broker {
     port: u16,
@@ -21,10 +22,9 @@ pub(crate) struct Broker {
 
 impl Broker {
     pub(crate) fn start() -> Result<Option<Broker>> {
-        let Some(jars) = env_or_skip("BERTH_TEST_KAFKA")? else { return Ok(None) };
+        let Some(jars) = require_variable("BERTH_TEST_KAFKA") else { return Ok(None) };
         let (home, ca) = (Workspace::new()?, PrivateCa::new()?);
-        let [port, secure_port, controller, commands] =
-            [free_port()?, free_port()?, free_port()?, free_port()?];
+        let [port, secure_port, controller, commands] = [free_port(), free_port(), free_port(), free_port()];
         let issued = ca.issue("127.0.0.1")?;
         home.write("keystore.pem", issued.key + &issued.certificate)?;
         let listeners = format!("PLAINTEXT://127.0.0.1:{port},SECURE://127.0.0.1:{secure_port}");

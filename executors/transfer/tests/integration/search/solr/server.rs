@@ -3,10 +3,11 @@
 use std::process::Command;
 
 use anyhow::{Context as _, Result};
+use berth_test_support::{free_port, require_variable};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use crate::support::{Server, Workspace, env_or_skip, free_port, stdout_of, wait_for};
+use crate::support::{Server, Workspace, stdout_of, wait_for};
 
 pub(super) struct SolrServer {
     url: String,
@@ -17,8 +18,8 @@ pub(super) struct SolrServer {
 
 impl SolrServer {
     pub(super) fn start() -> Result<Option<SolrServer>> {
-        let Some(jars) = env_or_skip("BERTH_TEST_SOLR")? else { return Ok(None) };
-        let (home, port) = (Workspace::new()?, free_port()?);
+        let Some(jars) = require_variable("BERTH_TEST_SOLR") else { return Ok(None) };
+        let (home, port) = (Workspace::new()?, free_port());
         home.write("solr/solr.xml", "<solr/>")?;
         let mut java = Command::new("java");
         java.args(["-Xmx512m", "-XX:TieredStopAtLevel=1", "-cp"]).arg(jars.join("*"));

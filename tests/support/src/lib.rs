@@ -1,0 +1,47 @@
+//! What the tests of all crates share: reporting that a test skips itself, and reserving ports.
+//!
+//! libtest cannot mark a running test as skipped. A test that lacks a prerequisite therefore calls one of the `require`
+//! functions or [`skip`], and returns. `cargo xtask test` finds the message in the test's output, counts the test as
+//! skipped, and fails in CI.
+
+mod ports;
+
+use std::env;
+use std::fmt::Display;
+use std::path::PathBuf;
+
+pub use ports::free_port;
+
+/// Precedes the reason in the output of a test that skips itself.
+pub const SKIP_MARKER: &str = "SKIPPED: ";
+
+/// Reports that the current test, or a part of it, does not run.
+#[expect(clippy::print_stderr, reason = "the test runner reads this message")]
+pub fn skip(reason: impl Display) {
+    eprintln!("{SKIP_MARKER}{reason}");
+}
+
+/// Returns `is_available`. If that is false, reports that the current test is skipped because it needs `what`.
+#[must_use]
+pub fn require(is_available: bool, what: &str) -> bool {
+    if !is_available {
+        skip(format_args!("needs {what}"));
+    }
+    is_available
+}
+
+/// Returns whether this process runs as root, and reports a skip if it does not.
+#[must_use]
+pub fn require_root() -> bool {
+    require(rustix::process::geteuid().is_root(), "root")
+}
+
+/// Returns an environment variable that `cargo xtask setup` prints, and reports a skip if it is not set.
+#[must_use]
+pub fn require_variable(name: &str) -> Option<PathBuf> {
+    let value = env::var_os(name);
+    if value.is_none() {
+        skip(format_args!("needs {name}, which `cargo xtask setup SUITE` prints"));
+    }
+    value.map(PathBuf::from)
+}
