@@ -5,7 +5,11 @@ set -e
 cd "$(dirname "$0")"
 if ! docker image inspect debian:12 > /dev/null 2>&1 && ! docker pull debian:12; then
     echo "no registry available: building debian:12 from Debian packages (requires mmdebstrap and root)"
-    mmdebstrap --variant=minbase --quiet bookworm - | docker import - debian:12
+    # A pipe would import an empty image if mmdebstrap failed.
+    root=$(mktemp --suffix .tar)
+    trap 'rm -f "$root"' EXIT
+    mmdebstrap --variant=minbase --quiet bookworm "$root"
+    docker import "$root" debian:12
 fi
 for name in ${*:-python postgres nginx spark}; do
     docker build --network host --tag "berth-example-$name" "$name"
