@@ -98,6 +98,13 @@ impl Faults {
         self.timing.chance(300)
     }
 
+    /// Decides randomly whether the leader proposes an agent's report late, and returns the delay.
+    pub(crate) fn report_delay(&mut self, options: &Options) -> Option<u64> {
+        let is_late =
+            options.late_reports_per_mille > 0 && self.timing.chance(options.late_reports_per_mille);
+        is_late.then(|| self.timing.between(100, 1_000))
+    }
+
     /// Returns how many of `all` actions a process completes before it crashes.
     pub(crate) fn actions_before_crash(&mut self, all: usize) -> usize {
         let all = u64::try_from(all).unwrap_or(0);

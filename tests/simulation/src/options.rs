@@ -57,6 +57,9 @@ pub struct Options {
     pub agent_wiped_per_mille: u64,
     /// Share of agent connections with extra latency toward the server.
     pub slow_session_per_mille: u64,
+    /// Share of agents' reports that the leader proposes late, so that a new registration of their node can overtake them.
+    /// Real servers rarely reorder proposals, but the state machine must not depend on that.
+    pub late_reports_per_mille: u64,
     /// Mean interval between new client requests.
     pub request_every: u64,
     /// Share of client requests that create or update a schedule.
@@ -104,6 +107,7 @@ impl Options {
             agent_lost_per_mille: 150,
             agent_wiped_per_mille: 100,
             slow_session_per_mille: 200,
+            late_reports_per_mille: 0,
             request_every: random.between(300, 900),
             schedules_per_mille: 120,
             services: false,
@@ -139,6 +143,7 @@ impl Options {
                 agent_lost_per_mille: 0,
                 agent_wiped_per_mille: 0,
                 slow_session_per_mille: 600,
+                late_reports_per_mille: 300,
                 scenario,
                 ..self
             },
@@ -190,19 +195,23 @@ pub enum Scenario {
 }
 
 impl Scenario {
+    /// The scenarios in which all invariants must hold.
+    pub const WITHOUT_BUGS: [Scenario; 7] = [
+        Scenario::Any,
+        Scenario::AgentChurn,
+        Scenario::ScheduleChurn,
+        Scenario::Standby,
+        Scenario::WrongClocks,
+        Scenario::SlowDisks,
+        Scenario::Services,
+    ];
+
     /// Looks up a scenario by its command-line name.
     pub fn from_name(name: &str) -> Option<Scenario> {
-        let all = [
-            Scenario::Any,
-            Scenario::AgentChurn,
-            Scenario::ScheduleChurn,
-            Scenario::Standby,
-            Scenario::WrongClocks,
-            Scenario::SlowDisks,
-            Scenario::Services,
-            Scenario::LyingDisks,
-        ];
-        all.into_iter().find(|scenario| scenario.name() == name)
+        Scenario::WITHOUT_BUGS
+            .into_iter()
+            .chain([Scenario::LyingDisks])
+            .find(|scenario| scenario.name() == name)
     }
 
     /// Returns the scenario's command-line name.

@@ -29,7 +29,7 @@ use crate::locks::Call;
 use crate::options::Options;
 use crate::runtime::events::{Event, Generation};
 use crate::runtime::network::Endpoint;
-use crate::server::leader::AgentEvent;
+use crate::server::leader::{AgentEvent, LateReport};
 use crate::simulation::Simulation;
 
 /// The number of servers at each site.
@@ -75,6 +75,7 @@ pub(crate) struct Running {
     pub(crate) seen: EntryId,
     pub(crate) agent_events: VecDeque<AgentEvent>,
     pub(crate) outcomes: VecDeque<Outcome>,
+    pub(crate) late_reports: Vec<LateReport>,
     /// Open agent connections.
     pub(crate) agents: BTreeSet<ConnectionId>,
     pub(crate) waiting: BTreeMap<u64, Waiter>,
@@ -173,6 +174,7 @@ impl Server {
             seen: EntryId::default(),
             agent_events: VecDeque::new(),
             outcomes: VecDeque::new(),
+            late_reports: Vec::new(),
             agents: BTreeSet::new(),
             waiting: BTreeMap::new(),
             requests: 0,

@@ -6,8 +6,7 @@ use berth_raft::entry::EntryId;
 use berth_state::{State, invariants};
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Applied, Rejection, Reply};
-use berth_types::command::{Command, Envelope, NodeReport};
-use berth_types::model::NodeState;
+use berth_types::command::{Command, Envelope};
 use berth_types::time::{Millis, Timestamp};
 
 use crate::checks::fires::Fires;
@@ -118,10 +117,9 @@ impl History {
         for event in &applied.events {
             self.count(event, after);
         }
-        let fence = match &command {
-            Ok(Command::Report(report)) => self.check_report(report, before, &applied.reply),
-            _ => Ok(()),
-        };
+        if let Ok(Command::Report(_)) = &command {
+            self.count_rejected_report(&applied.reply);
+        }
         let full_check = entry.index.is_multiple_of(CHECK_EVERY);
         let result = invariants::check_transition(before, after)
             .and_then(|()| if full_check { invariants::check(after) } else { Ok(()) });
@@ -129,7 +127,7 @@ impl History {
         let fires = time.and_then(|()| self.fires.check(before, after, &applied.events));
         let services = self.services.check(after, &mut self.counts);
         if let Some(message) =
-            services.err().or(result.err().map(|result| result.to_string())).or(fires.err()).or(fence.err())
+            services.err().or(result.err().map(|result| result.to_string())).or(fires.err())
         {
             self.record_violation(format!("at log index {}: {message}", entry.index));
         }
@@ -188,25 +186,12 @@ impl History {
         self.violation.get_or_insert(message);
     }
 
-    /// Counts rejected reports, and checks that accepted ones come from the latest registration of a ready node. A
-    /// stale report loses work only if its sequence numbers collide with newer ones, which the other checks rarely see.
-    fn check_report(&mut self, report: &NodeReport, before: &State, reply: &Reply) -> Result<(), String> {
+    fn count_rejected_report(&mut self, reply: &Reply) {
         match reply {
             Reply::Rejected(Rejection::StaleEpoch) => self.counts.fenced_reports += 1,
             Reply::Rejected(Rejection::ReportMissing { .. }) => self.counts.missing_reports += 1,
-            Reply::Reported { .. } => {
-                let node = before.node(report.node);
-                let (reported, current) = ((&report.epoch, &report.journal), (&node.epoch, &node.journal));
-                if reported != current || node.state != NodeState::Ready {
-                    return Err(format!(
-                        "accepted a report from a stale epoch of node {}: {reported:?}, but it is {:?} at {current:?}",
-                        report.node, node.state
-                    ));
-                }
-            }
             _ => {}
         }
-        Ok(())
     }
 
     fn count(&mut self, event: &StateEvent, after: &State) {

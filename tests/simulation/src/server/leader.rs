@@ -6,8 +6,11 @@ use berth_proto::agent;
 use berth_raft::driver::ProposeError;
 use berth_raft::entry::EntryId;
 use berth_scheduler::clock::ClockSkew;
-use berth_scheduler::leader::{Config, ConnectionId, Input, Leader, Now, Output, redirect_to_leader};
+use berth_scheduler::leader::{
+    Config, ConnectionId, Input, Leader, Now, Output, ProposalId, redirect_to_leader,
+};
 use berth_scheduler::raft_log::Request;
+use berth_types::command::Command;
 use berth_types::command::reply::Applied;
 use berth_types::time::Millis;
 
@@ -17,6 +20,15 @@ use crate::runtime::events::{Event, Generation};
 use crate::runtime::network::Endpoint;
 use crate::server::{CLUSTER, Waiter};
 use crate::simulation::Simulation;
+
+/// A report that the leader has decided to propose, but that has not reached the log yet.
+#[derive(Debug)]
+pub(crate) struct LateReport {
+    due: u64,
+    term: u64,
+    ticket: ProposalId,
+    request: Request,
+}
 
 /// An event on an agent connection.
 #[derive(Debug)]
@@ -74,6 +86,12 @@ impl Simulation {
     }
 
     pub(crate) fn leader_tick(&mut self, id: u64) {
+        let now = self.now;
+        let Some(running) = self.server(id).up.as_mut() else { return };
+        let due: Vec<_> = running.late_reports.extract_if(.., |report| report.due <= now).collect();
+        for LateReport { term, ticket, request, .. } in due {
+            self.propose(id, term, request, Waiter::Leader(term, ticket));
+        }
         self.feed(id, Input::Tick);
     }
 
@@ -144,7 +162,18 @@ impl Simulation {
         let Some(running) = self.server(id).up.as_mut() else { return };
         match output {
             Output::Propose(ticket, command, asker) => {
-                self.propose(id, term, asker.request(*command), Waiter::Leader(term, ticket));
+                let is_report = matches!(*command, Command::Report(_));
+                let request = asker.request(*command);
+                if is_report
+                    && !self.quiet
+                    && let Some(delay) = self.faults.report_delay(&self.options)
+                {
+                    let report = LateReport { due: self.now + delay, term, ticket, request };
+                    let running = self.server(id).up.as_mut().expect("the server is running");
+                    running.late_reports.push(report);
+                } else {
+                    self.propose(id, term, request, Waiter::Leader(term, ticket));
+                }
             }
             Output::Send(connection, message) => {
                 if running.agents.contains(&connection) {

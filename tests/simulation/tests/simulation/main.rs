@@ -1,23 +1,21 @@
 //! Runs the simulated cluster with many seeds; see `berth_simulation`.
 //!
-//! By default the tests run a few seeds, for about a CPU-minute in an unoptimized build. For all seeds and the
-//! injected bugs, use an optimized build with `BERTH_TEST_SIZE=full` (or `long`) and `--include-ignored`.
+//! By default the tests run a few seeds, for about a CPU-minute in an unoptimized build. `cargo xtask test simulation`
+//! runs all seeds and the injected bugs in an optimized build.
 
 #![allow(clippy::print_stdout, reason = "the tests print their coverage counters")]
 
+mod injected_bugs;
 mod year;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 
-use berth_simulation::{self as sim, Counts, Options, Scenario, Violation, size};
-use berth_state::injected_bugs::{Bug, inject};
+use berth_simulation::{self as sim, Counts, Options, Scenario, size};
 
 /// Simulated seconds of chaos in each seed.
 const SECONDS: u64 = 60;
-/// An injected bug must be detected within this many seeds.
-const SEEDS_TO_FIND: u64 = 200;
 
 #[test]
 fn invariants_hold_on_all_seeds_and_replays_are_deterministic() {
@@ -146,72 +144,4 @@ fn services_stay_within_their_budget_and_recover() {
     assert!(counts.service_restarts >= 5 * seeds, "only {} restarts", counts.service_restarts);
     assert!(counts.lock_calls >= 200 * seeds, "only {} lock calls", counts.lock_calls);
     assert!(counts.fenced_leaders >= seeds / 2, "only {} leaders were fenced", counts.fenced_leaders);
-}
-
-/// Returns the first seed on which an injected bug causes a violation, and that violation.
-fn detect(bug: Option<Bug>, scenario: Scenario) -> Option<(u64, Box<Violation>)> {
-    inject(bug);
-    let found = (1..=SEEDS_TO_FIND).find_map(|seed| {
-        let violation = sim::run(&Options::from_seed(seed, SECONDS).with(scenario)).err()?;
-        println!("found with seed {seed}: {violation}");
-        Some((seed, violation))
-    });
-    inject(None);
-    found
-}
-
-/// Asserts that the seed that exposed an injected bug passes when the bug is not injected.
-fn assert_passes(seed: u64, scenario: Scenario) {
-    let options = Options::from_seed(seed, SECONDS).with(scenario);
-    if let Err(violation) = sim::run(&options) {
-        panic!("{violation}");
-    }
-}
-
-#[test]
-#[ignore = "searches up to 200 seeds; needs an optimized build"]
-fn detects_disk_that_ignores_fsync() {
-    assert!(detect(None, Scenario::LyingDisks).is_some());
-}
-
-#[test]
-#[ignore = "searches up to 200 seeds; needs an optimized build"]
-fn detects_unfenced_report() {
-    let (seed, _) = detect(Some(Bug::UncheckedFence), Scenario::AgentChurn).expect("the bug is found");
-    assert_passes(seed, Scenario::AgentChurn);
-}
-
-#[test]
-#[ignore = "searches up to 200 seeds; needs an optimized build"]
-fn detects_fire_without_compare_and_set() {
-    let (seed, _) = detect(Some(Bug::FireWithoutCompare), Scenario::ScheduleChurn).expect("the bug is found");
-    assert_passes(seed, Scenario::ScheduleChurn);
-}
-
-#[test]
-#[ignore = "searches up to 200 seeds; needs an optimized build"]
-fn detects_premature_rescheduling() {
-    let (seed, _) = detect(Some(Bug::PrematureAbandon), Scenario::Any).expect("the bug is found");
-    assert_passes(seed, Scenario::Any);
-}
-
-#[test]
-#[ignore = "searches up to 200 seeds; needs an optimized build"]
-fn detects_exceeded_disruption_budget() {
-    let (seed, violation) = detect(Some(Bug::BudgetOffByOne), Scenario::Services).expect("the bug is found");
-    assert!(violation.message.contains("disruption budget"), "{violation}");
-    assert_passes(seed, Scenario::Services);
-}
-
-#[test]
-#[ignore = "searches up to 200 seeds; needs an optimized build"]
-fn detects_two_holders_of_a_lock() {
-    for bug in [Bug::LockWithoutCompare, Bug::UnlockOnAbandon] {
-        let (seed, violation) = detect(Some(bug), Scenario::Services).expect("the bug is found");
-        assert!(
-            ["lost the lock", "not linearizable"].iter().any(|text| violation.message.contains(text)),
-            "{violation}"
-        );
-        assert_passes(seed, Scenario::Services);
-    }
 }

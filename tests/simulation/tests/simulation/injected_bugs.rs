@@ -1,0 +1,122 @@
+//! Proves that the simulation finds bugs. Each test injects one, and expects the harm that a user would see, such as a
+//! lost result. A check that only restates the broken line of code does not count.
+//!
+//! Each test first replays the seed that found its bug. Any change to the simulated code can make that seed miss, so the
+//! test then searches for another one, and reports a skip until that one is recorded here.
+
+use std::iter;
+
+use berth_simulation::{self as sim, Options, Scenario};
+use berth_state::injected_bugs::{Bug, inject};
+
+use crate::SECONDS;
+
+/// The search tries the seeds up to this one.
+const LAST_SEED: u64 = 100;
+
+struct Case {
+    /// `None` if the scenario itself is the bug.
+    bug: Option<Bug>,
+    scenario: Scenario,
+    seed: u64,
+    /// A part of the message of the invariant that must detect the bug.
+    symptom: &'static str,
+}
+
+fn assert_detected(case: Case) {
+    let run = |seed| sim::run(&Options::from_seed(seed, SECONDS).with(case.scenario));
+    let has_symptom = |seed: &u64| {
+        let violation = run(*seed).err().inspect(|violation| println!("seed {seed}: {}", violation.message));
+        violation.is_some_and(|violation| violation.message.contains(case.symptom))
+    };
+    inject(case.bug);
+    let found =
+        iter::once(case.seed).chain((1..=LAST_SEED).filter(|seed| *seed != case.seed)).find(has_symptom);
+    inject(None);
+    let seed = found.unwrap_or_else(|| panic!("no seed up to {LAST_SEED} shows `{}`", case.symptom));
+    if seed != case.seed {
+        berth_test_support::skip(format!("needs a new recorded seed; replace {} with {seed}", case.seed));
+    }
+    if case.bug.is_some()
+        && let Err(violation) = run(seed)
+    {
+        panic!("the seed also fails without the bug: {violation}");
+    }
+}
+
+#[test]
+#[ignore = "`cargo xtask test simulation` runs it in an optimized build"]
+fn disk_that_ignores_fsync_loses_the_log() {
+    assert_detected(Case {
+        bug: None,
+        scenario: Scenario::LyingDisks,
+        seed: 1,
+        symptom: "cannot recover from its disk",
+    });
+}
+
+#[test]
+#[ignore = "`cargo xtask test simulation` runs it in an optimized build"]
+fn unfenced_report_loses_a_result() {
+    assert_detected(Case {
+        bug: Some(Bug::UncheckedFence),
+        scenario: Scenario::AgentChurn,
+        seed: 7,
+        symptom: "is still live in the state",
+    });
+}
+
+#[test]
+#[ignore = "`cargo xtask test simulation` runs it in an optimized build"]
+fn fire_without_compare_and_set_runs_a_wrong_time() {
+    assert_detected(Case {
+        bug: Some(Bug::FireWithoutCompare),
+        scenario: Scenario::ScheduleChurn,
+        seed: 3,
+        symptom: "was due",
+    });
+}
+
+#[test]
+#[ignore = "`cargo xtask test simulation` runs it in an optimized build"]
+fn premature_rescheduling_runs_a_task_twice_at_once() {
+    assert_detected(Case {
+        bug: Some(Bug::PrematureAbandon),
+        scenario: Scenario::Any,
+        seed: 1,
+        symptom: "ran concurrently",
+    });
+}
+
+#[test]
+#[ignore = "`cargo xtask test simulation` runs it in an optimized build"]
+fn extra_replacement_exceeds_the_disruption_budget() {
+    assert_detected(Case {
+        bug: Some(Bug::BudgetOffByOne),
+        scenario: Scenario::Services,
+        seed: 1,
+        symptom: "disruption budget is exceeded",
+    });
+}
+
+#[test]
+#[ignore = "`cargo xtask test simulation` runs it in an optimized build"]
+fn lock_without_compare_and_set_has_two_holders() {
+    assert_detected(Case {
+        bug: Some(Bug::LockWithoutCompare),
+        scenario: Scenario::Services,
+        seed: 1,
+        symptom: "still leads after it has lost the lock",
+    });
+}
+
+#[test]
+#[ignore = "`cargo xtask test simulation` runs it in an optimized build"]
+fn unlocking_an_abandoned_attempt_leaves_two_holders() {
+    assert_detected(Case {
+        bug: Some(Bug::UnlockOnAbandon),
+        scenario: Scenario::Services,
+        seed: 6,
+        symptom: "not linearizable",
+    });
+}
