@@ -4,31 +4,72 @@ on:
   push:
     branches: [main]
   pull_request:
-  # New advisories are published even when the code does not change.
+  # The nightly run adds the long simulation and the benchmarks, and finds newly published advisories.
   schedule:
-    - cron: "17 4 * * 1"
+    - cron: "17 4 * * *"
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
+env:
+  CARGO_INCREMENTAL: 0
+
 jobs:
-  test:
+  lint:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 30
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt
-      # The tests create cgroups, namespaces and mounts, and run tasks under other UIDs, which must be able to reach the checkout.
-      - name: Run .ci/run as root
-        run: |
-          chmod o+x "$HOME"
-          sudo env CI=true PATH="$PATH" RUSTUP_HOME="$HOME/.rustup" CARGO_HOME="$HOME/.cargo" bash .ci/run
+      - uses: ./.github/actions/xtask
+        with:
+          arguments: lint
+
+  test:
+    runs-on: ubuntu-24.04
+    # Each step of a suite has its own, shorter timeout.
+    timeout-minutes: 300
+    strategy:
+      fail-fast: false
+      matrix:
+        # A test of xtask checks that this list is complete.
+        suite: [
+          default, airflow, cgroup-v2, cluster, connectors, counts, databases, docker, docs, images, mongodb, packages,
+          python, remote, sdk-examples, search, service-examples, services, simulation, stores, upgrade, web
+        ]
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/xtask
+        with:
+          arguments: test ${{ matrix.suite }}
+      - uses: actions/upload-artifact@v4
+        if: failure()
+        with:
+          name: logs-${{ matrix.suite }}
+          path: target/test-logs
+
+  nightly:
+    if: github.event_name == 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    strategy:
+      fail-fast: false
+      matrix:
+        arguments: [test simulation --long, bench all]
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/xtask
+        with:
+          arguments: ${{ matrix.arguments }}
 
   advisories:
     runs-on: ubuntu-24.04

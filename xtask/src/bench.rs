@@ -2,14 +2,13 @@
 
 pub(crate) mod durations;
 
-use std::process::Command;
-
 use anyhow::{Result, bail, ensure};
 
 use crate::command::{cargo, program, run as run_command};
+use crate::dist::{self, binaries};
 use crate::host::Host;
 use crate::setup::{Environment, Lifetime, Prerequisite};
-use crate::{connect, workspace};
+use crate::workspace;
 
 const BENCHMARKS: [&str; 17] = [
     "all",
@@ -53,6 +52,8 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
         durations::measure_first_build()?;
     }
     let mut environment = Environment::new(Host::detect(false), Lifetime::Scoped);
+    dist::require(&environment.host, false)?;
+    let mut programs = [&binaries::MAIN[..], &["berth-bench"]].concat();
     if ["all", "transfers"].contains(&name) {
         environment.provide_available(&[
             Prerequisite::Azurite,
@@ -61,17 +62,16 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
             Prerequisite::MongoDb,
             Prerequisite::ConnectorClients,
         ])?;
-        connect::build_release()?;
+        programs.push(binaries::CONNECT);
     }
     if ["all", "proxy"].contains(&name) {
         environment.provide_available(&[Prerequisite::Wrk, Prerequisite::Haproxy])?;
     }
-    // The benchmarks start real servers and agents.
-    let binaries = ["berth", "berth-transfer", "berth-search", "berth-bench"].map(|name| ["--bin", name]);
-    run_command(build_command().arg("--release").args(binaries.as_flattened()))?;
-    run_command(
-        program(&workspace::target().join("release/berth-bench")).args(arguments).envs(environment.variables),
-    )
+    // The benchmarks start real servers and agents, from the same binaries that `cargo xtask dist` packages.
+    let built = binaries::build("release", &programs)?;
+    let dir = workspace::fresh_dir("bench")?;
+    programs.iter().try_for_each(|name| binaries::split(name, &built, &dir, &dir))?;
+    run_command(program(&dir.join("berth-bench")).args(arguments).envs(environment.variables))
 }
 
 /// This benchmark is part of the cluster tests, because it needs their simulated hosts.
@@ -88,13 +88,6 @@ fn measure_failover(size: &str) -> Result<()> {
 }
 
 pub(crate) fn simulate(arguments: &[&str]) -> Result<()> {
-    // `--examples` enables the features of dev-dependencies, so the simulation suite's build is reused.
-    run_command(build_command().args(SIMULATION_PROFILE).args(["--examples", "--bin", "sim"]))?;
+    run_command(cargo(&["build", "--workspace", "--bin", "sim"]).args(SIMULATION_PROFILE))?;
     run_command(program(&workspace::target().join("debug/sim")).args(arguments))
-}
-
-/// Returns a build command that uses workspace-wide features, so that each library is compiled once for all
-/// binaries.
-fn build_command() -> Command {
-    cargo(&["build", "--workspace"])
 }

@@ -1,11 +1,13 @@
 //! Checks and builds `berth-connect`, which has a Cargo workspace of its own (ADR 89).
 
 use std::ffi::OsString;
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::Result;
 
 use crate::command::{cargo, run};
+use crate::host::Host;
 use crate::workspace;
 
 pub(crate) const MANIFEST: &str = "--manifest-path=executors/connect/Cargo.toml";
@@ -17,24 +19,28 @@ pub(crate) fn target_dir() -> [(&'static str, OsString); 1] {
     [("CARGO_TARGET_DIR", workspace::target().into())]
 }
 
+/// Installs what the drivers need to compile their C and C++ libraries.
+pub(crate) fn require(host: &Host) -> Result<()> {
+    host.require(&[("c++", "g++"), ("make", "make"), ("pkg-config", "pkg-config")])?;
+    if !Path::new("/usr/include/openssl/ssl.h").exists() {
+        host.install("OpenSSL's headers", &["libssl-dev"])?;
+    }
+    Ok(())
+}
+
+/// Runs clippy with all drivers, and checks that the binary also compiles without those that take longest to build.
 pub(crate) fn lint() -> Result<()> {
-    run(&mut command("fmt", &["--", "--check"]))?;
-    run(&mut command("clippy", &[STAND_IN, "--all-targets", "--", "-D", "warnings"]))
+    run(&mut command("clippy", &[STAND_IN, "--all-targets", "--", "-D", "warnings"]))?;
+    run(&mut command("check", &["--no-default-features", "--features=mongodb,parquet"]))
 }
 
-/// Builds the binary, and runs its unit tests.
-pub(crate) fn build_and_test() -> Result<()> {
-    run(&mut command("build", &[STAND_IN]))?;
+/// Builds the binary for tests.
+pub(crate) fn build() -> Result<()> {
+    run(&mut command("build", &[STAND_IN]))
+}
+
+pub(crate) fn run_unit_tests() -> Result<()> {
     run(&mut command("test", &[STAND_IN]))
-}
-
-/// Builds the binary without the drivers that take longest to compile.
-pub(crate) fn build_core() -> Result<()> {
-    run(&mut command("build", &["--no-default-features", "--features=mongodb,parquet"]))
-}
-
-pub(crate) fn build_release() -> Result<()> {
-    run(&mut command("build", &["--release"]))
 }
 
 fn command(subcommand: &str, arguments: &[&str]) -> Command {

@@ -2,11 +2,12 @@
 //!
 //! ```text
 //!   binaries --> tree (bin, lib, share) --> tarball, deb, images --+--> CONTENTS, SHA256SUMS
+//!       +-----------------------------------------> line tables ---+
 //!                                                         wheel ---+
 //! ```
 
 mod archive;
-mod binaries;
+pub(crate) mod binaries;
 mod tree;
 mod deb;
 mod images;
@@ -36,8 +37,8 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     let mut environment = Environment::new(Host::detect(false), Lifetime::Scoped);
     require(&environment.host, with_tests)?;
     let binaries = match options {
-        [] => binaries::build("release")?,
-        ["--profile", profile] => binaries::build(profile)?,
+        [] => binaries::build_all("release")?,
+        ["--profile", profile] => binaries::build_all(profile)?,
         ["--programs", dir] => fs::canonicalize(dir).with_context(|| format!("cannot find {dir}"))?,
         _ => bail!("usage: cargo xtask dist [--profile NAME | --programs DIR] [--test]"),
     };
@@ -50,9 +51,9 @@ pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Builds and tests the release packages. `variables` must point to a Docker engine.
-pub(crate) fn build_and_test(variables: &[(&str, OsString)]) -> Result<()> {
-    test(&build_packages(&binaries::build("release")?)?, variables)
+/// Builds and tests the release packages. `DOCKER_HOST` must point to a Docker engine.
+pub(crate) fn build_and_test() -> Result<()> {
+    test(&build_packages(&binaries::build_all("release")?)?, &[])
 }
 
 /// Installs the tools for building the packages and, if `with_tests` is set, for testing them.
@@ -88,7 +89,9 @@ fn build_packages(binaries: &Path) -> Result<PathBuf> {
     let (packages, work) = (workspace::fresh_dir("packages")?, workspace::fresh_dir("packing")?);
     let name = format!("berth-{VERSION}-linux-{ARCH}");
     let tree = work.join(&name);
-    tree::build(binaries, &tree)?;
+    let debug = format!("berth-{VERSION}-debug-{ARCH}");
+    tree::build(binaries, &tree, &work.join(&debug))?;
+    archive::pack(&work, &[&debug], &packages.join(format!("{debug}.tar.gz")))?;
     archive::pack(&work, &[&name], &packages.join(format!("{name}.tar.gz")))?;
     deb::build(&tree, &packages)?;
     images::build(&tree, &packages)?;

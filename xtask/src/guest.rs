@@ -22,9 +22,18 @@ use crate::host::{Host, Missing};
 use crate::workspace;
 
 const TIMEOUT: Duration = Duration::from_secs(300);
-/// The test targets whose behavior depends on the cgroup version, each with its test name filters.
-pub(crate) const TESTS: [(&str, &[&str]); 2] =
-    [("cgroup_behavior", &[]), ("exec", &["contract::", "arrays::"])];
+/// The test targets whose behavior depends on the cgroup version, each with its arguments.
+const TESTS: [(&str, &[&str]); 2] = [("cgroup_behavior", &[]), ("exec", EXEC_ARGUMENTS)];
+const EXEC_ARGUMENTS: &[&str] = &[
+    "contract::",
+    "arrays::",
+    // This reveals the tests that skip themselves.
+    "--show-output",
+    // The guest has neither Perl nor cgroup v1. These tests run on the host.
+    "--skip=task_sees_no_ipc_objects_of_previous_task",
+    "--skip=each_task_has_its_own_progress",
+    "--skip=restart_removes_pooled_cgroups_of_killed_agent",
+];
 
 /// The outcome of one guest boot.
 #[derive(Debug, PartialEq, Eq)]

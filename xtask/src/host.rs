@@ -32,7 +32,7 @@ impl std::error::Error for Missing {}
 
 #[derive(Debug)]
 pub(crate) struct Host {
-    /// True if `CI=true`, which makes a skipped step a failure.
+    /// True if `CI=true`, which makes a skipped test a failure.
     pub(crate) is_ci: bool,
     pub(crate) is_root: bool,
     may_install: bool,

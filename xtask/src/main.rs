@@ -9,6 +9,7 @@ mod connect;
 mod dist;
 mod guest;
 mod host;
+mod lint;
 mod setup;
 mod test;
 mod workspace;
@@ -21,18 +22,22 @@ const USAGE: &str = "\
 usage: cargo xtask COMMAND
 
   test [SUITE..]             run the default tests, the named suites, or `all` suites
+      stale                  run only the steps that have not passed on this commit, failed ones first
+      --status               show when each step last passed
       --list                 list the suites and their steps
-      --step NAME            run only the steps whose name contains NAME
+      --step NAME            select only the steps whose name contains NAME, from any suite if none is named
       --install              install missing system packages with sudo (implied when running as root)
       --long                 run much larger versions of the tests; this takes hours
+  lint                       check the formatting, the dependency graph and clippy's lints
   setup [--install] [SUITE]  prepare for running `cargo test` directly, and leave a Docker engine running
   setup --stop               stop that engine
   guest [--test NAME | PROGRAM] [ARG..]
                              run the cgroup v2 tests, another test target or PROGRAM in a QEMU guest
-  sim --seeds N [--seed S] [--seconds T] [--scenario NAME] [--verbose 1]
+  sim [--seeds N] [--seed S] [--seconds T] [--scenario NAME] [--verbose 1]
                              run the simulator; NAME is any, agent-churn, schedule-churn, standby, wrong-clocks,
                              slow-disks, services or lying-disks; --verbose prints every event
-  bench NAME [--short]       run a benchmark in a release build; without a name, list them
+  sim --explore SECONDS      run random seeds of all scenarios for that long, and print each one
+  bench NAME [--short]       run a benchmark on the packaged binaries; without a name, list them
   bench all [--build] [--keep]
                              run all benchmarks in short form and compare with docs/reference/benchmarks.md;
                              --build also times a clean build, and --keep saves the results to that file
@@ -41,7 +46,8 @@ usage: cargo xtask COMMAND
                              binaries; --test installs and tests each package, which requires root
   keep-release NAME          archive this build's data directories in tests/releases; requires root
 
-With CI=true, missing packages are installed and a skipped step is a failure.";
+With CI=true, missing packages are installed and a skipped test is a failure, unless this host cannot run it.
+RUST_TEST_THREADS=1 runs one test at a time.";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -61,8 +67,12 @@ fn run(arguments: &[&str]) -> Result<()> {
             Ok(())
         }
         ["test", rest @ ..] => test::run(rest),
+        [test::RUN_STEP, name] => test::run_custom_step(name),
+        ["lint"] => lint::run(),
+        ["lint", ..] => bail!("`cargo xtask lint` takes no arguments"),
         ["setup", rest @ ..] => setup::run(rest),
         ["guest", rest @ ..] => guest::run(rest),
+        ["sim"] => bail!("`cargo xtask sim` needs --seed, --seeds or --explore; see `cargo xtask help`"),
         ["sim", rest @ ..] => bench::simulate(rest),
         ["bench", rest @ ..] => bench::run(rest),
         ["dist", rest @ ..] => dist::run(rest),

@@ -22,7 +22,7 @@ pub(crate) use self::docker::Lifetime;
 pub(crate) use self::venv::Venv;
 use crate::command::{command, find, quiet};
 use crate::host::{Host, Missing};
-use crate::{dist, guest, test};
+use crate::{connect, dist, guest, test};
 
 /// A test prerequisite beyond the Rust toolchain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +38,8 @@ pub(crate) enum Prerequisite {
     MariaDbClients,
     /// Microsoft's mock of SQL Server.
     MockMssql,
+    /// `berth-connect`, next to `berth-transfer`.
+    Connect,
     MongoDb,
     Cassandra,
     Kafka,
@@ -68,7 +70,12 @@ pub(crate) enum Prerequisite {
     ServiceTools,
     Wrk,
     Haproxy,
+    /// Builds a Debian image on a host that cannot reach a registry.
+    Mmdebstrap,
     Qemu,
+    Strace,
+    /// Cachegrind, and the tools for a release build.
+    Cachegrind,
     PackagingTools,
 }
 
@@ -145,8 +152,17 @@ impl Environment {
                 ])?;
                 ("BERTH_TEST_SERVICE_TOOLS", "1".into())
             }
+            Mmdebstrap => return host.require(&[("mmdebstrap", "mmdebstrap")]),
             Wrk => return host.require(&[("wrk", "wrk")]),
             Haproxy => return host.require(&[("haproxy", "haproxy")]),
+            Strace if !host.is_root => {
+                bail!(Missing { what: "root".to_owned(), remedy: "run as root".to_owned() })
+            }
+            Strace => return host.require(&[("strace", "strace")]),
+            Cachegrind => {
+                return host.require(&[("valgrind", "valgrind")]).and_then(|()| dist::require(host, false));
+            }
+            Connect => return connect::require(host).and_then(|()| connect::build()),
             Qemu => return guest::require(host),
             PackagingTools => return dist::require(host, true),
             Uv => ("BERTH_TEST_UV", uv(host)?),

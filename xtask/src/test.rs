@@ -1,27 +1,48 @@
-//! `cargo xtask test`: sets up the host, lints, builds once, and runs the steps of the selected suites.
+//! `cargo xtask test`: sets up the host, builds once, and runs the steps of the selected suites concurrently.
+//!
+//! ```text
+//!   suites ──steps──> jobs ──processes──> pool ──logs──> libtest ──tests──> report ──> history
+//! ```
+//!
+//! [`suites`] defines what runs. The other modules in the diagram are the runner, and the rest are custom steps.
 
 pub(crate) mod alerts;
+mod counts;
 mod executables;
-mod layers;
+mod history;
+mod libtest;
 mod node;
+mod pool;
 mod python;
 mod report;
+mod simulation;
 mod suites;
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::time::Instant;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+use std::{env, fs, thread};
 
 use anyhow::{Context as _, Result, bail, ensure};
 
 use self::executables::Executable;
+use self::history::{History, Outcome};
+use self::pool::Job;
 use self::report::Report;
-use self::suites::{Action, SUITES, Step, Suite};
-use crate::bench::{SIMULATION_PROFILE, durations};
-use crate::command::run as run_command;
-use crate::host::Host;
+use self::suites::{Action, SUITES, Sharing, Step};
+use crate::bench::durations;
+use crate::command::program;
+use crate::host::{Host, Missing};
 use crate::setup::{Environment, Lifetime, Prerequisite};
 use crate::workspace;
+
+/// The internal command with which xtask starts itself to run a custom step.
+pub(crate) const RUN_STEP: &str = "run-test-step";
+/// `--long` multiplies each timeout by this factor.
+const LONG_FACTOR: u32 = 50;
 
 /// Returns everything that the named suites need.
 pub(crate) fn prerequisites(names: &[&str]) -> Result<Vec<Prerequisite>> {
@@ -36,176 +57,207 @@ pub(crate) fn prerequisites(names: &[&str]) -> Result<Vec<Prerequisite>> {
 
 #[derive(Debug, Default)]
 struct Options {
-    suites: Vec<&'static Suite>,
-    /// Runs only the steps whose names contain this string.
-    step: Option<String>,
+    suites: Vec<&'static str>,
+    /// Selects only the steps whose names contain one of these lowercase strings, unless there is none.
+    words: Vec<String>,
+    /// Selects only the steps that have not passed on this commit.
+    stale: bool,
     install: bool,
     long: bool,
     list: bool,
+    status: bool,
 }
 
 impl Options {
     fn parse(arguments: &[&str]) -> Result<Options> {
         let mut options = Options::default();
-        let mut names = Vec::new();
+        let all = || SUITES.iter().map(|suite| suite.name);
         let mut arguments = arguments.iter().copied();
         while let Some(argument) = arguments.next() {
             match argument {
                 "--install" => options.install = true,
                 "--long" => options.long = true,
                 "--list" => options.list = true,
-                "--step" => {
-                    options.step = Some(arguments.next().context("--step requires a name")?.to_owned())
-                }
-                "all" => names.extend(SUITES.iter().map(|suite| suite.name)),
-                name if SUITES.iter().any(|suite| suite.name == name) => names.push(name),
-                other => bail!(
-                    "unknown suite or option `{other}`; see `cargo xtask test --list` and `cargo xtask help`"
-                ),
+                "--status" => options.status = true,
+                "--step" => options.words.push(arguments.next().context("--step requires a name")?.to_lowercase()),
+                "lint" => bail!("the lints are not a suite; run `cargo xtask lint`"),
+                "all" => options.suites.extend(all()),
+                "stale" => options.stale = true,
+                other => options.suites.push(all().find(|name| *name == other).with_context(|| {
+                    format!("unknown suite or option `{other}`; see `cargo xtask test --list` and `cargo xtask help`")
+                })?),
             }
         }
-        if names.is_empty() {
-            names.push(suites::DEFAULT);
+        if options.suites.is_empty() {
+            let is_any_suite = options.stale || options.status || options.list || !options.words.is_empty();
+            options.suites = all().filter(|name| is_any_suite || *name == suites::DEFAULT).collect();
         }
-        options.suites = SUITES.iter().filter(|suite| names.contains(&suite.name)).collect();
         Ok(options)
     }
 
-    fn steps(&self) -> Vec<&'static Step> {
-        let steps = self.suites.iter().flat_map(|suite| suite.steps);
-        steps.filter(|step| self.step.as_ref().is_none_or(|name| step.name.contains(name))).collect()
-    }
-}
-
-/// State shared by all steps of a test run.
-#[derive(Debug)]
-pub(crate) struct Context {
-    /// Environment variables for every test process.
-    variables: Vec<(&'static str, OsString)>,
-    long: bool,
-    /// The test executables. Empty until the build has run.
-    executables: Vec<Executable>,
-}
-
-impl Context {
-    fn full_size(&self) -> &'static str {
-        if self.long { "long" } else { "full" }
-    }
-
-    fn variables(&self) -> impl Iterator<Item = (&'static str, OsString)> {
-        self.variables.iter().cloned()
+    /// Returns the selected steps, each with the name of its suite.
+    fn steps(&self) -> Vec<(&'static str, &'static Step)> {
+        let suites = SUITES.iter().filter(|suite| self.suites.contains(&suite.name));
+        let steps = suites.flat_map(|suite| suite.steps.iter().map(|step| (suite.name, step)));
+        let matches = |step: &Step| self.words.iter().any(|word| step.name.to_lowercase().contains(word));
+        steps.filter(|(_, step)| self.words.is_empty() || matches(step)).collect()
     }
 }
 
 pub(crate) fn run(arguments: &[&str]) -> Result<()> {
     let options = Options::parse(arguments)?;
+    let selected = options.steps();
+    ensure!(!selected.is_empty(), "no step in the selected suites matches; see `cargo xtask test --list`");
     if options.list {
-        for Suite { name, about, steps } in SUITES {
-            let steps: Vec<_> = steps.iter().map(|step| step.name).collect();
-            println!("{name:<13} {about}\n{:<13} steps: {}", "", steps.join(", "));
+        for suite in SUITES.iter().filter(|suite| selected.iter().any(|(name, _)| *name == suite.name)) {
+            let steps = selected.iter().filter(|(name, _)| *name == suite.name);
+            let steps: Vec<_> = steps.map(|(_, step)| step.name).collect();
+            println!("{:<17}{}\n{:<17}steps: {}", suite.name, suite.about, "", steps.join(", "));
         }
         return Ok(());
     }
-    let steps = options.steps();
-    ensure!(!steps.is_empty(), "no step in the selected suites matches; see `cargo xtask test --list`");
+    let history = History::open();
+    if options.status {
+        print!("{}", history.format_status(&selected));
+        return Ok(());
+    }
+    let mut steps: Vec<_> = selected.into_iter().map(|(_, step)| step).collect();
+    // Starting the longest steps first leaves the fewest cores idle at the end.
+    steps.sort_by_key(|step| (step.sharing, Reverse(step.minutes)));
+    if options.stale {
+        steps = history.select_stale(steps);
+        if steps.is_empty() {
+            println!("All selected steps have passed on this commit.");
+            return Ok(());
+        }
+    }
+    let elapsed = run_steps(&steps, &options, &history)?;
+    // `cargo xtask bench all` tracks how long the default tier takes.
+    if arguments.is_empty() {
+        durations::record("tests", elapsed)?;
+    }
+    Ok(())
+}
 
+/// Runs the steps, starting them in order. Returns how long they took, without the setup and the build.
+fn run_steps(steps: &[&'static Step], options: &Options, history: &History) -> Result<Duration> {
     let started = Instant::now();
-    let mut report = Report::default();
     let mut environment = Environment::new(Host::detect(options.install), Lifetime::Scoped);
-    let steps = set_up(steps, &mut environment, &mut report);
+    let mut report = Report::new(history, environment.host.is_ci);
+    // Downloads leave the CPUs idle, so they overlap with the build. The setup stays on the main thread, because a private
+    // Docker engine stops when the thread that started it exits.
+    let (unavailable, executables) = thread::scope(|scope| {
+        let needs_build = steps.iter().any(|step| !matches!(step.action, Action::Standalone(_)));
+        let build = needs_build.then(|| scope.spawn(|| executables::build(&["--bins", "--tests"])));
+        let unavailable = set_up(steps, &mut environment);
+        (unavailable, build.map(|build| build.join().expect("the build thread panicked")))
+    });
+    let executables = executables.transpose()?.unwrap_or_default();
+    println!("\n==> set up and built in {}", report::format_duration(started.elapsed()));
+
+    let variables = variables(&environment, options);
+    let logs = workspace::target().join("test-logs");
+    fs::create_dir_all(&logs)?;
+    let mut jobs = Vec::new();
+    for &step in steps {
+        if let Some((outcome, reason)) = step.needs.iter().find_map(|need| unavailable.get(need)) {
+            report.not_started(step, *outcome, reason);
+            continue;
+        }
+        match commands(step, &executables) {
+            Err(error) => report.not_started(step, Outcome::Failed, &format!("{error:#}")),
+            Ok(commands) => {
+                report.expect(step, commands.len());
+                for (name, mut command) in commands {
+                    command.envs(variables.iter().cloned());
+                    let log = logs.join(format!("{}.log", file_name(&name)));
+                    let timeout = step.timeout() * if options.long { LONG_FACTOR } else { 1 };
+                    jobs.push(Job { step, name, command, log, timeout });
+                }
+            }
+        }
+    }
+    let tests_started = Instant::now();
+    pool::run(jobs, pool::concurrency(), |finished| report.add(finished));
+    report.finish(started.elapsed())?;
+    Ok(tests_started.elapsed())
+}
+
+/// Provides the prerequisites of the steps. For each one that is unavailable, returns the outcome of the steps that need it,
+/// and the reason.
+fn set_up(steps: &[&Step], environment: &mut Environment) -> BTreeMap<Prerequisite, (Outcome, String)> {
+    let mut wanted: BTreeSet<_> = steps.iter().flat_map(|step| step.needs).copied().collect();
+    // No step requires these tools, because only tests that run as root use them.
+    if environment.host.is_root {
+        wanted.insert(Prerequisite::SystemTools);
+    }
+    let mut unavailable = BTreeMap::new();
+    for prerequisite in wanted {
+        let Err(error) = environment.provide(prerequisite) else { continue };
+        eprintln!("cannot set up {prerequisite:?}: {error:#}");
+        let consequence = if error.is::<Missing>() {
+            (Outcome::Skipped, error.to_string())
+        } else {
+            (Outcome::Failed, format!("cannot set up {prerequisite:?}: {error}"))
+        };
+        unavailable.insert(prerequisite, consequence);
+    }
+    unavailable
+}
+
+/// Returns the environment variables for every job.
+fn variables(environment: &Environment, options: &Options) -> Vec<(&'static str, OsString)> {
     let mut variables = environment.variables.clone();
     variables.push(("BERTH_TEST_PROGRAMS", workspace::target().join("debug").into()));
     variables.extend(options.long.then(|| ("BERTH_TEST_SIZE", "long".into())));
     // Only the long size explores new cases, so that a commit passes or fails on its own merits.
-    if !options.long && std::env::var_os("PROPTEST_RNG_SEED").is_none() {
+    if !options.long && env::var_os("PROPTEST_RNG_SEED").is_none() {
         variables.push(("PROPTEST_RNG_SEED", "1".into()));
     }
-    let mut context = Context { variables, long: options.long, executables: Vec::new() };
-
-    let (lints, tests): (Vec<_>, Vec<_>) =
-        steps.into_iter().partition(|step| matches!(step.action, Action::Lint(_)));
-    for step in lints {
-        report.step(step.name, || run_step(step, &context));
-    }
-    if !tests.is_empty()
-        && let Some(executables) = report.step("build", || executables::build(&["--bins", "--tests"]))
-    {
-        context.executables = executables;
-        let tests_started = Instant::now();
-        for step in tests {
-            report.step(step.name, || run_step(step, &context));
-        }
-        // `cargo xtask bench all` tracks how long the default set of suites takes.
-        if arguments.is_empty() {
-            durations::record("tests", tests_started.elapsed())?;
-        }
-    }
-    report.finish(started.elapsed(), environment.host.is_ci)
+    variables
 }
 
-/// Provides the prerequisites of the steps, and returns the steps that can run.
-fn set_up(
-    mut steps: Vec<&'static Step>,
-    environment: &mut Environment,
-    report: &mut Report,
-) -> Vec<&'static Step> {
-    let mut wanted: BTreeSet<_> = steps.iter().flat_map(|step| step.needs).copied().collect();
-    // These prerequisites are optional: without them, the few tests that need them skip themselves.
-    if steps.iter().any(|step| matches!(step.action, Action::CrateTests | Action::Tests { .. })) {
-        wanted.insert(Prerequisite::SystemTools);
-        if !environment.host.is_root {
-            report.skip("tests of cgroups, mounts and network namespaces", "needs root".to_owned());
-        }
-    }
-    wanted.retain(|&wanted| {
-        report.step(&format!("set up {wanted:?}"), || environment.provide(wanted)).is_some()
-    });
-    steps.retain(|step| {
-        let absent = step.needs.iter().find(|need| !wanted.contains(need));
-        absent.inspect(|absent| report.skip(step.name, format!("{absent:?} is not set up"))).is_none()
-    });
-    steps
-}
-
-fn run_step(step: &Step, context: &Context) -> Result<()> {
-    let executables = &context.executables;
-    match step.action {
-        Action::Lint(work) | Action::Other(work) => work(context),
+/// Returns the processes that make up a step, each with a unique name.
+fn commands(step: &Step, executables: &[Executable]) -> Result<Vec<(String, Command)>> {
+    let command = match step.action {
         Action::CrateTests => {
             let unclaimed = executables.iter().filter(|executable| !suites::is_claimed(&executable.target));
-            let failed = unclaimed
-                .filter(|executable| run_command(executable.command().envs(context.variables())).is_err());
-            let failed: Vec<&str> = failed.map(|executable| executable.target.as_str()).collect();
-            ensure!(failed.is_empty(), "tests failed in {}", failed.join(", "));
-            Ok(())
+            let job =
+                |executable: &Executable| (format!("{}: {executable}", step.name), executable.run_tests());
+            return Ok(unclaimed.map(job).collect());
         }
         Action::Tests { target, filters } => {
-            let executable = find_target(executables, target)?;
+            let executable = executables::find(executables, target)?;
             executable.check_filters(filters)?;
-            let skipped = suites::skipped_filters(step).into_iter().map(|filter| format!("--skip={filter}"));
-            run_command(executable.command().args(filters).args(skipped).envs(context.variables()))
-                .with_context(|| format!("tests failed in {target}"))
+            let mut command = executable.run_tests();
+            if step.sharing == Sharing::Serial {
+                libtest::set_threads(&mut command, 1);
+            }
+            command
+                .args(filters)
+                .args(suites::skipped_filters(step).iter().flat_map(|filter| ["--skip", filter]));
+            command
         }
+        // A custom step runs in its own process too, so that it has a log and a timeout.
+        Action::Custom(_) | Action::Standalone(_) => {
+            let mut command = program(Path::new("/proc/self/exe"));
+            command.args([RUN_STEP, step.name]);
+            command
+        }
+    };
+    Ok(vec![(step.name.to_owned(), command)])
+}
+
+/// Runs a custom step in this process. The parent has set up its prerequisites and passes their variables.
+pub(crate) fn run_custom_step(name: &str) -> Result<()> {
+    match suites::steps().find(|step| step.name == name).map(|step| &step.action) {
+        Some(Action::Custom(work) | Action::Standalone(work)) => work(),
+        Some(Action::CrateTests | Action::Tests { .. }) | None => bail!("`{name}` is not a custom step"),
     }
 }
 
-fn find_target<'a>(executables: &'a [Executable], target: &str) -> Result<&'a Executable> {
-    let found: Vec<_> = executables.iter().filter(|executable| executable.target == target).collect();
-    let [executable] = found[..] else {
-        bail!("expected one test target named `{target}`, found {}", found.len())
-    };
-    Ok(executable)
-}
-
-/// Reruns the Raft driver's randomized tests with the full set of seeds. They also run as part of the crate
-/// tests.
-fn test_raft_seeds(context: &Context) -> Result<()> {
-    let mut raft = find_target(&context.executables, "berth_raft")?.command();
-    run_command(raft.arg("driver::").env("BERTH_TEST_SIZE", context.full_size()))
-}
-
-fn test_simulation(context: &Context) -> Result<()> {
-    let executables = executables::build(&[&SIMULATION_PROFILE[..], &["--test", "simulation"]].concat())?;
-    let mut simulation = find_target(&executables, "simulation")?.command();
-    run_command(simulation.arg("--include-ignored").env("BERTH_TEST_SIZE", context.full_size()))
+/// Turns the name of a step or job into a file name: `smoke: Docker` becomes `smoke-Docker`.
+fn file_name(name: &str) -> String {
+    let words = name.split([' ', ':', '/', '(', ')']).filter(|word| !word.is_empty());
+    words.collect::<Vec<_>>().join("-")
 }

@@ -1,7 +1,7 @@
 //! Paths in the repository.
 
 use std::env;
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::path::PathBuf;
 
@@ -26,4 +26,12 @@ pub(crate) fn fresh_dir(name: &str) -> io::Result<PathBuf> {
     }
     fs::create_dir_all(&dir)?;
     Ok(dir)
+}
+
+/// Waits for a lock that excludes concurrent test steps. Dropping the file releases it.
+pub(crate) fn lock(name: &str) -> io::Result<File> {
+    fs::create_dir_all(target())?;
+    let file = File::create(target().join(format!("{name}.lock")))?;
+    file.lock()?;
+    Ok(file)
 }

@@ -21,7 +21,7 @@ pub(crate) fn measure_first_build() -> Result<()> {
     let dir = workspace::target().join("first-build");
     let _ = fs::remove_dir_all(&dir);
     let started = Instant::now();
-    let built = run_command(cargo(&["build", "--quiet"]).env("CARGO_TARGET_DIR", &dir));
+    let built = run_command(cargo(&["build", "--quiet", "--bin", "berth"]).env("CARGO_TARGET_DIR", &dir));
     let elapsed = started.elapsed();
     fs::remove_dir_all(&dir)?;
     built?;

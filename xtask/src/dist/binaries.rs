@@ -1,4 +1,6 @@
-//! Builds the release binaries. Zig links them against an older glibc than the host's.
+//! Builds the release binaries for packages, benchmarks and instruction counts, which all share one build.
+//!
+//! Zig links them against an older glibc than the host's.
 
 use std::collections::BTreeSet;
 use std::env::consts::ARCH;
@@ -10,34 +12,56 @@ use crate::command::{cargo, command, quiet, run};
 use crate::setup::Venv;
 use crate::{connect, workspace};
 
-/// The binaries. They look for each other in their own directory.
-pub(super) const BINARIES: [&str; 4] = ["berth", "berth-transfer", "berth-search", "berth-connect"];
-/// The Cargo arguments that select the crates of the binaries, for each workspace.
-const CRATES: [&[&str]; 2] = [
-    &["--package=berth-cli", "--package=berth-transfer", "--package=berth-search"],
-    &[connect::MANIFEST, "--features=vendored"],
-];
+/// The binaries of the main workspace.
+pub(crate) const MAIN: [&str; 3] = ["berth", "berth-transfer", "berth-search"];
+/// The binary that has a workspace of its own.
+pub(crate) const CONNECT: &str = "berth-connect";
+/// All packaged binaries. They look for each other in their own directory.
+pub(super) const BINARIES: [&str; 4] = [MAIN[0], MAIN[1], MAIN[2], CONNECT];
+const CONNECT_ARGUMENTS: &[&str] = &[connect::MANIFEST, "--features=vendored"];
+/// The Cargo arguments that select the crates of the packaged binaries, for each workspace.
+const CRATES: [&[&str]; 2] =
+    [&["--package=berth-cli", "--package=berth-transfer", "--package=berth-search"], CONNECT_ARGUMENTS];
 /// Minor version of the oldest supported glibc 2.x.
 const GLIBC_MINOR: u32 = 28;
 const ZIG: [&str; 2] = ["cargo-zigbuild==0.24.1", "ziglang==0.17.1"];
 
-/// Builds the binaries and returns their directory.
-pub(super) fn build(profile: &str) -> Result<PathBuf> {
+/// Builds the named binaries, and returns their directory.
+pub(crate) fn build(profile: &str, names: &[&str]) -> Result<PathBuf> {
     let venv = Venv::named("dist")?;
     venv.install(&ZIG)?;
     let target = format!("{ARCH}-unknown-linux-gnu");
-    for crates in CRATES {
-        run(venv
-            .command("cargo-zigbuild", &["zigbuild", "--locked", "--profile", profile])
-            .arg(format!("--target={target}.2.{GLIBC_MINOR}"))
-            .args(crates)
-            .envs(connect::target_dir())
-            .env("CARGO_ZIGBUILD_PYTHON_PATH", venv.bin_dir().join("python")))?;
+    let zigbuild = || {
+        let mut build = venv.command("cargo-zigbuild", &["zigbuild", "--locked", "--profile", profile]);
+        build.arg(format!("--target={target}.2.{GLIBC_MINOR}")).envs(connect::target_dir());
+        build.env("CARGO_ZIGBUILD_PYTHON_PATH", venv.bin_dir().join("python"));
+        build
+    };
+    let main = names.iter().filter(|name| **name != CONNECT);
+    run(zigbuild().arg("--workspace").args(main.flat_map(|name| ["--bin", name])))?;
+    if names.contains(&CONNECT) {
+        run(zigbuild().args(CONNECT_ARGUMENTS))?;
     }
-    let dir = workspace::target().join(target).join(if profile == "dev" { "debug" } else { profile });
+    Ok(workspace::target().join(target).join(if profile == "dev" { "debug" } else { profile }))
+}
+
+/// Builds all packaged binaries, checks that they run on the oldest supported glibc, and returns their directory.
+pub(super) fn build_all(profile: &str) -> Result<PathBuf> {
+    let dir = build(profile, &BINARIES)?;
     let needed = glibc_minor(&dir)?;
     ensure!(needed <= GLIBC_MINOR, "the binaries require glibc 2.{needed}, but must run on 2.{GLIBC_MINOR}");
     Ok(dir)
+}
+
+/// Copies a binary from `built` to `bin`, and moves its line tables to `NAME.debug` in `debug`. The copy keeps its symbol
+/// table for backtraces, and links to that file, so that debuggers and profilers find it (see "Separate Debug Files" in the
+/// GDB manual).
+pub(crate) fn split(name: &str, built: &Path, bin: &Path, debug: &Path) -> Result<()> {
+    let original = built.join(name);
+    let line_tables = debug.join(format!("{name}.debug"));
+    quiet(command("objcopy", &["--only-keep-debug"]).args([&original, &line_tables]))?;
+    let mut strip = command("objcopy", &["--strip-debug", "--add-gnu-debuglink"]);
+    quiet(strip.args([line_tables, original, bin.join(name)])).map(drop)
 }
 
 /// Returns the minor glibc version that the binaries in a directory require.

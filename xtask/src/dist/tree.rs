@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::Result;
 
 use super::archive::{copy, write};
-use super::binaries::{BINARIES, libraries};
+use super::binaries::{BINARIES, libraries, split};
 use crate::command::{command, quiet};
 
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -29,13 +29,14 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("zsh", "share/zsh/site-functions/_berth"),
 ];
 
-pub(super) fn build(binaries: &Path, tree: &Path) -> Result<()> {
+/// Builds the tree in `tree`, and writes the line tables of its binaries to the directory `debug`.
+pub(super) fn build(binaries: &Path, tree: &Path, debug: &Path) -> Result<()> {
     let (bin, documents, manual) =
         (tree.join("bin"), tree.join("share/doc/berth"), tree.join("share/man/man1"));
     fs::create_dir_all(&bin)?;
+    fs::create_dir_all(debug)?;
     for name in BINARIES {
-        // Keep the symbol table for backtraces.
-        quiet(command("objcopy", &["--strip-debug"]).args([binaries.join(name), bin.join(name)]))?;
+        split(name, binaries, &bin, debug)?;
     }
     FILES.into_iter().try_for_each(|(from, to)| copy(from, &tree.join(to)))?;
     DOCUMENTS.into_iter().try_for_each(|name| copy(name, &documents.join(name)))?;

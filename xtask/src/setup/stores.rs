@@ -1,12 +1,13 @@
 //! Finds or installs the servers that the transfer tests run against. The tests start the servers themselves.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, Result};
 
 use super::{Venv, packages};
 use crate::command::{cargo, command, find, quiet};
+use crate::connect;
 use crate::host::Host;
 
 /// The Azure Storage emulator.
@@ -57,10 +58,7 @@ pub(super) fn mariadb(host: &Host) -> Result<PathBuf> {
 
 /// Builds the program that serves canned responses with Microsoft's mock of SQL Server.
 pub(super) fn mock_mssql(host: &Host) -> Result<PathBuf> {
-    host.require(&[("pkg-config", "pkg-config")])?;
-    if !Path::new("/usr/include/openssl/ssl.h").exists() {
-        host.install("OpenSSL's headers", &["libssl-dev"])?;
-    }
+    connect::require(host)?;
     let dir = packages::cache().join("mock-mssql");
     let manifest = "--manifest-path=executors/connect/tests/mock-mssql/Cargo.toml";
     quiet(cargo(&["build", "--locked", manifest, "--target-dir"]).arg(&dir))?;

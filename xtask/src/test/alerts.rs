@@ -7,7 +7,6 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::{Value, json};
 
-use super::Context;
 use crate::command::{command, find, quiet, run};
 use crate::host::Host;
 use crate::workspace;
@@ -39,7 +38,7 @@ pub(crate) fn require_program(host: &Host, name: &'static str) -> Result<PathBuf
     find_program(name)?.with_context(|| format!("cannot find {name} in its package"))
 }
 
-pub(super) fn test(_: &Context) -> Result<()> {
+pub(super) fn test() -> Result<()> {
     let promtool = &find_program("promtool")?.context("cannot find promtool")?;
     check_tests_and_runbooks()?;
     let queries = work_dir()?.join("dashboard-queries.yml");

@@ -2,7 +2,6 @@
 
 use anyhow::Result;
 
-use super::Context;
 use crate::command::run;
 use crate::dist::{PYTHON_SOURCE, build_wheel};
 use crate::setup::Venv;
@@ -12,26 +11,28 @@ const GUIDE_TEST: &str = "tests/test_guide.py";
 const AIRFLOW_TEST: &str = "tests/test_airflow.py";
 
 /// Runs the code blocks in the SDK guide.
-pub(super) fn test_guide(context: &Context) -> Result<()> {
-    run_tools(context, "tools", &[&["pytest", "-q", GUIDE_TEST]])
+pub(super) fn test_guide() -> Result<()> {
+    run_tools("tools", &[&["pytest", "-q", GUIDE_TEST]])
 }
 
-pub(super) fn test_sdk(context: &Context) -> Result<()> {
+pub(super) fn test_sdk() -> Result<()> {
     let tools: [&[&str]; 4] = [
         &["ruff", "format", "--check"],
         &["ruff", "check"],
         &["mypy", "--exclude", "/airflow.py"],
         &["pytest", "-q", "--ignore", GUIDE_TEST, "--ignore", AIRFLOW_TEST],
     ];
-    run_tools(context, "test", &tools)
+    run_tools("test", &tools)
 }
 
-pub(super) fn test_airflow(context: &Context) -> Result<()> {
-    run_tools(context, "airflow", &[&["mypy"], &["pytest", "-q", AIRFLOW_TEST]])
+pub(super) fn test_airflow() -> Result<()> {
+    run_tools("airflow", &[&["mypy"], &["pytest", "-q", AIRFLOW_TEST]])
 }
 
 /// Installs the wheel and a dependency group of `pyproject.toml`, then runs each command line.
-fn run_tools(context: &Context, group: &str, tools: &[&[&str]]) -> Result<()> {
+fn run_tools(group: &str, tools: &[&[&str]]) -> Result<()> {
+    // Building the wheel regenerates source files that the tools of another step may be reading.
+    let _lock = workspace::lock("python")?;
     let venv = Venv::named(if group == "airflow" { group } else { "test" })?;
     let wheel = build_wheel(&venv)?;
     let wheel = wheel.to_string_lossy();
@@ -42,6 +43,6 @@ fn run_tools(context: &Context, group: &str, tools: &[&[&str]]) -> Result<()> {
     venv.install(&["--group", &format!("{PYTHON_SOURCE}/pyproject.toml:{group}")])?;
     tools.iter().try_for_each(|words| {
         let mut tool = venv.command(words[0], &words[1..]);
-        run(tool.current_dir(workspace::root().join(PYTHON_SOURCE)).envs(context.variables()))
+        run(tool.current_dir(workspace::root().join(PYTHON_SOURCE)))
     })
 }

@@ -4,9 +4,13 @@
 //! filters runs the rest of its executable, and [`Action::CrateTests`] runs all executables that no step
 //! lists. New tests therefore run without being registered here.
 
+use std::env;
+use std::path::Path;
+use std::time::Duration;
+
 use anyhow::Result;
 
-use super::{Context, alerts, layers, node, python};
+use super::{alerts, counts, node, python, simulation};
 use crate::command::{cargo, run};
 use crate::setup::Prerequisite::{self, *};
 use crate::setup::STORES;
@@ -23,40 +27,86 @@ pub(super) struct Suite {
 
 #[derive(Debug)]
 pub(super) struct Step {
+    /// Unique among the steps of all suites.
     pub(super) name: &'static str,
+    /// About how long the step takes on two cores, including what it compiles itself. This determines the order of the steps
+    /// and their timeouts.
+    pub(super) minutes: u64,
     /// The step is skipped unless all of these are available.
     pub(super) needs: &'static [Prerequisite],
     pub(super) action: Action,
+    pub(super) sharing: Sharing,
+}
+
+/// What may run while a test of a step does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Sharing {
+    /// Any other test.
+    Shared,
+    /// Only other tests of the same step, because it saturates the CPUs or depends on timing.
+    Exclusive,
+    /// Nothing. Each test runs several clustered servers, which lose their leaders if they wait too long for a CPU.
+    Serial,
 }
 
 #[derive(Debug)]
 pub(super) enum Action {
-    /// A check that does not need the test executables, and runs before they are built.
-    Lint(fn(&Context) -> Result<()>),
     /// All test executables that no [`Action::Tests`] step lists.
     CrateTests,
     /// Runs the tests of a Cargo test target that match one of the libtest `filters`. If there are no
     /// filters, runs all of the target's tests that no other step selects.
     Tests { target: &'static str, filters: &'static [&'static str] },
-    /// A custom step that runs after the build.
-    Other(fn(&Context) -> Result<()>),
+    /// A function that needs the workspace's binaries or test executables.
+    Custom(fn() -> Result<()>),
+    /// A function that needs neither.
+    Standalone(fn() -> Result<()>),
 }
 
-const fn lint(name: &'static str, needs: &'static [Prerequisite], check: fn(&Context) -> Result<()>) -> Step {
-    Step { name, needs, action: Action::Lint(check) }
+impl Step {
+    const fn new(name: &'static str, minutes: u64, needs: &'static [Prerequisite], action: Action) -> Step {
+        Step { name, minutes, needs, action, sharing: Sharing::Shared }
+    }
+
+    pub(super) const fn exclusive(self) -> Step {
+        Step { sharing: Sharing::Exclusive, ..self }
+    }
+
+    const fn serial(self) -> Step {
+        Step { sharing: Sharing::Serial, ..self }
+    }
+
+    /// Returns the time after which a job of this step is considered hung. It allows for a much slower host.
+    pub(super) fn timeout(&self) -> Duration {
+        Duration::from_mins(10 + 4 * self.minutes)
+    }
 }
 
 const fn tests(
     name: &'static str,
+    minutes: u64,
     needs: &'static [Prerequisite],
     target: &'static str,
     filters: &'static [&'static str],
 ) -> Step {
-    Step { name, needs, action: Action::Tests { target, filters } }
+    Step::new(name, minutes, needs, Action::Tests { target, filters })
 }
 
-const fn other(name: &'static str, needs: &'static [Prerequisite], work: fn(&Context) -> Result<()>) -> Step {
-    Step { name, needs, action: Action::Other(work) }
+const fn custom(
+    name: &'static str,
+    minutes: u64,
+    needs: &'static [Prerequisite],
+    work: fn() -> Result<()>,
+) -> Step {
+    Step::new(name, minutes, needs, Action::Custom(work))
+}
+
+pub(super) const fn standalone(
+    name: &'static str,
+    minutes: u64,
+    needs: &'static [Prerequisite],
+    work: fn() -> Result<()>,
+) -> Step {
+    Step::new(name, minutes, needs, Action::Standalone(work))
 }
 
 /// The cluster tests that run by default. They check that no work is lost or duplicated under `kill -9`, and
@@ -84,28 +134,24 @@ const CORE_CONNECTOR_TESTS: &[&str] = &[
 pub(super) const SUITES: &[Suite] = &[
     Suite {
         name: DEFAULT,
-        about: "lints, unit and crate tests, a short simulation, core cluster tests, smoke tests of real components",
+        about: "unit and crate tests, a short simulation, core cluster tests, allocation counts, smoke tests of real components",
         steps: &[
-            lint("fmt", &[], |_| run(&mut cargo(&["fmt", "--all", "--", "--check"]))),
-            lint("layers", &[], |_| layers::check()),
-            lint("clippy", &[], |_| {
-                run(&mut cargo(&["clippy", "--workspace", "--all-targets", "--", "-D", "warnings"]))
-            }),
-            Step { name: "crate tests", needs: &[], action: Action::CrateTests },
-            tests("exec executor", &[], "exec", &[]),
-            tests("short simulation", &[], "simulation", &[]),
-            tests("core cluster tests", &[], "cluster", CORE_CLUSTER_TESTS),
-            tests("smoke: Docker", &[Docker], "cluster", &["docker::containers::"]),
-            tests("smoke: PostgreSQL", &[Postgres], "cluster", &["table_transfer_is_atomic"]),
-            tests("smoke: Azurite", &[Azurite], "integration", &["verifies_blob_uploads_and_downloads"]),
-            other("smoke: Chromium", &[Chromium], |context| node::test_web_ui(context, "smoke.js")),
-            other("smoke: Python wheel", &[Python], python::test_guide),
+            Step::new("crate tests", 5, &[], Action::CrateTests),
+            tests("exec executor", 2, &[], "exec", &[]),
+            tests("short simulation", 3, &[], "simulation", &[]),
+            tests("core cluster tests", 4, &[], "cluster", CORE_CLUSTER_TESTS),
+            custom("counts: allocations", 1, &[], counts::test_allocations),
+            tests("smoke: Docker", 1, &[Docker], "cluster", &["docker::containers::"]),
+            tests("smoke: PostgreSQL", 1, &[Postgres], "cluster", &["table_transfer_is_atomic"]),
+            tests("smoke: Azurite", 1, &[Azurite], "integration", &["verifies_blob_uploads_and_downloads"]),
+            custom("smoke: Chromium", 1, &[Chromium], || node::test_web_ui("smoke.js")),
+            custom("smoke: Python wheel", 2, &[Python], python::test_guide),
         ],
     },
     Suite {
         name: "remote",
         about: "remote jobs against Livy with Spark, YARN and scripted HTTP services, and transfers with HDFS",
-        steps: &[tests("remote", &[Livy, Postgres, Spark, Yarn], "integration", &["remote::"])],
+        steps: &[tests("remote", 5, &[Livy, Postgres, Spark, Yarn], "integration", &["remote::"])],
     },
     Suite {
         name: "search",
@@ -113,12 +159,14 @@ pub(super) const SUITES: &[Suite] = &[
         steps: &[
             tests(
                 "search: berth-transfer",
+                7,
                 &[Elasticsearch, OpenSearch, Solr, Postgres],
                 "integration",
                 &["search::"],
             ),
             tests(
                 "search: through a cluster",
+                2,
                 &[OpenSearch, Postgres, Azurite],
                 "cluster",
                 &["search_example"],
@@ -127,39 +175,56 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "mongodb",
-        about: "berth-connect with only MongoDB and Parquet, and the connector protocol",
-        steps: &[
-            other("mongodb: berth-connect", &[], |_| connect::build_core()),
-            tests(
-                "mongodb: transfers",
-                &[MongoDb, Postgres, ConnectorClients],
-                "integration",
-                CORE_CONNECTOR_TESTS,
-            ),
-        ],
+        about: "transfers with MongoDB and Parquet, and the connector protocol",
+        steps: &[tests(
+            "mongodb: transfers",
+            4,
+            &[Connect, MongoDb, Postgres, ConnectorClients],
+            "integration",
+            CORE_CONNECTOR_TESTS,
+        )],
     },
     Suite {
         name: "connectors",
-        about: "berth-connect with all drivers: lints, unit tests and the remaining tests with real servers",
+        about: "the lints and unit tests of berth-connect, and its remaining drivers with real servers",
         steps: &[
-            lint("connectors: lints", &[], |_| connect::lint()),
-            other("connectors: berth-connect", &[], |_| connect::build_and_test()),
+            standalone("connectors: lints", 8, &[Connect], connect::lint).exclusive(),
+            standalone("connectors: unit tests", 2, &[Connect], connect::run_unit_tests).exclusive(),
             tests(
                 "connectors: transfers",
-                &[Cassandra, MockMssql, MongoDb, Kafka, Postgres, MariaDb, OpenSearch, ConnectorClients],
+                10,
+                &[
+                    Connect,
+                    Cassandra,
+                    MockMssql,
+                    MongoDb,
+                    Kafka,
+                    Postgres,
+                    MariaDb,
+                    OpenSearch,
+                    ConnectorClients,
+                ],
                 "integration",
                 &["connectors::"],
             ),
-            tests("connectors: through a cluster", &[Postgres], "cluster", &["bundled_connector"]),
+            tests(
+                "connectors: through a cluster",
+                1,
+                &[Connect, Postgres],
+                "cluster",
+                &["bundled_connector"],
+            ),
             tests(
                 "connectors: text pipeline",
-                &[Azurite, MongoDb, Postgres, Solr, Elasticsearch, ConnectorClients],
+                3,
+                &[Connect, Azurite, MongoDb, Postgres, Solr, Elasticsearch, ConnectorClients],
                 "cluster",
                 &["stores::text_pipeline::"],
             ),
             tests(
                 "connectors: SQL across sources",
-                &[Cassandra, MariaDb, MongoDb, Postgres, ConnectorClients, Uv],
+                2,
+                &[Connect, Cassandra, MariaDb, MongoDb, Postgres, ConnectorClients, Uv],
                 "cluster",
                 &["stores::report::"],
             ),
@@ -169,120 +234,154 @@ pub(super) const SUITES: &[Suite] = &[
         name: "stores",
         about: "transfers against PostgreSQL, MariaDB, Azurite, SeaweedFS, fake-gcs-server and OpenSSH",
         steps: &[
-            tests("stores: berth-transfer", STORES, "integration", &[]),
-            tests("stores: through a cluster", STORES, "cluster", &["stores::"]),
+            tests("stores: berth-transfer", 8, STORES, "integration", &[]),
+            tests("stores: through a cluster", 4, STORES, "cluster", &["stores::"]),
         ],
     },
     Suite {
         name: "cluster",
         about: "the remaining tests with real server and agent processes",
-        steps: &[tests("cluster", &[], "cluster", &[])],
+        steps: &[tests("cluster", 10, &[], "cluster", &[]).exclusive()],
     },
     Suite {
         name: "service-examples",
         about: "the examples of services: a web application, an OpenSearch cluster and Spark",
         steps: &[tests(
             "service-examples",
+            5,
             &[ServiceTools, OpenSearch, Spark, Uv],
             "cluster",
             &["services::examples::"],
-        )],
+        )
+        .serial()],
     },
     Suite {
         name: "databases",
         about: "PostgreSQL with Patroni under faults and write load, and MariaDB, with their backups",
         steps: &[tests(
             "databases",
+            10,
             &[ServiceTools, Postgres, Patroni, MariaDb, MariaDbClients, Azurite],
             "cluster",
             &["services::databases::"],
-        )],
+        )
+        .serial()],
     },
     Suite {
         name: "services",
         about: "services on six simulated hosts, with wrk, Docker, tcpdump and Prometheus",
-        steps: &[tests("services", &[ServiceTools, Docker, Prometheus], "cluster", &["services::"])],
+        steps: &[
+            tests("services", 7, &[ServiceTools, Docker, Prometheus], "cluster", &["services::"]).exclusive()
+        ],
     },
     Suite {
         name: "simulation",
-        about: "the deterministic simulation with many seeds and injected bugs, in an optimized build",
+        about: "the deterministic simulation in an optimized build: many fixed seeds, injected bugs, and fresh seeds",
         steps: &[
-            other("raft seeds", &[], super::test_raft_seeds),
-            other("simulation", &[], super::test_simulation),
+            custom("simulation: Raft seeds", 3, &[], simulation::test_raft_seeds),
+            standalone("simulation: fixed seeds", 15, &[], simulation::test_fixed_seeds).exclusive(),
+            standalone("simulation: injected bugs", 5, &[], simulation::test_injected_bugs).exclusive(),
+            standalone("simulation: fresh seeds", 4, &[], simulation::test_fresh_seeds).exclusive(),
+        ],
+    },
+    Suite {
+        name: "counts",
+        about: "system calls and instructions per task, compared with a committed table",
+        steps: &[
+            custom("counts: system calls", 1, &[Strace], counts::test_system_calls).exclusive(),
+            standalone("counts: instructions", 5, &[Cachegrind], counts::test_instructions).exclusive(),
         ],
     },
     Suite {
         name: "docker",
         about: "the Docker executor against a real engine",
-        steps: &[tests("docker", &[Docker], "docker", &[])],
+        steps: &[tests("docker", 3, &[Docker], "docker", &[]).exclusive()],
     },
     Suite {
         name: "upgrade",
         about: "a rolling upgrade to a patched next release, and archived data directories",
-        steps: &[tests("upgrade", &[], "cluster", &["upgrade::"])],
+        steps: &[tests("upgrade", 7, &[], "cluster", &["upgrade::"]).exclusive()],
     },
     Suite {
         name: "cgroup-v2",
         about: "the exec executor in a QEMU guest that has only cgroup v2",
-        steps: &[other("cgroup-v2", &[Qemu], |_| guest::run_tests())],
+        steps: &[custom("cgroup-v2", 5, &[Qemu], guest::run_tests).exclusive()],
     },
     Suite {
         name: "web",
         about: "the web UI in Chromium, the REST API, and single sign-on",
         steps: &[
-            tests("single sign-on", &[OidcProvider], "sso", &[]),
-            other("web", &[Chromium, OidcProvider], |context| node::test_web_ui(context, "suite.js")),
+            tests("single sign-on", 1, &[OidcProvider], "sso", &[]),
+            custom("web", 9, &[Chromium, OidcProvider], || node::test_web_ui("suite.js")),
         ],
     },
     Suite {
         name: "python",
         about: "`python` tasks with uv, and the Python SDK: lints, types and tests of the installed wheel",
         steps: &[
-            tests("python environments", &[Uv], "exec", &["python::"]),
-            tests("python job files", &[Uv], "cluster", &["cli::interpreter::"]),
-            other("python", &[Python, Uv], python::test_sdk),
+            tests("python environments", 2, &[Uv], "exec", &["python::"]),
+            tests("python job files", 1, &[Uv], "cluster", &["cli::interpreter::"]),
+            custom("python", 6, &[Python, Uv], python::test_sdk),
         ],
     },
     Suite {
         name: "docs",
         about: "rustdoc without warnings, doctests, and the Prometheus alerts with their runbooks",
         steps: &[
-            lint("alerts", &[Promtool], alerts::test),
-            lint("rustdoc", &[], |_| {
+            standalone("alerts", 1, &[Promtool], alerts::test),
+            standalone("rustdoc", 5, &[], || {
                 run(cargo(&["doc", "--workspace", "--no-deps"]).env("RUSTDOCFLAGS", "-D warnings"))
-            }),
-            other("doctests", &[], |_| run(&mut cargo(&["test", "--workspace", "--doc"]))),
+            })
+            .exclusive(),
+            custom("doctests", 2, &[], || run(&mut cargo(&["test", "--workspace", "--doc"]))).exclusive(),
         ],
     },
     Suite {
         name: "airflow",
         about: "the Airflow operator in a real Airflow",
-        steps: &[other("airflow", &[Python], python::test_airflow)],
+        steps: &[custom("airflow", 5, &[Python], python::test_airflow)],
     },
     Suite {
         name: "sdk-examples",
         about: "the Go and TypeScript examples",
-        steps: &[other("sdk-examples", &[GoAndNode], node::test_sdk_examples)],
+        steps: &[custom("sdk-examples", 3, &[GoAndNode], node::test_sdk_examples)],
     },
     Suite {
         name: "images",
         about: "builds the example images and runs the jobs that use them",
-        steps: &[tests("images", &[Docker], "cluster", &["docker::example_images::"])],
+        steps: &[tests("images", 6, &[Docker, Mmdebstrap], "cluster", &["docker::example_images::"])],
     },
     Suite {
         name: "packages",
         about: "a release build, installed from each package in Docker and on a clean Debian",
-        steps: &[lint("packages", &[PackagingTools, Docker], |context| {
-            dist::build_and_test(&context.variables)
-        })],
+        steps: &[standalone("packages", 60, &[PackagingTools, Docker], dist::build_and_test).exclusive()],
     },
 ];
 
+/// Returns whether a test may skip itself in CI, because xtask cannot provide what it needs on this host.
+pub(super) fn is_impossible_on_this_host(test: &str) -> bool {
+    let lacks = |path| !Path::new(path).exists();
+    match test {
+        // Only the freezer of cgroup v1 can make a process unkillable.
+        _ if test.starts_with("stuck::") => lacks("/sys/fs/cgroup/freezer"),
+        // Cgroups are only pooled if v1 and v2 are both mounted.
+        "arrays::restart_removes_pooled_cgroups_of_killed_agent" => lacks("/sys/fs/cgroup/unified"),
+        // These servers are proprietary (ADR 95).
+        "connectors::conformance::sql_server" => env::var_os("BERTH_TEST_MSSQL").is_none(),
+        "connectors::conformance::oracle" => env::var_os("BERTH_TEST_ORACLE").is_none(),
+        _ => false,
+    }
+}
+
+pub(super) fn steps() -> impl Iterator<Item = &'static Step> {
+    SUITES.iter().flat_map(|suite| suite.steps)
+}
+
 /// Returns the steps that run Rust tests, with their targets and filters, in order of precedence.
 fn claims() -> impl Iterator<Item = (&'static Step, &'static str, &'static [&'static str])> {
-    SUITES.iter().flat_map(|suite| suite.steps).filter_map(|step| match step.action {
+    steps().filter_map(|step| match step.action {
         Action::Tests { target, filters } => Some((step, target, filters)),
-        Action::Lint(_) | Action::CrateTests | Action::Other(_) => None,
+        Action::CrateTests | Action::Custom(_) | Action::Standalone(_) => None,
     })
 }
 
@@ -300,7 +399,10 @@ pub(super) fn skipped_filters(step: &Step) -> Vec<&'static str> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+    use crate::test::file_name;
 
     /// Returns the steps that would run a test, following libtest's rules for filters and `--skip`.
     fn steps_for(target: &str, test: &str) -> Vec<&'static str> {
@@ -323,9 +425,30 @@ mod tests {
     }
 
     #[test]
-    fn contributor_guide_lists_every_suite() {
+    fn step_names_are_unique() {
+        let names: BTreeSet<String> = steps().map(|step| file_name(step.name)).collect();
+        assert_eq!(names.len(), steps().count());
+    }
+
+    /// Returns the words between `start` and `end`.
+    fn list<'a>(text: &'a str, start: &str, end: char) -> BTreeSet<&'a str> {
+        let list = text.split_once(start).unwrap().1.split_once(end).unwrap().0;
+        list.split([',', ' ', '\n']).filter(|word| !word.is_empty()).collect()
+    }
+
+    #[test]
+    fn github_workflow_runs_every_suite() {
+        let matrix = list(include_str!("../../../.github/workflows/ci.yml"), "suite: [", ']');
+        assert_eq!(matrix, SUITES.iter().map(|suite| suite.name).collect());
+    }
+
+    #[test]
+    fn contributor_guide_lists_every_suite_and_whether_ci_runs_it() {
+        let in_ci = list(include_str!("../../../.ci/run"), "suites=(", ')');
         for Suite { name, .. } in SUITES {
-            assert!(include_str!("../../../CONTRIBUTING.md").contains(&format!("| `{name}` |")), "{name}");
+            let mut rows = include_str!("../../../CONTRIBUTING.md").lines();
+            let row = rows.find(|row| row.starts_with(&format!("| `{name}` |"))).expect(name);
+            assert_eq!(row.ends_with("| yes |"), in_ci.contains(name), "{row}");
         }
     }
 }

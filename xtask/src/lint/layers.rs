@@ -20,7 +20,7 @@ const FORBIDDEN: [(&str, &[&str]); 9] = [
 ];
 
 /// Checks each package's dependency tree as resolved by cargo.
-pub(crate) fn check() -> Result<()> {
+pub(super) fn check() -> Result<()> {
     for (package, forbidden) in FORBIDDEN {
         let tree = quiet(&mut cargo(&["tree", "-p", package, "-e", "normal", "--prefix", "none"]))?;
         let found = find_packages(&tree, forbidden);

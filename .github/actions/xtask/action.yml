@@ -1,0 +1,29 @@
+name: cargo xtask
+description: Prepares a runner, and runs `cargo xtask` as root.
+
+inputs:
+  arguments:
+    description: The arguments, such as `test cluster`.
+    required: true
+
+runs:
+  using: composite
+  steps:
+    # The instruction counts hold for one compiler, so this installs the version that they were recorded with.
+    - shell: bash
+      run: |
+        version=$(sed -n 's/^instructions_toolchain = "rustc \([0-9.]*\) .*/\1/p' tests/counts/counts.toml)
+        rustup toolchain install "$version" --profile minimal --component clippy,rustfmt
+        rustup default "$version"
+    - uses: mamba-org/setup-micromamba@v2
+    # The tests create cgroups, namespaces and mounts, and run tasks under other UIDs. Those must be able to reach the checkout,
+    # and to create user namespaces, which Ubuntu restricts by default.
+    - shell: bash
+      env:
+        ARGUMENTS: ${{ inputs.arguments }}
+      run: |
+        chmod o+x "$HOME"
+        sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0
+        read -ra arguments <<< "$ARGUMENTS"
+        sudo --preserve-env=CI,CARGO_INCREMENTAL env PATH="$PATH" RUSTUP_HOME="$HOME/.rustup" CARGO_HOME="$HOME/.cargo" \
+          cargo xtask "${arguments[@]}"

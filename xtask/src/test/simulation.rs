@@ -1,0 +1,42 @@
+//! The steps of the `simulation` suite, which use larger sizes and a partly optimized build.
+
+use std::env;
+use std::ffi::OsString;
+
+use anyhow::Result;
+
+use super::executables;
+use crate::bench::{SIMULATION_PROFILE, simulate};
+use crate::command::run;
+
+/// How long the simulator tries fresh seeds, in seconds: by default, and with `--long`.
+const FRESH_SECONDS: [&str; 2] = ["60", "3600"];
+
+/// Reruns the Raft driver's randomized tests with the full set of seeds. The crate tests run a few of them.
+pub(super) fn test_raft_seeds() -> Result<()> {
+    let executables = executables::build(&["--tests"])?;
+    let mut raft = executables::find(&executables, "berth_raft")?.run_tests();
+    run(raft.arg("driver::").env("BERTH_TEST_SIZE", size()))
+}
+
+pub(super) fn test_fixed_seeds() -> Result<()> {
+    run_optimized(&["--skip", "injected_bugs::"])
+}
+
+pub(super) fn test_injected_bugs() -> Result<()> {
+    run_optimized(&["--ignored", "injected_bugs::"])
+}
+
+pub(super) fn test_fresh_seeds() -> Result<()> {
+    simulate(&["--explore", FRESH_SECONDS[usize::from(size() == "long")]])
+}
+
+fn run_optimized(arguments: &[&str]) -> Result<()> {
+    let executables = executables::build(&[&SIMULATION_PROFILE[..], &["--test", "simulation"]].concat())?;
+    let mut simulation = executables::find(&executables, "simulation")?.run_tests();
+    run(simulation.args(arguments).env("BERTH_TEST_SIZE", size()))
+}
+
+fn size() -> OsString {
+    env::var_os("BERTH_TEST_SIZE").unwrap_or_else(|| "full".into())
+}
