@@ -271,7 +271,7 @@ pub(super) const SUITES: &[Suite] = &[
         name: "services",
         about: "services on six simulated hosts, with wrk, Docker, tcpdump and Prometheus",
         steps: &[
-            tests("services", 7, &[ServiceTools, Docker, Prometheus], "cluster", &["services::"]).exclusive()
+            tests("services", 4, &[ServiceTools, Docker, Prometheus], "cluster", &["services::"]).exclusive()
         ],
     },
     Suite {
@@ -448,7 +448,7 @@ mod tests {
         for Suite { name, .. } in SUITES {
             let mut rows = include_str!("../../../CONTRIBUTING.md").lines();
             let row = rows.find(|row| row.starts_with(&format!("| `{name}` |"))).expect(name);
-            assert_eq!(row.ends_with("| yes |"), in_ci.contains(name), "{row}");
+            assert_eq!(row.ends_with("| yes |"), *name == DEFAULT || in_ci.contains(name), "{row}");
         }
     }
 }
