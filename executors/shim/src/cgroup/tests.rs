@@ -1,4 +1,4 @@
-use std::io::Read;
+use std::io::{Read, Write};
 
 use super::*;
 
@@ -69,12 +69,23 @@ impl ScriptedCgroup {
 
     /// Serves the next access, which must be a read of `file`.
     fn expect_read(&self, file: &str, text: &str) {
-        fs::write(self.0.path().join(file), text).unwrap();
+        self.accept(file, fs::File::options().write(true)).write_all(text.as_bytes()).unwrap();
     }
 
     /// Serves the next access, which must be a write to `file`, and returns the data.
     fn expect_write(&self, file: &str) -> String {
-        fs::read_to_string(self.0.path().join(file)).unwrap()
+        io::read_to_string(self.accept(file, fs::File::options().read(true))).unwrap()
+    }
+
+    /// Waits until the code under test opens a file, and then replaces its FIFO for the next access. A child that another
+    /// test has forked holds the old one open until it calls `exec`, and would take the place of the code under test.
+    fn accept(&self, file: &str, options: &fs::OpenOptions) -> fs::File {
+        let path = self.0.path().join(file);
+        let opened = options.open(&path).unwrap();
+        let next = path.with_extension("next");
+        nix::unistd::mkfifo(&next, nix::sys::stat::Mode::S_IRWXU).unwrap();
+        fs::rename(next, path).unwrap();
+        opened
     }
 }
 
