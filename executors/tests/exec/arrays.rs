@@ -11,6 +11,7 @@ use berth_shim::log::Stream;
 use berth_shim::process::Process;
 use berth_shim::record::{RUN_FILE, Record, RunRecord};
 use berth_test_support::{require, skip};
+use berth_types::model::Isolation;
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 use nix::sys::signal::{Signal, kill};
@@ -33,10 +34,13 @@ impl Array {
         IN_ARRAY.set(true);
         let fixture = ExecFixture::new(Best);
         let agent = fixture.start();
-        let fully_isolated =
-            matches!(agent.executor.health(), Health::Ready { missing, .. } if missing.is_empty());
-        if !fully_isolated || !Uid::effective().is_root() {
-            skip("shim reuse requires root, sandboxes and cgroups");
+        // The cgroup v2 guest has no task networks, which these tests do not need.
+        let is_isolated = match agent.executor.health() {
+            Health::Ready { missing, .. } => missing.iter().all(|kind| *kind == Isolation::Network),
+            Health::Unavailable { .. } => false,
+        };
+        if !is_isolated || !Uid::effective().is_root() {
+            skip("needs root, sandboxes and cgroups");
             return None;
         }
         Some(Array { agent, fixture })

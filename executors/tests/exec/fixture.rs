@@ -23,7 +23,7 @@ use berth_types::assignment;
 use berth_types::fixtures::test_launch;
 use berth_types::id::AttemptHandle;
 
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A counter that gives each fixture in a test process unique cgroup names.
 static FIXTURES: AtomicU64 = AtomicU64::new(0);

@@ -80,7 +80,7 @@ impl<'a> Report<'a> {
         for test in &mut tests {
             if self.is_ci && test.outcome == Outcome::Skipped && !is_impossible_on_this_host(&test.name) {
                 test.outcome = Outcome::Failed;
-                test.reason = format!("CI must not skip this test, which {}", test.reason);
+                test.reason = format!("skipped in CI: {}", test.reason);
             }
         }
         println!("{:<7} {:>7}  {job}", overall(&tests), format_duration(duration));
