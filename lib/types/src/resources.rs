@@ -52,11 +52,13 @@ impl Resources {
     pub const NONE: Resources = Resources(SmallVec::new_const());
 
     /// Returns the amount of a resource, or 0 if it is absent.
+    #[inline]
     pub fn get(&self, resource: ResourceHandle) -> u64 {
         self.iter().find(|(handle, _)| *handle == resource).map_or(0, |(_, amount)| amount)
     }
 
     /// Sets the amount of one resource. An amount of 0 removes it.
+    #[inline]
     pub fn set(&mut self, resource: ResourceHandle, amount: u64) {
         match self.0.binary_search_by_key(&resource, |&(handle, _)| handle) {
             Ok(at) if amount == 0 => drop(self.0.remove(at)),
@@ -76,6 +78,7 @@ impl Resources {
     }
 
     /// Adds `other`, saturating at `u64::MAX`.
+    #[inline]
     pub fn add(&mut self, other: &Resources) {
         for (resource, amount) in other.iter() {
             self.set(resource, self.get(resource).saturating_add(amount));
@@ -86,6 +89,7 @@ impl Resources {
     ///
     /// # Panics
     /// Panics on underflow, which means that an allocation was released twice.
+    #[inline]
     pub fn sub(&mut self, other: &Resources) {
         for (resource, amount) in other.iter() {
             let left =
@@ -95,6 +99,7 @@ impl Resources {
     }
 
     /// Subtracts `other`, saturating at zero.
+    #[inline]
     pub fn saturating_sub(&mut self, other: &Resources) {
         for (resource, amount) in other.iter() {
             self.set(resource, self.get(resource).saturating_sub(amount));

@@ -74,6 +74,7 @@ impl<'a> Quota<'a> {
 
     /// Returns the first limit that would be exceeded by starting `tasks` more tasks, each with this
     /// claim.
+    #[inline]
     pub fn excess(self, claim: Claim<'_>, tasks: u32) -> Option<Excess<'a>> {
         let mut has_limits = !self.quotas.unlent().is_empty();
         for (owner, account) in self.quotas.path(self.tenant).filter(|(_, account)| account.has_limits) {

@@ -257,6 +257,7 @@ impl QuotaTree {
         tenant != rival && self.side(tenant, rival).all(|party| self.balance(party).borrowed(resource) > 0)
     }
 
+    #[inline]
     fn account_mut(&mut self, tenant: TenantHandle) -> &mut Account {
         Arc::make_mut(self.accounts.get_mut(tenant.into()).expect("every tenant has an account"))
     }
