@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use crate::size;
 use anyhow::{Context as _, Result, ensure};
@@ -46,7 +46,14 @@ fn each_scheduled_time_runs_once_across_leader_kills() {
                 .await?;
             cluster.start_server(leader)?;
         }
+        // Pausing skips the times that are due but have not fired, so first let every schedule catch up.
+        let kills_ended_ms = u64::try_from(UNIX_EPOCH.elapsed()?.as_millis())?;
         for job in 0..JOBS {
+            until("the schedule to catch up", MINUTE, async || {
+                let latest = client.job_with_history("default", &name(job), 0, 1).await?.outcomes;
+                Ok(latest.iter().any(|due| due.logical_date_ms >= kills_ended_ms).then_some(()))
+            })
+            .await?;
             client.pause_job("default", &name(job), "paused for verification", None).await?;
         }
         until("all runs to finish", MINUTE, async || {
@@ -61,7 +68,7 @@ fn each_scheduled_time_runs_once_across_leader_kills() {
         ensure!(duplicates.is_empty(), "scheduled times that ran more than once: {duplicates:?}");
         let mut due = 0;
         for job in 0..JOBS {
-            due += check_history(&client, job).await?;
+            due += check_history(&client, job, kills_ended_ms).await?;
         }
         ensure!(due == counts.len(), "{due} runs were due, but {} ran", counts.len());
         Ok(())
@@ -77,8 +84,13 @@ fn interval(job: u64) -> Millis {
 }
 
 /// Checks that a job's history has exactly one successful run per scheduled time. Returns the number of runs.
-async fn check_history(client: &Client, job: u64) -> Result<usize> {
-    let history = client.job_with_history("default", &name(job), 0, 1000).await?.outcomes;
+async fn check_history(client: &Client, job: u64, kills_ended_ms: u64) -> Result<usize> {
+    let mut history = client.job_with_history("default", &name(job), 0, 1000).await?.outcomes;
+    // Another time may have become due just before the pause.
+    if history.first().is_some_and(|due| due.skipped == "superseded" && due.logical_date_ms > kills_ended_ms)
+    {
+        history.remove(0);
+    }
     for pair in history.windows(2) {
         let gap = pair[0].logical_date_ms - pair[1].logical_date_ms;
         ensure!(
