@@ -37,6 +37,13 @@ pub struct Capacity {
     pub others: NamedResources,
 }
 
+impl Capacity {
+    /// Returns the memory that is reserved for the host, as configured or by default.
+    pub fn reserved_memory_bytes(&self) -> u64 {
+        self.reserved_memory.unwrap_or_else(|| RESERVED_MEMORY.max(memory() / 20))
+    }
+}
+
 /// A directory shared by several nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SharedDir {
@@ -93,10 +100,10 @@ impl Inventory {
     fn allocatable(&self) -> NamedResources {
         let reserved_cpu = self.capacity.reserved_cpu_milli.unwrap_or(RESERVED_CPU);
         let cpu = self.capacity.cpu_milli.unwrap_or_else(|| cpu_milli().saturating_sub(reserved_cpu));
-        let memory = self.capacity.memory.unwrap_or_else(|| {
-            let all = memory();
-            all.saturating_sub(self.capacity.reserved_memory.unwrap_or(RESERVED_MEMORY.max(all / 20)))
-        });
+        let memory = self
+            .capacity
+            .memory
+            .unwrap_or_else(|| memory().saturating_sub(self.capacity.reserved_memory_bytes()));
         let builtin = [(CPU.to_owned(), cpu), (MEMORY.to_owned(), memory)];
         self.capacity.others.clone().into_iter().chain(builtin).collect()
     }

@@ -29,6 +29,7 @@ use berth_agent::session::SessionId;
 use berth_agent::supervisor::{Config, Input, Output, Recovery, Supervisor};
 use berth_executors::exec::{self, ExecExecutor, IsolationChoice};
 use berth_executors::executor::{Event, Executor, Health, Isolation};
+use berth_executors::networks::Firewall;
 use berth_executors::policy::Policy;
 use berth_shim::record::{Contact, Record as _};
 use berth_test_support::skip;
@@ -293,7 +294,7 @@ impl Agent {
             unpacked: "/nowhere".into(),
             python: Default::default(),
             registry: None,
-            blocked_addresses: Vec::new(),
+            firewall: Firewall::new(cgroup, Vec::new(), Vec::new()),
             uploads: "/nowhere".into(),
             policy: Policy { writable_paths: vec![marker_dir(data_dir).into()], ..Policy::default() },
             devices: Default::default(),

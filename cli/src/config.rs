@@ -9,13 +9,14 @@ mod sso;
 #[cfg(test)]
 mod tests;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use berth_daemon::config::{self, Flag, Kind, Loaded, Problem, Sections};
 use berth_daemon::{listen, telemetry};
 use berth_executors::networks;
-use berth_executors::policy::HostPath;
+use berth_executors::policy::Grant;
 pub(crate) use berth_executors::policy::Policy;
+use berth_proto::convert::facts::FACT_TEXT_MAX;
 use berth_scheduler::config::KEYS;
 use berth_transfer_spec::connection;
 use berth_types::job_spec::SecurityOptions;
@@ -91,6 +92,9 @@ impl Sections for Settings {
         ("agent.resources", Kind::Map),
         ("agent.attributes", Kind::Map),
         ("policy.image_dir", Kind::String),
+        ("policy.host_network", Kind::BooleanOrMap),
+        ("policy.disable_seccomp", Kind::BooleanOrMap),
+        ("policy.privileged", Kind::BooleanOrMap),
     ];
 
     /// Lets `BERTH_SERVER`, which client commands use to find the cluster, configure agents too.
@@ -179,17 +183,20 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
     report("agent.pool", invalid.map(|_| format!("a pool name must have {}", NameKind::Object.rule())));
     report("agent.servers", agent.servers.is_empty().then(|| "at least one server is required".to_owned()));
     report("agent.executors", unknown_executor(agent));
-    // The list has to fit in a node attribute.
-    report(
-        "policy.publish_ports",
-        (policy.publish_ports.len() > 256).then(|| "must have at most 256 entries; use ranges".to_owned()),
-    );
+    for (attribute, _) in policy.attributes().iter().filter(|(_, value)| value.len() > FACT_TEXT_MAX) {
+        let key = attribute.split('.').nth(1).unwrap_or_default();
+        let message =
+            format!("its entries exceed {FACT_TEXT_MAX} bytes; use ranges of ports, or `*` for all tenants");
+        report(&format!("policy.{key}"), Some(message));
+    }
+    report("policy.publish_ports", policy.port_overlap_error());
     report("policy.identities", invalid_identity(policy));
     report(
         "policy.cloud_endpoints",
-        policy.cloud_endpoints.iter().copied().find_map(networks::cloud_endpoint_error),
+        policy.cloud_endpoints.iter().find_map(|grant| networks::cloud_endpoint_error(grant.value)),
     );
-    let granted: Vec<HostPath> = policy.read_grants.iter().map(|grant| grant.path.clone().into()).collect();
+    let granted: Vec<Grant<PathBuf>> =
+        policy.read_grants.iter().map(|grant| grant.path.clone().into()).collect();
     report("policy.host_paths", policy.host_path_error(&policy.host_paths));
     report("policy.writable_paths", policy.host_path_error(&policy.writable_paths));
     for (key, entries) in [
@@ -197,15 +204,15 @@ fn problems(loaded: &Loaded<Settings>) -> Vec<Problem> {
         ("policy.writable_paths", &policy.writable_paths),
         ("policy.read_grants", &granted),
     ] {
-        let paths: Vec<&Path> = entries.iter().map(HostPath::pattern).collect();
+        let paths: Vec<&Path> = entries.iter().map(|grant| grant.value.as_path()).collect();
         let relative = paths.iter().find(|path| path.is_relative());
         report(key, relative.map(|path| format!("{} must be an absolute path", path.display())));
         let has_root = paths.iter().any(|path| path.parent().is_none());
         report(key, has_root.then(|| "/ is not allowed; list its subdirectories instead".to_owned()));
     }
     let security = SecurityOptions {
-        capabilities: policy.capabilities.clone(),
-        devices: policy.devices.clone(),
+        capabilities: policy.capabilities.iter().map(|grant| grant.value.clone()).collect(),
+        devices: policy.devices.iter().map(|grant| grant.value.display().to_string()).collect(),
         ..SecurityOptions::default()
     };
     let key = if policy.capabilities.is_empty() { "policy.devices" } else { "policy.capabilities" };

@@ -24,7 +24,9 @@ use berth_daemon::open_files;
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_daemon::telemetry;
 use berth_executors::cgroups::Mounts;
+use berth_executors::networks::Firewall;
 use berth_executors::secrets::Secrets;
+use berth_proxy::PortGrant;
 use berth_raft::node::INITIALIZED_MARKER;
 use berth_scheduler::config::{self as scheduler, Bootstrap, KEYS};
 use berth_scheduler::leader;
@@ -40,6 +42,7 @@ use crate::config;
 use crate::daemons::join::JoinToken;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
+use crate::session::local_socket;
 
 /// In-memory mount for task secrets, under the agent's data directory.
 const SECRETS: &str = "secrets";
@@ -203,7 +206,9 @@ pub(crate) async fn start_agent(
         venv_retention: Some(config.python.retention.get()),
     };
     let secret_client = SecretClient::new(tokio::runtime::Handle::current());
-    let network = ServiceNetwork::new(network_config(config, policy, log, &name, keys.as_deref(), lifetime)?);
+    let network = network_config(config, policy, log, &name, keys.as_deref(), lifetime, &capacity)?;
+    let firewall = Arc::clone(&network.firewall);
+    let network = ServiceNetwork::new(network);
     let settings = runtime::Config {
         network: Some(Arc::clone(&network)),
         capacity,
@@ -233,8 +238,8 @@ pub(crate) async fn start_agent(
         TaskLifetime::StopWithAgent => Some(Process::current()?),
         TaskLifetime::OutliveAgent => None,
     };
-    let factory =
-        ExecutorFactory::new(config, policy, &name, journal, secrets, end_with, sink)?.with_registry(network);
+    let node = executors::Node { config, policy, name: &name, secrets, firewall, registry: network };
+    let factory = ExecutorFactory::new(&node, journal, end_with, sink)?;
     let executors = factory.create_all(config);
     let missing = executors::isolation_warnings(&executors);
     let rootless_summary = executors::rootless_summary(&executors);
@@ -254,6 +259,7 @@ fn network_config(
     node: &str,
     keys: Option<&Credentials>,
     lifetime: TaskLifetime,
+    capacity: &Capacity,
 ) -> Result<network::Config, Failure> {
     let interface = |is_public| if is_public { Ipv4Addr::UNSPECIFIED } else { Ipv4Addr::LOCALHOST };
     let (may_be_public, is_dev) =
@@ -265,6 +271,9 @@ fn network_config(
              `berth operator join-token agent`, or set `agent.insecure = true`"
         )));
     }
+    let publish_ports = policy.without_berth_ports(&policy.publish_ports).into_iter();
+    let publish_ports = publish_ports
+        .map(|grant| PortGrant { ports: grant.value.0, tenants: grant.tenants.names().cloned() });
     Ok(network::Config {
         node: node.to_owned(),
         data_dir: config.data_dir.canonicalize()?,
@@ -275,11 +284,24 @@ fn network_config(
         advertise: config.proxy_advertise,
         servers: config.servers.clone(),
         publish_address: interface(!is_dev).into(),
-        publish_ports: policy.publishable_ports(),
+        publish_ports: publish_ports.collect(),
+        reserved_memory: capacity.reserved_memory_bytes(),
+        firewall: Firewall::new(
+            &config.cgroup_root(node),
+            blocked_addresses(config),
+            policy.cloud_endpoints.clone(),
+        ),
         connections_per_tenant: config.proxy_connections,
         log: log.clone(),
         ends_with_agent: is_dev,
     })
+}
+
+/// Addresses that tasks must not reach. Unix sockets are omitted, because tasks cannot see them anyway.
+fn blocked_addresses(config: &config::Agent) -> Vec<String> {
+    let servers = config.servers.iter().filter(|server| !server.starts_with(local_socket::SCHEME)).cloned();
+    let listeners = [config.metrics_listen].into_iter().chain(config.proxy_listen);
+    servers.chain(listeners.map(|address| address.to_string())).collect()
 }
 
 /// Returns the server addresses for an agent, including those that it saved if it has joined a cluster.

@@ -44,6 +44,7 @@ use crate::devices::Devices;
 use crate::discovery;
 use crate::executor::{EventSink, Executor, Health, Kind, Launch, Recovered, Registration};
 use crate::inspect::Inspector;
+use crate::networks::Firewall;
 use crate::policy::Policy;
 use crate::secrets::Secrets;
 
@@ -90,6 +91,7 @@ pub struct Config {
     pub secrets: Secrets,
     /// Connects tasks to services. `None` leaves them without names.
     pub registry: Option<Arc<dyn discovery::Registry>>,
+    pub firewall: Arc<Firewall>,
     /// The engine's socket, as `unix:///path` or a plain path. Defaults to `DOCKER_HOST`, then
     /// `/var/run/docker.sock`.
     pub host: Option<String>,
@@ -157,7 +159,8 @@ impl DockerExecutor {
         let not_yet =
             Health::Unavailable { reason: format!("the Docker engine at {host} has not responded yet") };
         let (health_tx, health) = watch::channel(not_yet);
-        let (engine, connection) = Engine::new(&host, config.policy.host_network);
+        let (engine, connection) =
+            Engine::new(&host, Arc::clone(&config.firewall), config.policy.host_network.tenants.is_all());
         let (own_engine, devices, secrets) = (engine.clone(), config.devices.clone(), config.secrets.clone());
         let registry = config.registry.clone();
         let shared = Arc::new(Shared {

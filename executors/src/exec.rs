@@ -29,7 +29,7 @@ use crate::devices::Devices;
 use crate::discovery::Registry;
 use crate::executor::{EventSink, Executor, Health, Kind, Launch, Program, Recovered};
 use crate::inspect::Inspector;
-use crate::networks;
+use crate::networks::{self, Firewall};
 use crate::policy::Policy;
 use crate::secrets::Secrets;
 
@@ -101,8 +101,7 @@ pub struct Config {
     pub secrets: Secrets,
     /// Connects tasks to services. `None` leaves them without names.
     pub registry: Option<Arc<dyn Registry>>,
-    /// Addresses of Berth's servers and agents, which tasks are blocked from reaching.
-    pub blocked_addresses: Vec<String>,
+    pub firewall: Arc<Firewall>,
     /// If set, all tasks are stopped when the given process exits. Used by `berth dev`.
     pub end_with: Option<Process>,
     /// Soft `RLIMIT_NOFILE` for tasks. `None` inherits this process's limit.
@@ -292,7 +291,7 @@ impl Executor for ExecExecutor {
         }
         if let Some(networks) = &self.host.isolation.networks {
             networks
-                .acquire(SELF_TEST, 0, None)
+                .acquire(SELF_TEST, "", 0, None)
                 .map_err(|cause| format!("cannot create a task network: {cause}"))?;
             networks.release(SELF_TEST);
         }
@@ -378,6 +377,7 @@ impl Drop for ExecExecutor {
             && let Some(cgroups) = self.host.cgroups()
         {
             cgroups.remove_root();
+            self.host.config.firewall.release();
             networks::remove_pool(&self.host.config.cgroup_root);
         }
     }

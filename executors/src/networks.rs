@@ -8,7 +8,7 @@
 //!
 //! A task cannot reach the host's loopback, other tasks, the cloud's host endpoints (which expose the
 //! node's credentials), or Berth's servers and agents. The container bridge is named so that the same rules
-//! match it.
+//! match it. The [`Firewall`] keeps those rules in place.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::fs::{self, File, OpenOptions};
@@ -16,7 +16,7 @@ use std::io::{self, Write};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -27,11 +27,13 @@ use berth_types::encoding::hash;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 
-pub(crate) use firewall::{DEFAULT_PORTS, install_container_rules, is_cloud_endpoint};
-pub use firewall::{allow_cloud_endpoints, cloud_endpoint_error};
-use firewall::{block_all, install_rules};
+pub(crate) use firewall::{DEFAULT_PORTS, is_cloud_endpoint};
+pub use firewall::{Firewall, cloud_endpoint_error};
+pub(crate) use routing::isolate_bridge_ports;
 
 mod firewall;
+mod routing;
+mod ruleset;
 pub mod services;
 
 /// Directory of named network namespaces.
@@ -47,6 +49,7 @@ const GATEWAY: &str = "169.254.1.1";
 /// The address range for tasks: 198.18.0.0/16. It is reserved for benchmarking network devices, so no real
 /// host uses it.
 const RANGE: (Ipv4Addr, u32) = (Ipv4Addr::new(198, 18, 0, 0), 1 << 16);
+const RANGE_TEXT: &str = "198.18.0.0/16";
 /// Minimum and maximum number of namespaces created per batch.
 const BATCH_SIZE: (usize, usize) = (4, 32);
 
@@ -55,6 +58,7 @@ const BATCH_SIZE: (usize, usize) = (4, 32);
 pub(crate) struct Networks {
     /// Name prefix of this agent's namespaces.
     prefix: String,
+    firewall: Arc<Firewall>,
     /// Held by the thread that is creating a batch of namespaces. Launcher threads and the self-test wait on it.
     creation_lock: Mutex<()>,
     state: Mutex<State>,
@@ -80,9 +84,15 @@ struct Network {
     user: Option<u32>,
     /// False if the namespace may have a virtual IP address, which the next task must not inherit.
     is_reusable: bool,
+    /// The cloud's host endpoints that the namespace's routing rules allow.
+    endpoints: BTreeSet<Ipv4Addr>,
 }
 
 impl Network {
+    fn new(name: String) -> Network {
+        Network { name, user: None, is_reusable: true, endpoints: BTreeSet::new() }
+    }
+
     fn path(&self) -> PathBuf {
         Path::new(NETNS_DIR).join(&self.name)
     }
@@ -99,27 +109,23 @@ impl Network {
 }
 
 impl Networks {
-    /// Prepares the host for task networking. `owner` distinguishes the agents on a host. Tasks are blocked
-    /// from reaching `blocked_addresses`, such as `server.example:7070`.
+    /// Prepares the host for task networking. `owner` distinguishes the agents on a host.
     ///
     /// # Errors
     /// If the host lacks a requirement, returns a human-readable description of it.
-    pub(crate) fn new(owner: &str, blocked_addresses: Vec<String>) -> Result<Networks, String> {
-        let forward = Path::new("/proc/sys/net/ipv4/ip_forward");
-        if fs::read_to_string(forward).is_ok_and(|text| text.trim() != "1") {
-            fs::write(forward, "1")
-                .map_err(|error| format!("cannot write {}: {error}", forward.display()))?;
-        }
-        let guard = lock()?;
-        install_rules()?;
-        drop(guard);
+    pub(crate) fn new(owner: &str, firewall: Arc<Firewall>) -> Result<Networks, String> {
+        firewall.install()?;
         let prefix = prefix(owner);
-        let comment = prefix.clone();
-        thread::spawn(move || block_all(blocked_addresses, &comment));
         let inherited = pooled_names(&prefix);
         let state = State { inherited, ..State::default() };
         let name_servers = Mutex::new((Instant::now(), name_servers()));
-        Ok(Networks { prefix, creation_lock: Mutex::default(), state: Mutex::new(state), name_servers })
+        Ok(Networks {
+            prefix,
+            firewall,
+            creation_lock: Mutex::default(),
+            state: Mutex::new(state),
+            name_servers,
+        })
     }
 
     /// Like [`name_servers`], but cached for up to a second.
@@ -131,20 +137,28 @@ impl Networks {
         last.1.clone()
     }
 
-    /// Allocates a namespace to an attempt that runs as `user`, and returns its path.
+    /// Allocates a namespace to a tenant's attempt that runs as `user`, and returns its path.
     ///
     /// # Errors
-    /// Returns an error if no namespace is free and creating one failed.
+    /// Returns an error if the firewall cannot be repaired, or if no namespace is free and creating one failed.
     pub(crate) fn acquire(
         &self,
         attempt: &str,
+        tenant: &str,
         user: u32,
         virtual_ip: Option<VirtualIp>,
     ) -> Result<PathBuf, String> {
+        self.firewall.check_before_start()?;
         let mut network = match self.take_free(user) {
             Some(network) => network,
             None => self.create_batch(user)?,
         };
+        let endpoints = self.firewall.endpoints_of(tenant);
+        if let Err(error) = routing::change_endpoints(&network.name, &network.endpoints, &endpoints) {
+            delete_later(vec![network.name]);
+            return Err(error);
+        }
+        network.endpoints = endpoints;
         let path = network.path();
         network.user = Some(user);
         network.is_reusable = virtual_ip.is_none();
@@ -173,7 +187,7 @@ impl Networks {
         }
         let count = self.state().used.len().clamp(BATCH_SIZE.0, BATCH_SIZE.1);
         let names = create_batch(&self.prefix, count)?;
-        let mut created = names.into_iter().map(|name| Network { name, user: None, is_reusable: true });
+        let mut created = names.into_iter().map(Network::new);
         let first = created.next().ok_or("no free IP addresses for task networks")?;
         self.state().free.extend(created);
         Ok(first)
@@ -197,7 +211,7 @@ impl Networks {
             // Namespaces do not survive a reboot, although attempt records do.
             let name = path.file_name().and_then(|name| name.to_str()).filter(|_| path.exists());
             if let Some(name) = name {
-                state.used.insert(attempt, Network { name: name.to_owned(), user: None, is_reusable: false });
+                state.used.insert(attempt, Network { is_reusable: false, ..Network::new(name.to_owned()) });
             }
         }
         let taken: BTreeSet<&String> = state.used.values().map(|network| &network.name).collect();
@@ -217,14 +231,13 @@ impl Networks {
 pub fn remove(owner: &str) {
     remove_pool(owner);
     services::unlink_containers(owner, |_| true);
-    services::remove_redirect(owner);
+    services::remove_probe(owner);
+    firewall::remove(owner);
 }
 
-/// Like [`remove`], but keeps what the agent's containers need to reach services.
+/// Removes the namespaces of an agent's `exec` tasks.
 pub(crate) fn remove_pool(owner: &str) {
-    let prefix = prefix(owner);
-    delete(&pooled_names(&prefix));
-    firewall::remove(&prefix);
+    delete(&pooled_names(&prefix(owner)));
 }
 
 /// Returns an alternative `resolv.conf` for tasks if the host's file lists a DNS server on a loopback
@@ -265,7 +278,7 @@ pub(crate) fn address_of(namespace: &Path) -> Option<Ipv4Addr> {
 
 /// Returns the start of the names of an agent's interfaces, which lets one firewall rule match them all.
 fn interface_prefix(prefix: &str) -> String {
-    format!("{VETH_PREFIX}{:04x}", hash::of(prefix) & 0xffff)
+    format!("{VETH_PREFIX}{:04x}", hash::checksum(prefix).below(1 << 16))
 }
 
 fn delete_later(names: Vec<String>) {
@@ -329,10 +342,9 @@ fn set_up(prefix: &str, numbers: &[u32], names: &[String]) -> Result<(), String>
         host_script.push_str(&format!("netns add {name}\n{}", host_side(prefix, *number, name, "eth0")));
     }
     ip(&[], &host_script)?;
-    numbers
-        .iter()
-        .zip(names)
-        .try_for_each(|(number, name)| ip(&["-n", name], &task_side(*number, "eth0", "default")))
+    numbers.iter().zip(names).try_for_each(|(number, name)| {
+        ip(&["-n", name], &(task_side(*number, "eth0", "default") + &routing::task_rules()))
+    })
 }
 
 /// Returns the commands that connect the host to a new `device` in a namespace.
@@ -443,10 +455,10 @@ mod tests {
             return;
         }
         let owner = format!("test-networks-{}", std::process::id());
-        let networks = Networks::new(&owner, Vec::new()).unwrap();
-        let path = networks.acquire("a.1", 70_001, None).unwrap();
+        let networks = Networks::new(&owner, Firewall::new(&owner, Vec::new(), Vec::new())).unwrap();
+        let path = networks.acquire("a.1", "t", 70_001, None).unwrap();
         let name = path.file_name().unwrap().to_str().unwrap().to_owned();
-        let used = Network { name, user: Some(70_001), is_reusable: true };
+        let used = Network { user: Some(70_001), ..Network::new(name) };
         let socket = listen_in(path);
         assert!(used.is_usable_by(70_001), "the same run can reuse it");
         assert!(!used.is_usable_by(70_002));
@@ -457,12 +469,12 @@ mod tests {
             thread::sleep(Duration::from_millis(10));
         }
 
-        let restarted = Networks::new(&owner, Vec::new()).unwrap();
+        let restarted = Networks::new(&owner, Firewall::new(&owner, Vec::new(), Vec::new())).unwrap();
         let gone = Path::new(NETNS_DIR).join(format!("{}999999", prefix(&owner)));
         restarted.recover([("old.1".to_owned(), gone)].into());
         restarted.release("old.1");
         assert!(
-            restarted.acquire("d.1", 70_001, None).unwrap().exists(),
+            restarted.acquire("d.1", "t", 70_001, None).unwrap().exists(),
             "a namespace lost in a reboot is not reused"
         );
         remove(&owner);
@@ -479,7 +491,7 @@ mod tests {
             let task = format!("/proc/{}/fd/{}", std::process::id(), namespace.as_raw_fd());
             // The second namespace stands in for the host.
             unshare(CloneFlags::CLONE_NEWNET).unwrap();
-            install_rules().unwrap();
+            Firewall::new("test", Vec::new(), Vec::new()).install().unwrap();
             ip(&[], &host_side("test", 1, &task, "eth0")).unwrap();
             let server = UdpSocket::bind("0.0.0.0:53").unwrap();
             server.set_read_timeout(Some(Duration::from_secs(30))).unwrap();

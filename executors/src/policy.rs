@@ -5,14 +5,15 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
 use berth_types::job_spec::{Permission, SecurityOptions};
-use berth_types::model::NodeFacts;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use containers::ImageAccess;
-pub use containers::{ImageGrant, PortRange, RegistryGrant};
-pub use host_path::HostPath;
+pub use containers::{PortRange, RegistryGrant};
+pub(crate) use grant::granted;
+pub use grant::{Grant, Grantable, Switch, Tenants};
 
 mod containers;
+mod grant;
 mod host_path;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,50 +21,51 @@ mod host_path;
 pub struct Policy {
     /// Host files and directories that tasks can read. Each entry is a path, or has a `path` and `tenants`.
     /// `${tenant}` stands for the task's tenant.
-    pub host_paths: Vec<HostPath>,
+    pub host_paths: Vec<Grant<PathBuf>>,
     /// Host directories that tasks can also write to, subject to file permissions, in the same format as
     /// `host_paths`.
-    pub writable_paths: Vec<HostPath>,
-    /// Addresses of the cloud's host endpoints that all tasks can reach, such as the metadata service at
-    /// `169.254.169.254`.
-    pub cloud_endpoints: Vec<Ipv4Addr>,
+    pub writable_paths: Vec<Grant<PathBuf>>,
+    /// Addresses of the cloud's host endpoints that tasks can reach, such as the metadata service at
+    /// `169.254.169.254`. An entry with an `address` and `tenants` does not apply to containers.
+    pub cloud_endpoints: Vec<Grant<Ipv4Addr>>,
     /// Directory of the images available to `exec` tasks.
     pub image_dir: Option<PathBuf>,
-    /// Allows tasks to use the host network, including every service that listens on it.
-    pub host_network: bool,
+    /// Allows tasks to use the host network, including every service that listens on it. Either `true` or a table
+    /// with `tenants`.
+    pub host_network: Switch,
     /// Allows a root agent to run tasks even if sandboxing or cgroups are unavailable. Tasks then run as root
     /// or without resource limits, respectively.
     pub no_sandbox: bool,
-    /// UIDs that tasks may run as. 0 is root.
-    pub users: Vec<u32>,
-    /// Linux capabilities that tasks may request, such as `NET_BIND_SERVICE`.
-    pub capabilities: Vec<String>,
-    /// The devices that tasks may use, such as `/dev/fuse`.
-    pub devices: Vec<String>,
-    /// Allows tasks to disable the seccomp filter.
-    pub disable_seccomp: bool,
-    /// Allows privileged containers.
-    pub privileged: bool,
+    /// UIDs that tasks may run as. 0 is root. Each entry is a number, or has a `uid` and `tenants`.
+    pub users: Vec<Grant<u32>>,
+    /// Linux capabilities that tasks may request, such as `NET_BIND_SERVICE`. Each entry is a name, or has a `name`
+    /// and `tenants`.
+    pub capabilities: Vec<Grant<String>>,
+    /// The devices that tasks may use, such as `/dev/fuse`. Each entry is a path, or has a `path` and `tenants`.
+    pub devices: Vec<Grant<PathBuf>>,
+    /// Allows tasks to disable the seccomp filter. Either `true` or a table with `tenants`.
+    pub disable_seccomp: Switch,
+    /// Allows privileged containers. Either `true` or a table with `tenants`.
+    pub privileged: Switch,
     /// Directories that the transfers of some tenants can read regardless of file permissions, for backups.
     /// Each entry has a `path` and `tenants`.
     pub read_grants: Vec<ReadGrant>,
     /// Cloud identities of the node that the transfers of some tenants can use. Each entry has a `name`,
     /// `tenants`, and the `kind`, `auth` and other settings of a connection.
     pub identities: Vec<Identity>,
-    /// Images on the node that tasks may run without being able to pull them. Each entry has a `name`, which
-    /// may end in `*`, and optionally `tenants`.
-    pub images: Vec<ImageGrant>,
+    /// Images on the node that tasks may run without being able to pull them. Each entry is a name, which may end in
+    /// `*`, or has a `name` and `tenants`.
+    pub images: Vec<Grant<String>>,
     /// Registries that tasks may pull from even on a loopback or link-local address. Each entry has a `host`,
     /// and optionally `tenants` and an `auth_file` that `docker login` wrote.
     pub registries: Vec<RegistryGrant>,
     /// Denies every registry that is not in `registries`, including public ones.
     pub listed_registries_only: bool,
-    /// Host ports that containers may request, such as `[80, "8000-8999"]`. Berth's own ports are always
-    /// excluded.
-    pub static_ports: Vec<PortRange>,
-    /// Published ports of services that this node listens on, such as `[443, "8000-8999"]`. Berth's own ports
-    /// are always excluded.
-    pub publish_ports: Vec<PortRange>,
+    /// Host ports that containers may request, in the same format as `publish_ports`.
+    pub static_ports: Vec<Grant<PortRange>>,
+    /// Published ports of services that this node listens on. Each entry has a `port`, such as `443` or `"8000-8999"`,
+    /// and `tenants`. A port alone is for the tenant `default`. Berth's own ports are always excluded.
+    pub publish_ports: Vec<Grant<PortRange>>,
     /// The ports that the other sections of the configuration assign to Berth.
     #[serde(skip)]
     pub berth_ports: Vec<u16>,
@@ -74,16 +76,14 @@ pub struct Policy {
 #[serde(deny_unknown_fields)]
 pub struct ReadGrant {
     pub path: PathBuf,
-    /// The tenants that get access. Their subtenants do not.
-    pub tenants: Vec<String>,
+    pub tenants: Tenants,
 }
 
 /// A cloud identity of the node, which connections with `auth=node` refer to by name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
     pub name: String,
-    /// The tenants that may use the identity. Their subtenants may not.
-    pub tenants: Vec<String>,
+    pub tenants: Tenants,
     /// The kind of store, such as `az`.
     pub kind: String,
     /// The credential provider (`auth`) and its settings.
@@ -101,61 +101,106 @@ impl Identity {
 impl Policy {
     /// Returns the node attributes that the servers use to place tasks that need these privileges.
     pub fn attributes(&self) -> BTreeMap<String, String> {
-        let network = self.host_network.then_some(Permission { key: "host_network", value: None });
-        let ports = (!self.static_ports.is_empty())
-            .then_some(Permission { key: Permission::STATIC_PORTS, value: None });
-        let allowed = self
-            .allowed_settings()
-            .flat_map(|allowed_settings| allowed_settings.permissions())
-            .chain(network)
-            .chain(ports);
-        let ranges: Vec<String> =
-            self.publishable_ports().into_iter().map(|range| PortRange(range).into()).collect();
-        let published = (!ranges.is_empty()).then(|| (NodeFacts::PUBLISH_PORTS.to_owned(), ranges.join(",")));
-        allowed.map(|permission| (permission.attribute(), "yes".to_owned())).chain(published).collect()
+        let mut lists: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (permission, tenants) in self.permissions().filter(|(_, tenants)| !tenants.is_empty()) {
+            lists.entry(permission.attribute()).or_default().push(tenants.to_string());
+        }
+        for (key, grants) in
+            [(Permission::STATIC_PORTS, &self.static_ports), (Permission::PUBLISH_PORTS, &self.publish_ports)]
+        {
+            for Grant { value, tenants } in self.without_berth_ports(grants) {
+                let attribute = Permission { key, value: None }.attribute();
+                lists.entry(attribute).or_default().push(format!("{}:{tenants}", String::from(value)));
+            }
+        }
+        lists.into_iter().map(|(name, list)| (name, list.join(" "))).collect()
     }
 
-    /// Returns the reason to reject a task with these security settings, or `None` if they are allowed.
-    pub fn rejection(&self, requested: &SecurityOptions) -> Option<String> {
-        let allowed: Vec<Permission> =
-            self.allowed_settings().flat_map(|allowed_settings| allowed_settings.permissions()).collect();
-        let missing = requested.permissions().into_iter().find(|permission| !allowed.contains(permission))?;
+    /// Returns the reason to reject a tenant's task with these security settings, or `None` if they are allowed.
+    pub fn rejection(&self, requested: &SecurityOptions, tenant: &str) -> Option<String> {
+        let is_granted = |needed: &Permission| {
+            self.permissions().any(|(permission, tenants)| permission == *needed && tenants.includes(tenant))
+        };
+        let missing = requested.permissions().into_iter().find(|needed| !is_granted(needed))?;
         Some(format!(
             "these `security` settings are not allowed on this node; its policy must set `{}`",
-            missing.policy_line()
+            missing.policy_line(tenant)
         ))
     }
 
-    /// Returns the security settings that the policy allows. The first item holds every setting except the
-    /// user. Each further item holds one allowed user.
-    fn allowed_settings(&self) -> impl Iterator<Item = SecurityOptions> + '_ {
-        let rest = SecurityOptions {
-            user: None,
-            capabilities: self.capabilities.clone(),
-            devices: self.devices.clone(),
-            disable_seccomp: self.disable_seccomp,
-            privileged: self.privileged,
-        };
+    /// Returns each permission other than ports, with the tenants that have it.
+    fn permissions(&self) -> impl Iterator<Item = (Permission, &Tenants)> {
+        let listed = |key, value: String| Permission { key, value: Some(value) };
         let users =
-            self.users.iter().map(|user| SecurityOptions { user: Some(*user), ..SecurityOptions::default() });
-        std::iter::once(rest).chain(users)
+            self.users.iter().map(move |user| (listed("users", user.value.to_string()), &user.tenants));
+        let capabilities = self
+            .capabilities
+            .iter()
+            .map(move |name| (listed("capabilities", name.value.clone()), &name.tenants));
+        let devices = self
+            .devices
+            .iter()
+            .map(move |path| (listed("devices", path.value.display().to_string()), &path.tenants));
+        let switches = [
+            ("disable_seccomp", &self.disable_seccomp),
+            ("privileged", &self.privileged),
+            (Permission::HOST_NETWORK, &self.host_network),
+        ];
+        let switches = switches.map(|(key, switch)| (Permission { key, value: None }, &switch.tenants));
+        users.chain(capabilities).chain(devices).chain(switches)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{from_value, json};
+
     use super::*;
 
     #[test]
-    fn rejection_names_required_policy_setting() {
-        let policy = Policy { users: vec![0], capabilities: vec!["CHOWN".into()], ..Policy::default() };
-        let root = SecurityOptions { user: Some(0), ..SecurityOptions::default() };
-        assert_eq!(policy.rejection(&SecurityOptions::default()), None);
-        assert_eq!(policy.rejection(&root), None);
-        let more = SecurityOptions { capabilities: vec!["CHOWN".into(), "SYS_ADMIN".into()], ..root };
-        let rejection = policy.rejection(&more).unwrap();
-        assert!(rejection.ends_with("`capabilities = [\"SYS_ADMIN\"]`"), "{rejection}");
-        let known: Vec<String> = policy.attributes().into_keys().collect();
-        assert_eq!(known, ["allows.capabilities.CHOWN", "allows.users.0"]);
+    fn agent_and_servers_grant_each_privilege_only_to_its_tenants() {
+        let policy: Policy = from_value(json!({
+            "users": [{ "uid": 0, "tenants": ["ops"] }, { "uid": 0, "tenants": ["db"] }],
+            "capabilities": [{ "name": "CHOWN", "tenants": ["ops"] }],
+            "devices": [{ "path": "/dev/fuse", "tenants": ["ops"] }],
+            "disable_seccomp": { "tenants": ["ops"] },
+            "privileged": { "tenants": ["ops"] },
+        }))
+        .unwrap();
+        let none = SecurityOptions::default();
+        assert_eq!(policy.rejection(&none, "web"), None);
+        for requested in [
+            SecurityOptions { user: Some(0), ..none.clone() },
+            SecurityOptions { capabilities: vec!["CHOWN".into()], ..none.clone() },
+            SecurityOptions { devices: vec!["/dev/fuse".into()], ..none.clone() },
+            SecurityOptions { disable_seccomp: true, ..none.clone() },
+            SecurityOptions { privileged: true, ..none.clone() },
+        ] {
+            let needed = requested.permissions().remove(0);
+            let is_placed = |tenant| needed.constraint(tenant).matches("", &policy.attributes());
+            assert_eq!(["ops", "web"].map(is_placed), [true, false], "{needed:?}");
+            assert_eq!(policy.rejection(&requested, "ops"), None);
+            let rejection = policy.rejection(&requested, "web").unwrap();
+            assert!(rejection.contains(&needed.policy_line("web")), "{rejection}");
+        }
+    }
+
+    #[test]
+    fn port_cannot_have_two_lists_of_tenants() {
+        let error = |policy| from_value::<Policy>(policy).unwrap().port_overlap_error();
+        let reserved = json!({ "port": 8443, "tenants": ["bank"] });
+        let open = json!({ "port": "8000-8999", "tenants": ["*"] });
+        assert!(error(json!({ "publish_ports": [open, reserved] })).unwrap().contains("port 8443"));
+        assert!(error(json!({ "publish_ports": [reserved], "static_ports": [open] })).is_some());
+        assert_eq!(error(json!({ "publish_ports": [reserved, 80], "static_ports": [reserved] })), None);
+    }
+
+    #[test]
+    fn port_without_tenants_belongs_to_the_default_tenant() {
+        let ports = json!([443, { "port": "7079-7081", "tenants": ["web"] }]);
+        let policy: Policy = from_value(json!({ "publish_ports": ports })).unwrap();
+        let expected =
+            ("allows.publish_ports".to_owned(), "443-443:default 7079-7079:web 7081-7081:web".to_owned());
+        assert_eq!(policy.attributes(), [expected].into());
     }
 }

@@ -41,6 +41,7 @@ pub use epoch::{EpochLayer, EpochService};
 pub(crate) use grant::check_role;
 pub use grant::{Grant, authorize};
 pub use identify::{AllowAll, AuthError, Authenticator, Identify};
+pub(crate) use identify::{check_token, keep_state_fresh};
 pub use leader_proxy::{LeaderProxy, LeaderProxyLayer};
 pub use listener::Peer;
 pub use methods::METHODS;

@@ -24,4 +24,5 @@ pub mod notifier;
 pub mod raft_log;
 pub mod recovery;
 pub mod server;
+mod shared_rate;
 pub mod standby;

@@ -42,7 +42,7 @@ use tokio::time::timeout_at;
 use tracing::Instrument as _;
 use tracing::field::{Empty, display};
 
-use crate::clock::{ClockSkew, Clocks, JUMP_THRESHOLD, Reading};
+use crate::clock::{self, BootTime, ClockSkew, Clocks, JUMP_THRESHOLD, Reading};
 use disk_space::DiskSpace;
 use rate_limit::{KvCall, RateLimit, RateLimiter};
 use retry::{Leadership, RetryState};
@@ -141,6 +141,8 @@ pub struct Log {
     disk_space: watch::Receiver<DiskSpace>,
     /// Per-tenant rate limits. Writes are counted only on the leader.
     rate_limiter: Arc<RateLimiter>,
+    /// This member has applied everything that was committed before this time. It is the start of a linearizable read.
+    confirmed: watch::Sender<Option<BootTime>>,
 }
 
 impl Log {
@@ -153,7 +155,8 @@ impl Log {
         disk_space: watch::Receiver<DiskSpace>,
         rate_limit: RateLimit,
     ) -> Log {
-        Log { node, views, clocks, disk_space, rate_limiter: Arc::new(RateLimiter::new(rate_limit)) }
+        let rate_limiter = Arc::new(RateLimiter::new(rate_limit));
+        Log { node, views, clocks, disk_space, rate_limiter, confirmed: watch::Sender::default() }
     }
 
     /// Returns the wall-clock time and any suspected clock skew. To compare the present with a timestamp in the
@@ -205,6 +208,11 @@ impl Log {
     /// Returns the latest local view, which may be stale.
     pub fn latest(&self) -> Arc<View> {
         self.views.latest()
+    }
+
+    /// Returns true if [`Log::latest`] has everything that was committed more than `age` ago.
+    pub(crate) fn is_fresher_than(&self, age: Millis) -> bool {
+        self.confirmed.borrow().is_some_and(|confirmed| clock::now().boot.since(confirmed) <= age)
     }
 
     pub fn views(&self) -> Views {
@@ -287,12 +295,15 @@ impl Log {
         }
         loop {
             let before = Leadership::of(&self.node.status().borrow());
+            let started = clock::now().boot;
             let result = timeout_at(deadlines.response, self.node.read_index()).await;
             let error = match result.unwrap_or(Err(ReadError::Timeout)) {
                 Ok(index) => {
                     let mut views = self.views.clone();
                     let stopping = || detail(ErrorCode::NoLeader, "this server is shutting down");
-                    return views.at_least(index).await.ok_or_else(stopping);
+                    let view = views.at_least(index).await.ok_or_else(stopping)?;
+                    self.confirmed.send_modify(|confirmed| *confirmed = Some(started).max(*confirmed));
+                    return Ok(view);
                 }
                 Err(error) => error,
             };
@@ -473,8 +484,9 @@ impl Log {
         call: KvCall,
         bytes: u64,
     ) -> Result<(), ErrorDetail> {
-        let tenant = state.index().quotas.top(state.job(job).tenant);
-        self.rate_limiter.admit_kv(tenant, job, call, bytes, std::time::Instant::now()).map_err(|wait| {
+        let tenant = state.job(job).tenant;
+        let top = state.index().quotas.top(tenant);
+        self.rate_limiter.admit_kv(top, tenant, job, call, bytes, std::time::Instant::now()).map_err(|wait| {
             let (name, wait_ms) = (&state.job(job).name, u64::try_from(wait.as_millis() + 1).unwrap_or(u64::MAX));
             let message = format!(
                 "service `{name}` or its tenant exceeded the rate limit for sessions and keys; retry in {wait_ms} ms"

@@ -33,7 +33,9 @@ use crate::auth::known_agents::KnownAgents;
 use crate::auth::rotation::KeyringReplica;
 use crate::auth::sso::Sso;
 use crate::auth::vault::Vault;
-use crate::auth::{AccessLayer, Authenticator, Identify, LeaderProxyLayer, Rejections, TokenUse, listener};
+use crate::auth::{
+    AccessLayer, Authenticator, Identify, LeaderProxyLayer, Rejections, TokenUse, keep_state_fresh, listener,
+};
 use crate::autoscaler::Autoscaler;
 use crate::blobs::{self, BlobStore};
 use crate::config::{self, Bootstrap, Config};
@@ -213,6 +215,7 @@ impl Server {
         let blobs = BlobStore::new(&config.data_dir, log.clone(), registry);
         let blob_maintenance = blobs::Maintenance::new(blobs.clone(), registry);
         tasks.spawn_until_stop("blobs", OnFailure::StopProcess, blob_maintenance.run());
+        tasks.spawn_until_stop("fresh-state", OnFailure::StopProcess, keep_state_fresh(log.clone()));
         let standby_lag = LagMonitor::new(log.clone(), blobs.clone(), registry);
         tasks.spawn_until_stop("standby-lag", OnFailure::StopProcess, standby_lag.clone().run());
         tasks.spawn("clock", OnFailure::StopProcess, clock_monitor.run(log.clone(), tasks.clone()));

@@ -13,6 +13,7 @@ use crate::frontend::Caller;
 use crate::http::pool::Pool;
 use crate::limits::GaugeGuard;
 use crate::local::Target;
+use crate::memory::SocketId;
 use crate::peer::link::Link;
 use crate::server::Proxy;
 use crate::socket::Stream;
@@ -84,6 +85,7 @@ impl Location {
         let (stream, path) = match self {
             Location::Local => {
                 let (stream, hold) = proxy.tasks.connect(target, source).await.map_err(io::Error::other)?;
+                proxy.memory.charge(SocketId::of(&stream), &target.tenant);
                 (Either::Left(stream), Path::Local { _hold: hold })
             }
             Location::Remote(link) => {
@@ -122,6 +124,17 @@ impl Backend {
         match &self.location {
             Location::Local => !proxy.tasks.is_draining(self.target.attempt),
             Location::Remote(link) => link.is_available(self.target.attempt),
+        }
+    }
+
+    /// Returns `true` if the instance's node no longer has it, or has been lost. The first call starts watching that node.
+    pub(crate) fn is_gone(&self, proxy: &Arc<Proxy>) -> bool {
+        match &self.location {
+            Location::Local => !proxy.tasks.contains(self.target.attempt),
+            Location::Remote(link) => {
+                link.start_monitor(proxy);
+                link.has_lost(self.target.attempt)
+            }
         }
     }
 

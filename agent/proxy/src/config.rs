@@ -1,5 +1,6 @@
 //! The settings of a proxy process. To change one, start another process, which takes over.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
@@ -27,14 +28,32 @@ pub struct Config {
     /// The address on which published ports listen.
     pub publish_address: IpAddr,
     /// The published ports that this node listens on.
-    pub publish_ports: Vec<RangeInclusive<u16>>,
+    pub publish_ports: Vec<PortGrant>,
     /// How many connections a tenant may have from its tasks, and again from peers and on published ports.
     pub connections_per_tenant: usize,
+    /// How many bytes the connections of all tenants may hold, in the proxy and in the kernel.
+    pub memory_bytes: u64,
     /// Makes the proxy exit at the end of its standard input, so that it does not outlive `berth dev`.
     pub exit_with_stdin: bool,
 }
 
+/// Published ports, and the tenants whose services get their connections.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PortGrant {
+    pub ports: RangeInclusive<u16>,
+    /// `None` stands for all tenants.
+    pub tenants: Option<BTreeSet<String>>,
+}
+
 impl Config {
+    /// Returns whether this node publishes a port for a tenant.
+    pub(crate) fn publishes(&self, port: u16, tenant: &str) -> bool {
+        self.publish_ports.iter().any(|grant| {
+            grant.ports.contains(&port)
+                && grant.tenants.as_ref().is_none_or(|tenants| tenants.contains(tenant))
+        })
+    }
+
     /// Returns the arguments with which the `berth` program runs this proxy.
     ///
     /// # Errors

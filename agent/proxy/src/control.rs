@@ -3,7 +3,7 @@
 //! A replaced proxy that still has connections listens in a subdirectory. The client repeats for it whatever concerns
 //! open connections, so this works across any number of takeovers and crashes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
@@ -48,6 +48,8 @@ pub struct Status {
     pub peer_address: Option<SocketAddr>,
     /// The published ports that cannot be opened, with the reason. The proxy keeps trying.
     pub unavailable_ports: BTreeMap<u16, String>,
+    /// The nodes whose proxies have not answered for several seconds.
+    pub unreachable_peers: BTreeSet<String>,
 }
 
 /// The traffic to one service that entered the cluster or left a task on this node, so that the sum over all nodes

@@ -12,6 +12,7 @@ use tokio_util::either::Either;
 use crate::balancer::{self, Backend, Location, Upstream, WAIT_MAX};
 use crate::limits::{GaugeGuard, Origin};
 use crate::local::Target;
+use crate::memory::SocketId;
 use crate::routes::{Destination, Route, Scope, Traffic};
 use crate::server::Proxy;
 use crate::table::{Protocol, Task};
@@ -47,6 +48,7 @@ pub(crate) fn accept_redirected(proxy: &Arc<Proxy>, stream: TcpStream, from: IpA
         tracing::debug!(%from, %to, "rejecting a connection from an unknown address");
         return socket::reset(stream);
     };
+    proxy.memory.charge(SocketId::of(&stream), &task.tenant);
     if let Some(builtin) = proxy.builtin.as_ref().filter(|builtin| builtin.address() == to) {
         let Some(permit) = proxy.limits.admit(&task.tenant, Origin::Builtin) else {
             return socket::reset(stream);
@@ -110,7 +112,10 @@ pub(crate) fn accept_balanced(
     let traffic = Arc::clone(&route.traffic);
     let origin = match destination {
         Destination::Virtual(..) => Origin::Task,
-        Destination::Published(_) => Origin::Published,
+        Destination::Published(_) => {
+            proxy.memory.charge(SocketId::of(&stream), &traffic.service.scope.tenant);
+            Origin::Published
+        }
     };
     let Some(permit) = proxy.limits.admit(&traffic.service.scope.tenant, origin) else {
         traffic.rejected.fetch_add(1, Ordering::Relaxed);

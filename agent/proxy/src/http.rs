@@ -222,3 +222,34 @@ impl Drop for ResponseBody {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io::Cursor;
+
+    use http_body_util::BodyExt as _;
+
+    use super::*;
+
+    async fn rewrite(mut request: Request<Incoming>) -> hyper::Result<Response<Empty<Bytes>>> {
+        remove_hop_by_hop(request.headers_mut(), false);
+        append_forwarded_for(request.headers_mut(), &HeaderValue::from_static("127.0.0.1"));
+        request.into_body().collect().await?;
+        Ok(Response::new(Empty::new()))
+    }
+
+    #[test]
+    fn hostile_http_requests_are_safe() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let valid = [
+            "GET /a?b HTTP/1.1\r\nHost: web\r\nX-Forwarded-For: a\r\nConnection: close, x-hop1\r\n\r\n",
+            "POST / HTTP/1.1\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n",
+        ];
+        berth_fuzz::check_parser(&valid, |text| {
+            let stream = TokioIo::new(tokio::io::join(Cursor::new(text.to_owned()), tokio::io::sink()));
+            let mut builder = http1::Builder::new();
+            builder.half_close(true).max_buf_size(BUFFER_BYTES_MAX);
+            runtime.block_on(builder.serve_connection(stream, service_fn(rewrite))).is_ok()
+        });
+    }
+}

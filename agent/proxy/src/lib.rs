@@ -22,6 +22,7 @@ mod frontend;
 mod http;
 mod limits;
 mod local;
+mod memory;
 mod peer;
 mod routes;
 mod server;
@@ -29,7 +30,7 @@ mod socket;
 mod table;
 
 pub use builtin::Builtin;
-pub use config::{CONNECTIONS_PER_TENANT, Config};
+pub use config::{CONNECTIONS_PER_TENANT, Config, PortGrant};
 pub use control::{Client, Counters, ServiceCounters, Status, TaskCounters};
 pub use peer::ReadSerial;
 pub use server::{Error, Server};

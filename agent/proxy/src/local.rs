@@ -159,6 +159,16 @@ impl LocalTasks {
         self.draining.subscribe()
     }
 
+    pub(crate) fn contains(&self, attempt: AttemptId) -> bool {
+        self.read().by_attempt.contains_key(&attempt)
+    }
+
+    /// Returns the tasks that have ports.
+    pub(crate) fn serving(&self) -> BTreeSet<AttemptId> {
+        let index = self.read();
+        index.by_attempt.iter().filter(|(_, entry)| !entry.task.ports.is_empty()).map(|(id, _)| *id).collect()
+    }
+
     pub(crate) fn owner(&self, address: Ipv4Addr) -> Option<Arc<Task>> {
         self.read().by_address.get(&address).cloned()
     }
@@ -233,6 +243,7 @@ impl LocalTasks {
 async fn open(address: SocketAddr, source: Option<Ipv4Addr>) -> io::Result<TcpStream> {
     let socket = TcpSocket::new_v4()?;
     socket::configure(&SockRef::from(&socket))?;
+    socket::configure_for_task(&SockRef::from(&socket))?;
     if let Some(source) = source
         && let Err(error) = bind_address(&socket, source)
     {

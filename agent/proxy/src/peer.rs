@@ -1,10 +1,11 @@
 //! The protocol between proxies. After the TLS handshake, the caller sends a [`Hello`] that asks for one of two things:
 //!
 //! - A tunnel. The reply is a `Result<(), Refusal>`, after which the connection carries the task's bytes.
-//! - A [`link`]. The receiver sends the set of its draining tasks, whenever it changes and as a heartbeat.
+//! - A [`link`]. The receiver sends a [`Heartbeat`] every second, and whenever one of its tasks starts to drain.
 
 pub(crate) mod link;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -21,8 +22,10 @@ use tokio_util::either::Either;
 use crate::frame;
 use crate::limits::{GaugeGuard, Origin};
 use crate::local::{Refusal, Target};
+use crate::memory::SocketId;
 use crate::server::Proxy;
 use crate::socket::{self, Stream};
+use crate::table::AttemptId;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 const HELLO_BYTES_MAX: u32 = 4 << 10;
@@ -40,6 +43,13 @@ struct Hello {
 enum Purpose {
     Tunnel { target: Target, source: Option<Ipv4Addr> },
     Link,
+}
+
+/// The state of a node's tasks that have ports.
+#[derive(Debug, Serialize, Deserialize)]
+struct Heartbeat {
+    serving: BTreeSet<AttemptId>,
+    draining: BTreeSet<AttemptId>,
 }
 
 /// The node at the other end of a connection.
@@ -85,6 +95,9 @@ async fn dial(proxy: &Proxy, node: &str, purpose: Purpose) -> io::Result<(Stream
     let address = address.ok_or_else(|| io::Error::other("the node has no proxy address"))?;
     let plain = TcpStream::connect(address).await?;
     socket::configure(&SockRef::from(&plain))?;
+    if let Purpose::Tunnel { target, .. } = &purpose {
+        proxy.memory.charge(SocketId::of(&plain), &target.tenant);
+    }
     let (mut stream, certificate) = match proxy.tls.load_full() {
         Some(tls) => tls.connect(plain).await.map(|(stream, peer)| (Either::Right(stream), Some(peer)))?,
         None => (Either::Left(plain), None),
@@ -96,6 +109,7 @@ async fn dial(proxy: &Proxy, node: &str, purpose: Purpose) -> io::Result<(Stream
 
 /// Serves a connection to the peer port.
 pub(crate) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, connection: Connection) {
+    let socket = SocketId::of(&stream);
     let (stream, remote, purpose) = match connection.run(Box::pin(greet(&proxy, stream))).await {
         Some(Ok(greeted)) => greeted,
         Some(Err(error)) => return connection.reject(&error),
@@ -105,6 +119,9 @@ pub(crate) async fn serve(proxy: Arc<Proxy>, stream: TcpStream, connection: Conn
         Purpose::Tunnel { target, source } => {
             // From here on, the tenant's limit applies.
             drop(connection);
+            if remote.may_call(&proxy, &target) {
+                proxy.memory.charge(socket, &target.tenant);
+            }
             serve_tunnel(&proxy, stream, &remote, &target, source).await
         }
         Purpose::Link => {
@@ -148,6 +165,7 @@ async fn serve_tunnel(
     .await;
     frame::write(&mut stream, &opened.as_ref().map(|_| ())).await?;
     if let Ok((_permit, (task, _hold))) = opened {
+        proxy.memory.charge(SocketId::of(&task), &target.tenant);
         let revoked =
             proxy.wait_for_routes(|routes| remote.check(proxy).is_err() || routes.is_deposed(target));
         socket::relay(stream, Either::Left(task), revoked).await;
@@ -160,7 +178,7 @@ async fn serve_link(proxy: &Proxy, mut stream: Stream, remote: &Remote) -> io::R
     loop {
         remote.check(proxy)?;
         let current = draining.borrow_and_update().clone();
-        frame::write(&mut stream, &current).await?;
+        frame::write(&mut stream, &Heartbeat { serving: proxy.tasks.serving(), draining: current }).await?;
         let _ = timeout(HEARTBEAT_INTERVAL, draining.changed()).await;
     }
 }

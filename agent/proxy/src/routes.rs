@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use crate::balancer::{Backend, Location};
+use crate::config::Config;
 use crate::control::ServiceCounters;
 use crate::limits::Gauge;
 use crate::local::{Target, TargetPort, Term};
@@ -60,6 +61,10 @@ impl Route {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
         rotate(&self.ready, turn).chain(rotate(&self.fallback, turn))
     }
+
+    pub(crate) fn backends(&self) -> impl Iterator<Item = &Arc<Backend>> {
+        self.ready.iter().chain(&self.fallback)
+    }
 }
 
 fn rotate<T>(items: &[T], turn: usize) -> impl Iterator<Item = &T> {
@@ -70,6 +75,9 @@ fn rotate<T>(items: &[T], turn: usize) -> impl Iterator<Item = &T> {
 #[derive(Debug, Default)]
 pub(crate) struct Routes {
     pub(crate) table: Table,
+    /// The ports that several tenants publish, which happens if a grant is widened afterwards. They stay closed, because
+    /// either choice could hand one tenant's requests to another.
+    pub(crate) contested_ports: BTreeSet<u16>,
     routes: HashMap<Destination, Arc<Route>>,
     instances: HashMap<(Scope, Ipv4Addr), (AttemptId, Location)>,
     traffic: HashMap<ServiceId, Arc<Traffic>>,
@@ -79,11 +87,14 @@ pub(crate) struct Routes {
 }
 
 impl Routes {
-    /// Indexes a table for the proxy of `node`.
-    pub(crate) fn new(table: Table, node: &str, previous: &Routes) -> Routes {
-        let mut builder = Builder { next: Routes::default(), node, previous };
+    /// Indexes a table for the proxy with this configuration.
+    pub(crate) fn new(table: Table, config: &Config, previous: &Routes) -> Routes {
+        let mut builder = Builder { next: Routes::default(), config, previous };
         for service in &table.services {
             builder.add_service(service);
+        }
+        for port in &builder.next.contested_ports {
+            builder.next.routes.remove(&Destination::Published(*port));
         }
         for instance in &table.instances {
             let scope = Scope { tenant: instance.tenant.clone(), run: instance.run };
@@ -122,13 +133,17 @@ impl Routes {
         })
     }
 
-    pub(crate) fn published_ports(&self) -> BTreeSet<u16> {
-        self.table
-            .services
-            .iter()
-            .flat_map(|service| &service.ports)
-            .filter_map(|port| port.publish)
-            .collect()
+    /// Returns the ports that this node publishes, each with its route.
+    pub(crate) fn published(&self) -> impl Iterator<Item = (u16, &Route)> {
+        self.routes.iter().filter_map(|(destination, route)| match destination {
+            Destination::Published(port) => Some((*port, &**route)),
+            Destination::Virtual(..) => None,
+        })
+    }
+
+    /// Returns the nodes that this proxy has been unable to reach for a while.
+    pub(crate) fn unreachable_peers(&self) -> BTreeSet<String> {
+        self.links.iter().filter(|(_, link)| link.is_unreachable()).map(|(node, _)| node.clone()).collect()
     }
 
     pub(crate) fn counters(&self) -> Vec<ServiceCounters> {
@@ -149,7 +164,7 @@ impl Routes {
 
 struct Builder<'a> {
     next: Routes,
-    node: &'a str,
+    config: &'a Config,
     previous: &'a Routes,
 }
 
@@ -175,8 +190,12 @@ impl Builder<'_> {
                     .collect(),
                 turn: AtomicUsize::new(turn),
             });
-            if let Some(published) = port.publish {
-                self.next.routes.insert(Destination::Published(published), Arc::clone(&route));
+            if let Some(published) = port.publish.filter(|port| self.config.publishes(*port, &service.tenant))
+            {
+                let previous = self.next.routes.insert(Destination::Published(published), Arc::clone(&route));
+                if previous.is_some_and(|other| other.traffic.service.scope.tenant != service.tenant) {
+                    self.next.contested_ports.insert(published);
+                }
             }
             self.next.routes.insert(destination, route);
         }
@@ -200,7 +219,7 @@ impl Builder<'_> {
     }
 
     fn locate(&mut self, endpoint: &Endpoint) -> Location {
-        if endpoint.node == self.node {
+        if endpoint.node == self.config.node {
             return Location::Local;
         }
         let link = self.next.links.entry(endpoint.node.clone()).or_insert_with_key(|node| {

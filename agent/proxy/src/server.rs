@@ -10,7 +10,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use berth_tls::NodeTls;
@@ -31,6 +31,7 @@ use crate::control::{self, Counters, Request, Status};
 use crate::frame;
 use crate::limits::Limits;
 use crate::local::LocalTasks;
+use crate::memory::{self, Memory};
 use crate::peer::ReadSerial;
 use crate::routes::Routes;
 use crate::table::Table;
@@ -58,6 +59,7 @@ pub(crate) struct Proxy {
     pub(crate) routes_changed: Notify,
     pub(crate) tasks: LocalTasks,
     pub(crate) limits: Limits,
+    pub(crate) memory: Memory,
     pub(crate) tls: ArcSwapOption<NodeTls>,
     pub(crate) read_serial: ReadSerial,
     pub(crate) builtin: Option<Arc<dyn Builtin>>,
@@ -84,7 +86,7 @@ impl Proxy {
     fn set_table(&self, table: Table) {
         let previous = self.routes.load_full();
         if previous.table != table {
-            let next = Arc::new(Routes::new(table, &self.config.node, &previous));
+            let next = Arc::new(Routes::new(table, &self.config, &previous));
             self.routes.store(Arc::clone(&next));
             previous.depose_leaders(&next);
             self.routes_changed.notify_waiters();
@@ -139,7 +141,9 @@ impl Server {
             routes: ArcSwap::default(),
             routes_changed: Notify::new(),
             tasks: LocalTasks::default(),
-            limits: Limits::new(config.connections_per_tenant),
+            // The proxy's own buffers get one half of the memory, and the kernel's queues the other.
+            limits: Limits::new(config.connections_per_tenant, config.memory_bytes / 2),
+            memory: Memory::new(config.memory_bytes / 2),
             tls: ArcSwapOption::empty(),
             read_serial,
             builtin,
@@ -167,11 +171,12 @@ impl Server {
             None => Inheritance::from_disk(&path).map_err(in_dir)?,
         };
         let control = UnixListener::from_std(control).map_err(in_dir)?;
-        proxy.routes.store(Arc::new(Routes::new(table, &proxy.config.node, &Routes::default())));
+        proxy.routes.store(Arc::new(Routes::new(table, &proxy.config, &Routes::default())));
         let listeners = Listeners::open(&proxy, ports, sockets)?;
         if let Some(predecessor) = &mut predecessor {
             predecessor.confirm().map_err(Error::Takeover)?;
         }
+        proxy.spawn(memory::enforce(Arc::clone(&proxy)));
         proxy.spawn(files::save_changes(Arc::clone(&proxy), listeners.ports()));
         tracing::info!(
             release = proxy.config.release,
@@ -222,6 +227,7 @@ impl Server {
     async fn answer(&mut self, mut stream: UnixStream) -> io::Result<Next> {
         let request =
             timeout(control::TIMEOUT, frame::read(&mut stream, control::MESSAGE_BYTES_MAX)).await??;
+        self.listeners.agent_seen = Instant::now();
         let next = if matches!(request, Request::Stop) { Next::Stop } else { Next::Continue };
         let (routes, tasks) = (self.proxy.routes.load_full(), &self.proxy.tasks);
         let reply = match request {
@@ -250,12 +256,16 @@ impl Server {
 
     fn status(&self) -> Status {
         let ports = self.listeners.ports();
+        let routes = self.proxy.routes.load();
+        let contested =
+            routes.contested_ports.iter().map(|port| (*port, "several tenants publish it".to_owned()));
         Status {
             pid: std::process::id(),
             config: self.proxy.config.clone(),
             redirect_address: ports.redirect,
             peer_address: ports.peer,
-            unavailable_ports: self.listeners.unavailable.clone(),
+            unavailable_ports: self.listeners.unavailable.clone().into_iter().chain(contested).collect(),
+            unreachable_peers: routes.unreachable_peers(),
         }
     }
 }

@@ -12,6 +12,11 @@ use tokio_util::either::Either;
 pub(crate) const BACKLOG: i32 = 4_096;
 /// The size of a full TLS record.
 const BUFFER_BYTES: usize = 16 << 10;
+/// The receive buffer of a socket that leads to a task. Linux doubles it, and would otherwise let it grow to megabytes,
+/// which gains nothing within one host.
+const TASK_RECEIVE_BYTES: usize = 64 << 10;
+/// How much a socket may queue for a peer that does not read. Data in flight does not count, so distant peers are no slower.
+const UNSENT_BYTES_MAX: u32 = 32 << 10;
 const KEEPALIVE: TcpKeepalive = TcpKeepalive::new()
     .with_time(Duration::from_secs(30))
     .with_interval(Duration::from_secs(10))
@@ -33,7 +38,13 @@ pub(crate) fn listen(address: SocketAddr) -> io::Result<TcpListener> {
 /// Disables Nagle's algorithm and enables keepalives, because a deleted network namespace sends no FIN.
 pub(crate) fn configure(socket: &Socket) -> io::Result<()> {
     socket.set_tcp_nodelay(true)?;
+    socket.set_tcp_notsent_lowat(UNSENT_BYTES_MAX)?;
     socket.set_tcp_keepalive(&KEEPALIVE)
+}
+
+/// Limits what a task on this node can queue in a socket, or in those that a listener accepts.
+pub(crate) fn configure_for_task(socket: &Socket) -> io::Result<()> {
+    socket.set_recv_buffer_size(TASK_RECEIVE_BYTES)
 }
 
 /// Returns the address that the client connected to, before any NAT.

@@ -46,6 +46,7 @@ impl EffectThread {
     pub(super) fn run(mut self) -> Result<(), journal::Error> {
         let (mut probe_at, mut sweep_at) = (Instant::now() + PROBE_RETRY_INTERVAL, Instant::now());
         let (mut health_at, mut offers) = (Instant::now(), self.offers());
+        let mut network_problem = None;
         loop {
             let pause = probe_at.min(sweep_at).min(health_at).saturating_duration_since(Instant::now());
             let sent = match self.batches.recv_timeout(pause) {
@@ -65,9 +66,12 @@ impl EffectThread {
                     probe_at = Instant::now();
                 }
             }
-            if self.network.as_ref().is_some_and(|network| network.advertise(&mut self.inventory.attributes))
-            {
-                probe_at = Instant::now();
+            if let Some(network) = &self.network {
+                let has_new_problem =
+                    std::mem::replace(&mut network_problem, network.problem()) != network_problem;
+                if network.advertise(&mut self.inventory.attributes) || has_new_problem {
+                    probe_at = Instant::now();
+                }
             }
             if Instant::now() >= probe_at {
                 let healthy = self.probe();
@@ -98,7 +102,8 @@ impl EffectThread {
     fn probe(&mut self) -> bool {
         let ready = self.executors().all(|executor| matches!(executor.health(), Health::Ready { .. }));
         let offers = self.offers();
-        let facts = Box::new(self.inventory.facts(offers.into_iter()));
+        let mut facts = Box::new(self.inventory.facts(offers.into_iter()));
+        facts.unhealthy = facts.unhealthy.take().or_else(|| self.network.as_ref()?.problem());
         let healthy = ready && facts.unhealthy.is_none();
         self.send(Request::Input(Box::new(Input::Facts(facts))));
         healthy

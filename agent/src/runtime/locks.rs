@@ -124,13 +124,12 @@ impl LockApi {
             Ok(Err(error)) if error.is::<LengthLimitError>() => return Err(Error::TooLarge),
             Ok(Err(_)) | Err(_) => return Err(Error::Invalid("the body is incomplete".to_owned())),
         };
+        let servers = &self.servers.connections_of(&instance.task.tenant);
         Ok(match Call::parse(&head.method, &head.uri, body)? {
-            Call::Read { request, raw } => {
-                consul::entries(&instance.read(&self.servers, request).await?, raw)
-            }
-            Call::Write(write) => consul::outcome(&instance.write(&self.servers, write).await?),
+            Call::Read { request, raw } => consul::entries(&instance.read(servers, request).await?, raw),
+            Call::Write(write) => consul::outcome(&instance.write(servers, write).await?),
             Call::Renew(id) => {
-                consul::session(id, &instance.renew(&self.servers, id).await?.ok_or(Error::UnknownSession)?)
+                consul::session(id, &instance.renew(servers, id).await?.ok_or(Error::UnknownSession)?)
             }
         })
     }

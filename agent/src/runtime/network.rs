@@ -8,6 +8,7 @@
 //! The proxy runs only while there are routes, and knows only the tasks of tenants that have some. Other tasks are
 //! merely recorded, in case their tenant creates a service while they run.
 
+mod checks;
 mod host_ports;
 mod hosts;
 mod process;
@@ -15,7 +16,6 @@ mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -24,8 +24,9 @@ use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_daemon::telemetry;
 use berth_executors::discovery::{Endpoint, Registry, TaskNetwork};
 use berth_executors::executor::Launch;
+use berth_executors::networks::Firewall;
 use berth_executors::networks::services::{link_container, unlink_containers};
-use berth_proxy::{AttemptId, Client, Counters};
+use berth_proxy::{AttemptId, Client, Counters, PortGrant};
 use berth_shim::process::Process;
 use berth_types::assignment::{Discovery, VirtualIp};
 use berth_types::id::AttemptHandle;
@@ -34,6 +35,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::locks::Location;
+use checks::Findings;
 use host_ports::HostPorts;
 use hosts::{HostsFile, HostsFiles};
 pub use process::PEER_PORT;
@@ -71,8 +73,12 @@ pub struct Config {
     pub advertise: Option<IpAddr>,
     pub servers: Vec<String>,
     pub publish_address: IpAddr,
-    pub publish_ports: Vec<RangeInclusive<u16>>,
+    pub publish_ports: Vec<PortGrant>,
     pub connections_per_tenant: usize,
+    /// The memory that the node reserves for its own processes, in bytes. The proxy's connections get half of it.
+    pub reserved_memory: u64,
+    /// The firewall that the executors use.
+    pub firewall: Arc<Firewall>,
     /// The log settings of the proxy, which shares the agent's stderr.
     pub log: telemetry::Config,
     /// If true, the proxy exits with the agent, as `berth dev` requires.
@@ -109,6 +115,9 @@ struct State {
     /// The servers that the agent knows, which the proxy calls for locks.
     servers: Vec<String>,
     peer_address: Option<SocketAddr>,
+    /// Why the proxy is not running although it should be.
+    start_error: Option<String>,
+    findings: Findings,
 }
 
 #[derive(Debug, Clone)]
@@ -171,6 +180,7 @@ impl ServiceNetwork {
                 last_error = error;
             }
         });
+        tasks.spawn_until_stop("agent.network.checks", OnFailure::StopProcess, checks::run(Arc::clone(self)));
     }
 
     pub(super) fn set_routes(&self, routes: Routes) {
@@ -220,7 +230,9 @@ impl ServiceNetwork {
             .filter(|(_, task)| !task.is_announced && state.tenants.contains(&task.scope.tenant));
         let new: Vec<String> = new.map(|(name, _)| name.clone()).collect();
         drop(state);
-        proxy.ensure_running()?;
+        let started = proxy.ensure_running();
+        lock(&self.state).start_error = started.clone().err();
+        started?;
         for attempt in new {
             if let Err(error) = self.announce(&attempt) {
                 tracing::warn!(attempt, error, "cannot connect a running task to services");
@@ -321,12 +333,25 @@ impl ServiceNetwork {
         self.client.counters().ok()
     }
 
-    /// Updates the node attribute that tells other nodes where the proxy is. Returns true if it has changed.
+    /// Updates the node attributes that say where the proxy is, and what it cannot reach or open. Returns true if one has
+    /// changed.
     pub(super) fn advertise(&self, attributes: &mut BTreeMap<String, String>) -> bool {
-        let before = attributes.remove(Discovery::PROXY_ATTRIBUTE);
-        let address = lock(&self.state).peer_address.map(|address| address.to_string());
-        attributes.extend(address.clone().map(|address| (Discovery::PROXY_ATTRIBUTE.to_owned(), address)));
-        address != before
+        let state = lock(&self.state);
+        let mut has_changed = false;
+        for (name, value) in [
+            (Discovery::PROXY_ATTRIBUTE, state.peer_address.map(|address| address.to_string())),
+            (Discovery::UNREACHABLE_ATTRIBUTE, state.findings.unreachable_nodes.clone()),
+            (Discovery::OCCUPIED_ATTRIBUTE, state.findings.occupied_ports.clone()),
+        ] {
+            has_changed |= attributes.remove(name) != value;
+            attributes.extend(value.map(|value| (name.to_owned(), value)));
+        }
+        has_changed
+    }
+
+    /// Returns what is wrong with the node's network, if the agent cannot repair it.
+    pub(super) fn problem(&self) -> Option<String> {
+        lock(&self.state).findings.problem.clone()
     }
 }
 

@@ -123,3 +123,9 @@ fn rejects_replaced_root_without_blocking() {
     symlink("/", &own).unwrap();
     assert!(matches!(request(&roots, "work", false, false), Err(Error::Replaced(_))));
 }
+
+#[test]
+fn hostile_paths_are_safe() {
+    let (_home, roots) = fixture();
+    berth_fuzz::check_parser(&["work/deep/er"], |path| request(&roots, path, true, false).is_ok());
+}

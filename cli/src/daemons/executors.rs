@@ -12,6 +12,7 @@ use berth_executors::docker::{self, DisconnectConfig, DockerExecutor, ImageConfi
 use berth_executors::exec::{self, ExecExecutor, IsolationChoice};
 use berth_executors::executor::{self, EventSink, Executor, Isolation};
 use berth_executors::fake::{FakeExecutor, World};
+use berth_executors::networks::Firewall;
 use berth_executors::secrets::Secrets;
 use berth_shim::process::Process;
 use berth_shim::record::LogSizes;
@@ -19,7 +20,6 @@ use berth_types::id::JournalId;
 use berth_types::job_spec::ExecutorKind;
 
 use crate::failure::Failure;
-use crate::session::local_socket;
 use crate::{config, transfer_program};
 
 /// Task launcher threads per core.
@@ -37,6 +37,17 @@ const UNPACKED: &str = "unpacked";
 /// Directory under the agent's data directory that records which devices are assigned to which attempts.
 const DEVICES: &str = "devices";
 
+/// What all executors of a node share.
+pub(super) struct Node<'a> {
+    pub(super) config: &'a config::Agent,
+    pub(super) policy: &'a config::Policy,
+    pub(super) name: &'a str,
+    pub(super) secrets: Secrets,
+    pub(super) firewall: Arc<Firewall>,
+    /// Connects tasks to services.
+    pub(super) registry: Arc<dyn Registry>,
+}
+
 /// Creates executors. If an executor's engine is missing, the executor is still created and reports itself as
 /// unavailable.
 pub(super) struct ExecutorFactory {
@@ -49,27 +60,16 @@ impl ExecutorFactory {
     /// Creates a factory from the agent's configuration. `journal` is the ID of the agent's journal. If
     /// `end_with` is set, tasks stop when that process exits.
     pub(super) fn new(
-        config: &config::Agent,
-        policy: &config::Policy,
-        name: &str,
+        node: &Node<'_>,
         journal: JournalId,
-        secrets: Secrets,
         end_with: Option<Process>,
         sink: EventSink,
     ) -> Result<ExecutorFactory, Failure> {
-        let exec = exec_config(config, policy, name, end_with, secrets.clone())?;
-        if nix::unistd::geteuid().is_root() {
-            berth_executors::networks::allow_cloud_endpoints(&exec.cgroup_root, &policy.cloud_endpoints)
-                .map_err(|cause| Failure::other(format!("cannot apply `policy.cloud_endpoints`: {cause}")))?;
-        }
-        Ok(ExecutorFactory { exec, docker: docker_config(config, policy, secrets, name, journal)?, sink })
-    }
-
-    /// Makes the executors connect their tasks to services.
-    pub(super) fn with_registry(mut self, registry: Arc<dyn Registry>) -> ExecutorFactory {
-        self.exec.registry = Some(Arc::clone(&registry));
-        self.docker.registry = Some(registry);
-        self
+        Ok(ExecutorFactory {
+            exec: exec_config(node, end_with)?,
+            docker: docker_config(node, journal)?,
+            sink,
+        })
     }
 
     /// Creates the configured executors.
@@ -101,20 +101,16 @@ fn devices(config: &config::Agent) -> Devices {
     Devices { dir: config.data_dir.join(DEVICES), all }
 }
 
-fn docker_config(
-    config: &config::Agent,
-    policy: &config::Policy,
-    secrets: Secrets,
-    name: &str,
-    journal: JournalId,
-) -> Result<docker::Config, Failure> {
+fn docker_config(node: &Node<'_>, journal: JournalId) -> Result<docker::Config, Failure> {
+    let &Node { config, policy, name, .. } = node;
     let disconnect_timeouts = DisconnectConfig {
         shim_program: std::env::current_exe()?,
         dir: config.data_dir.join(DISCONNECT_TIMEOUTS),
     };
     Ok(docker::Config {
-        secrets,
-        registry: None,
+        secrets: node.secrets.clone(),
+        registry: Some(Arc::clone(&node.registry)),
+        firewall: Arc::clone(&node.firewall),
         disconnect_timeouts: Some(disconnect_timeouts),
         host: config.docker_socket.clone(),
         images: ImageConfig {
@@ -138,18 +134,14 @@ fn docker_config(
     })
 }
 
-fn exec_config(
-    config: &config::Agent,
-    policy: &config::Policy,
-    name: &str,
-    end_with: Option<Process>,
-    secrets: Secrets,
-) -> Result<exec::Config, Failure> {
+fn exec_config(node: &Node<'_>, end_with: Option<Process>) -> Result<exec::Config, Failure> {
+    let &Node { config, policy, name, .. } = node;
     let root_dir = std::path::absolute(config.data_dir.join(ROOT))?;
     let cores = thread::available_parallelism().map_or(1, usize::from);
     Ok(exec::Config {
-        secrets,
-        registry: None,
+        secrets: node.secrets.clone(),
+        registry: Some(Arc::clone(&node.registry)),
+        firewall: Arc::clone(&node.firewall),
         transfer_program: transfer_program::locate(),
         shim_program: std::env::current_exe()?,
         cgroup_root: config.cgroup_root(name),
@@ -161,7 +153,6 @@ fn exec_config(
         uploads: std::path::absolute(config.data_dir.join(journal::UPLOADS))?,
         unpacked: std::path::absolute(config.data_dir.join(UNPACKED))?,
         python: python_config(config)?,
-        blocked_addresses: blocked_addresses(config),
         end_with,
         // Only the agent needs the raised open file limit. Tasks get the original limit.
         open_files: Some(open_files::raise()?),
@@ -184,13 +175,6 @@ fn python_config(config: &config::Agent) -> Result<exec::PythonConfig, Failure> 
         find_links,
         ca_file: ca_file.map(std::path::absolute).transpose()?,
     })
-}
-
-/// Addresses that tasks must not reach. Unix sockets are omitted, because tasks cannot see them anyway.
-fn blocked_addresses(config: &config::Agent) -> Vec<String> {
-    let servers = config.servers.iter().filter(|server| !server.starts_with(local_socket::SCHEME)).cloned();
-    let listeners = [config.metrics_listen].into_iter().chain(config.proxy_listen);
-    servers.chain(listeners.map(|address| address.to_string())).collect()
 }
 
 /// Warnings about reduced isolation of `exec` tasks; empty if there are none.

@@ -11,6 +11,7 @@ use berth_client::api::{
     MemberRole, NodeState, NodeView, NotificationState, NotificationView, PoolView, StatusReply,
 };
 use berth_scheduler::metrics::ABANDONED_WINDOW_MS;
+use berth_types::assignment::Discovery;
 
 use super::Finding;
 use super::survey::{CollectError, Survey};
@@ -35,6 +36,7 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
     if let Some(nodes) = &survey.nodes {
         absent_nodes(nodes, &mut findings);
         disk_quotas(nodes, &mut findings);
+        proxies(nodes, &mut findings);
         executors(nodes, &mut findings);
     }
     if let Some(status) = survey.newest() {
@@ -214,6 +216,37 @@ fn disk_quotas(nodes: &[NodeView], findings: &mut Vec<Finding>) {
             format!("a tenant is over its disk quota on {nodes}"),
             remedy,
         ));
+    }
+}
+
+/// Reports the nodes that service proxies cannot reach, and the published ports that they cannot open.
+fn proxies(nodes: &[NodeView], findings: &mut Vec<Finding>) {
+    let ready = || nodes.iter().filter(|node| is_ready(node));
+    let reported = |attribute: &'static str| {
+        let facts = ready().filter_map(|node| Some((node.facts.as_ref()?, &node.name)));
+        group_by_key(facts.flat_map(move |(facts, reporter)| {
+            Discovery::listed(&facts.attributes, attribute).map(move |item| (item, reporter))
+        }))
+    };
+    for (peer, reporters) in reported(Discovery::UNREACHABLE_ATTRIBUTE) {
+        // A node that is lost has a finding of its own.
+        let Some(facts) = ready().find(|node| node.name == peer).and_then(|node| node.facts.as_ref()) else {
+            continue;
+        };
+        let address = facts.attributes.get(Discovery::PROXY_ATTRIBUTE).map_or("its proxy", String::as_str);
+        findings.extend(format_names("node", reporters).map(|reporters| {
+            let text = format!("{reporters} cannot reach the services on node {peer}");
+            let remedy =
+                format!("allow TCP connections to {address}, or correct `agent.proxy_advertise` on {peer}");
+            Finding::problem("proxy_unreachable", text, &remedy)
+        }));
+    }
+    for (port, reporters) in reported(Discovery::OCCUPIED_ATTRIBUTE) {
+        findings.extend(format_names("node", reporters).map(|reporters| {
+            let text = format!("{reporters} cannot listen on the published port {port}");
+            let remedy = "stop the program that has the port, or grant it to only one tenant in `policy.publish_ports` if several publish it";
+            Finding::problem("port_occupied", text, remedy)
+        }));
     }
 }
 

@@ -96,12 +96,21 @@ fn defines_test(source: &str, name: &str) -> bool {
 #[test]
 fn every_security_guarantee_cites_a_test() {
     let tables = tables_with_tests(include_str!("../../concepts/security.md"));
-    assert_eq!(tables.len(), 4, "tenants, viewers, compromised nodes and unauthenticated clients");
+    assert_eq!(tables.len(), 8, "a table has lost its column of tests, or one was added");
     for rows in tables {
         assert!(!rows.is_empty());
         for row in rows {
             assert!(cites_tests(row), "a test is missing or was renamed: {row}");
         }
+    }
+}
+
+#[test]
+fn every_parser_cites_a_test() {
+    let rows = tables_with_tests(include_str!("../../reference/parsers.md")).concat();
+    assert!(!rows.is_empty());
+    for row in rows {
+        assert!(cites_tests(row), "a test is missing or was renamed: {row}");
     }
 }
 

@@ -28,6 +28,8 @@ const ROOT: &str = "/run/berth-fences";
 const RECORD_FILE: &str = "fence.rec";
 /// Locked for as long as a watchdog process runs.
 const WATCHDOG_FILE: &str = "watchdog";
+/// The number of fences that a tenant may have on a host. Each has a process and a thread outside the tenant's quota.
+const FENCES_PER_TENANT_MAX: usize = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long [`FENCED_FILE`] may delay the kill.
 const DISK_TIMEOUT: Duration = Duration::from_millis(100);
@@ -43,6 +45,7 @@ pub struct Deadline {
 /// The fence of one task. Its state is in files, which successive proxies share.
 #[derive(Debug, Clone)]
 pub struct Fence {
+    tenant: String,
     init: Process,
     boot_id: String,
     attempt_dir: PathBuf,
@@ -62,10 +65,10 @@ struct FenceRecord {
 }
 
 impl Fence {
-    /// Returns the fence of the task whose PID 1 is `init`, or an error if that process has exited.
-    pub fn of(init: Process, attempt_dir: PathBuf) -> io::Result<Fence> {
+    /// Returns the fence of a tenant's task whose PID 1 is `init`, or an error if that process has exited.
+    pub fn of(tenant: String, init: Process, attempt_dir: PathBuf) -> io::Result<Fence> {
         init.open()?;
-        Ok(Fence { init, boot_id: boot_id()?, attempt_dir })
+        Ok(Fence { tenant, init, boot_id: boot_id()?, attempt_dir })
     }
 
     /// Returns false if the fence was never locked, and so has no deadline.
@@ -76,6 +79,7 @@ impl Fence {
     /// Starts the watchdog unless it is running. Returns `None` if someone else has the guard.
     pub fn try_lock(&self) -> io::Result<Option<FenceGuard>> {
         let (dir, init) = (self.dir(), self.init.open()?);
+        self.check_share()?;
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         let Some(lock) = try_lock(File::open(&dir)?)? else { return Ok(None) };
         if !dir.join(RECORD_FILE).try_exists()? {
@@ -88,8 +92,30 @@ impl Fence {
         Ok(Some(FenceGuard { record, _lock: lock }))
     }
 
+    /// Returns an error of the kind `QuotaExceeded` if the fence needs a watchdog, and its tenant may have no more.
+    pub fn check_share(&self) -> io::Result<()> {
+        if self.exists() {
+            return Ok(());
+        }
+        let prefix = format!("{}@", self.tenant);
+        let fences = fs::read_dir(ROOT).into_iter().flatten().flatten();
+        if fences.filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix)).count()
+            < FENCES_PER_TENANT_MAX
+        {
+            return Ok(());
+        }
+        Err(io::Error::new(
+            io::ErrorKind::QuotaExceeded,
+            format!(
+                "{FENCES_PER_TENANT_MAX} instances of its tenant on this node have been leaders, which is the limit; spread the \
+             services over more nodes"
+            ),
+        ))
+    }
+
     fn dir(&self) -> PathBuf {
-        Path::new(ROOT).join(format!("{}.{}.{}", self.init.pid, self.init.start_ticks, self.boot_id))
+        let Fence { tenant, init, boot_id, .. } = self;
+        Path::new(ROOT).join(format!("{tenant}@{}.{}.{boot_id}", init.pid, init.start_ticks))
     }
 
     /// Opens the task's init. If that has exited, removes the fence and returns `NotFound`.
@@ -191,6 +217,7 @@ impl Record for FenceRecord {
 
     fn fields(&self) -> Fields {
         let mut fields = Fields::default();
+        fields.put("tenant", &self.fence.tenant);
         fields.put("init_pid", self.fence.init.pid);
         fields.put("init_start", self.fence.init.start_ticks);
         fields.put("boot", &self.fence.boot_id);
@@ -204,7 +231,12 @@ impl Record for FenceRecord {
         let init = Process { pid: fields.require("init_pid")?, start_ticks: fields.require("init_start")? };
         let deadline = fields.get("session")?.zip(fields.get("at")?);
         Ok(FenceRecord {
-            fence: Fence { init, boot_id: fields.require("boot")?, attempt_dir: fields.require("dir")? },
+            fence: Fence {
+                tenant: fields.require("tenant")?,
+                init,
+                boot_id: fields.require("boot")?,
+                attempt_dir: fields.require("dir")?,
+            },
             deadline: deadline.map(|(session, at_ms)| Deadline { session, at_ms }),
         })
     }
@@ -216,5 +248,28 @@ pub(crate) fn try_lock(file: File) -> io::Result<Option<File>> {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),
         Err(TryLockError::Error(error)) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_tenant_has_its_own_limit_on_watchdogs() {
+        if !berth_test_support::require_root() {
+            return;
+        }
+        let tenant = format!("test-{}", std::process::id());
+        let fence =
+            |tenant: &str| Fence::of(tenant.to_owned(), Process::current().unwrap(), PathBuf::new()).unwrap();
+        let dirs =
+            Vec::from_iter((0..FENCES_PER_TENANT_MAX).map(|number| format!("{ROOT}/{tenant}@{number}")));
+        dirs.iter().try_for_each(fs::create_dir_all).unwrap();
+        let refused = fence(&tenant).try_lock().map(drop);
+        let of_other = fence(&format!("{tenant}-other")).check_share();
+        dirs.iter().try_for_each(fs::remove_dir).unwrap();
+        assert!(refused.unwrap_err().to_string().contains("which is the limit"));
+        of_other.unwrap();
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::future::Future;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bollard::auth::DockerCredentials;
@@ -30,7 +30,7 @@ use super::images::reference::Reference;
 use super::socket_path;
 use crate::cgroups::containers;
 use crate::executor::{Health, Isolation};
-use crate::networks;
+use crate::networks::{self, Firewall};
 
 pub(super) use responses::{FileStat, PullProgress};
 
@@ -109,9 +109,8 @@ pub(super) struct Connection {
     socket: Result<PathBuf, String>,
     client: watch::Sender<Option<Docker>>,
     parent: watch::Sender<CgroupParent>,
-    /// True if the firewall rules have been installed since the engine last became reachable.
-    firewall_installed: AtomicBool,
-    /// True if the node's policy gives tasks the same network access as the node.
+    firewall: Arc<Firewall>,
+    /// True if the node's policy gives all tasks the same network access as the node.
     host_network: bool,
 }
 
@@ -123,11 +122,16 @@ impl Connection {
             Ok((client, detail, driver)) => {
                 self.limit_processes(driver).await;
                 self.client.send_replace(Some(client));
-                health(detail, self.install_firewall().await, self.host_network)
+                let rules = self.install_firewall().await;
+                if self.firewall.has_lost_engine_rules() {
+                    let reason = "the Docker engine's firewall rules were removed, so containers cannot reach other \
+                                  hosts; restart the engine";
+                    return Health::Unavailable { reason: reason.to_owned() };
+                }
+                health(detail, rules, self.host_network)
             }
             Err(reason) => {
                 self.client.send_replace(None);
-                self.firewall_installed.store(false, Ordering::Relaxed);
                 Health::Unavailable { reason }
             }
         }
@@ -161,17 +165,12 @@ impl Connection {
         if !Uid::effective().is_root() {
             return FirewallStatus::NotRoot;
         }
-        if !self.firewall_installed.load(Ordering::Relaxed) {
-            let Ok(set) = timeout(WRITE_TIMEOUT, spawn_blocking(networks::install_container_rules)).await
-            else {
-                return FirewallStatus::Failed("firewall setup timed out".to_owned());
-            };
-            if let Err(cause) = set.expect("the blocking task does not panic") {
-                return FirewallStatus::Failed(cause);
-            }
-            self.firewall_installed.store(true, Ordering::Relaxed);
-        }
-        FirewallStatus::Installed
+        let firewall = Arc::clone(&self.firewall);
+        let Ok(installed) = timeout(WRITE_TIMEOUT, spawn_blocking(move || firewall.install())).await else {
+            return FirewallStatus::Failed("firewall setup timed out".to_owned());
+        };
+        let installed = installed.expect("the blocking task does not panic");
+        installed.map_or_else(FirewallStatus::Failed, |()| FirewallStatus::Installed)
     }
 
     async fn connect(&self) -> Result<(Docker, String, Option<CgroupDriver>), String> {
@@ -246,7 +245,7 @@ fn health(detail: String, rules: FirewallStatus, host_network: bool) -> Health {
 impl Engine {
     /// Creates an engine handle and its connection. The handle cannot be used until the first successful
     /// health check.
-    pub(super) fn new(host: &str, host_network: bool) -> (Engine, Connection) {
+    pub(super) fn new(host: &str, firewall: Arc<Firewall>, host_network: bool) -> (Engine, Connection) {
         let (sender, client) = watch::channel(None);
         let (parent_sender, parent) = watch::channel(CgroupParent::default());
         (
@@ -255,7 +254,7 @@ impl Engine {
                 socket: socket_path(host),
                 client: sender,
                 parent: parent_sender,
-                firewall_installed: AtomicBool::new(false),
+                firewall,
                 host_network,
             },
         )

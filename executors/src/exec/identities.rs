@@ -118,7 +118,7 @@ impl Identities {
     fn token(&self, grant: &TokenGrant) -> Result<String, String> {
         let TokenGrant { tenant, identity: name, kind, .. } = grant;
         let Some((identity, cache)) =
-            self.by_name.get(name).filter(|(found, _)| found.tenants.contains(tenant))
+            self.by_name.get(name).filter(|(found, _)| found.tenants.includes(tenant))
         else {
             return Err(format!(
                 "this node has no identity `{name}` for tenant `{tenant}`; add the tenant to that entry of \
@@ -238,7 +238,7 @@ mod tests {
     fn grants_an_identity_only_to_its_tenants_and_kind() {
         let identity = Identity {
             name: "lake".into(),
-            tenants: vec!["acme".into()],
+            tenants: crate::policy::Tenants::named(&["acme"]),
             kind: "az".into(),
             settings: BTreeMap::new(),
         };

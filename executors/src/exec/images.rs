@@ -71,7 +71,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::policy::ImageGrant;
+    use crate::policy::{Grant, Tenants};
 
     #[test]
     fn reserved_image_is_reserved_under_every_name() {
@@ -82,7 +82,7 @@ mod tests {
         for link in ["model", "latest"] {
             symlink("versions/2", home.path().join(link)).unwrap();
         }
-        let images = vec![ImageGrant { name: "model".to_owned(), tenants: Some(vec!["ml".to_owned()]) }];
+        let images = vec![Grant { value: "model".to_owned(), tenants: Tenants::named(&["ml"]) }];
         let policy = Policy { images, image_dir: Some(home.path().to_owned()), ..Policy::default() };
         for name in ["model", "latest", "versions"] {
             assert!(is_reserved(&policy, name, "web") && !is_reserved(&policy, name, "ml"), "{name}");

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 
 use berth_shim::{KERNEL_MIN, Probe};
 use nix::unistd::geteuid;
@@ -74,14 +75,14 @@ impl Isolation {
 
     /// Sets up task networks. Without them, tasks use the host network, but only if the policy allows it.
     fn add_networks(&mut self, config: &Config) {
-        match Networks::new(&config.cgroup_root, config.blocked_addresses.clone()) {
+        match Networks::new(&config.cgroup_root, Arc::clone(&config.firewall)) {
             Ok(networks) => {
                 self.missing.remove(&Missing::Network);
                 self.networks = Some(networks);
             }
             Err(cause) => {
                 self.detail.push_str(&format!(", no task networks: {cause}"));
-                if !config.policy.host_network && self.unusable.is_none() {
+                if !config.policy.host_network.tenants.is_all() && self.unusable.is_none() {
                     self.unusable = Some(format!(
                         "cannot create task networks: {cause}; set `host_network = true` in the node's policy to use \
             the host network instead"

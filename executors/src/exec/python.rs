@@ -62,8 +62,6 @@ pub(super) enum Error {
     Read { path: String, source: io::Error },
     #[error("cannot read the dependencies in `{path}`: it is larger than {max} bytes")]
     TooLarge { path: String, max: usize },
-    #[error("cannot read the dependencies in `{path}`: invalid TOML: {message}")]
-    Toml { path: String, message: String },
     #[error(
         "cannot install the task's dependencies: `uv` is not in the agent's PATH; install it on the node"
     )]
@@ -77,9 +75,7 @@ impl Error {
         match self {
             Error::NoUv | Error::Encode(_) => FailureSource::MissingProgram,
             Error::Read { source, .. } => FailureSource::of_file_error(source),
-            Error::NotUploaded(_) | Error::Undeclared(_) | Error::TooLarge { .. } | Error::Toml { .. } => {
-                FailureSource::Task
-            }
+            Error::NotUploaded(_) | Error::Undeclared(_) | Error::TooLarge { .. } => FailureSource::Task,
         }
     }
 }

@@ -22,7 +22,7 @@ const READ_ANY_FILE: u8 = 2;
 pub(super) fn granted_paths<'a>(policy: &'a Policy, launch: &Launch) -> Option<Vec<&'a Path>> {
     let source = Path::new(source(launch)?);
     let grants =
-        policy.read_grants.iter().filter(|grant| grant.tenants.contains(&launch.params.labels.tenant));
+        policy.read_grants.iter().filter(|grant| grant.tenants.includes(&launch.params.labels.tenant));
     let paths: Vec<&Path> = grants.map(|grant| grant.path.as_path()).collect();
     paths.iter().any(|path| source.starts_with(path)).then_some(paths)
 }

@@ -1,22 +1,35 @@
-//! The iptables rules for traffic to and from tasks.
+//! The rules for traffic to and from tasks, and their reconciliation (`docs/adr/0133`).
+//!
+//! Other software removes rules, for example when an operator reloads the host's firewall. The agent therefore compares the
+//! host's rules with those that it wants, periodically and before a task starts, and replaces them if they differ.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, ToSocketAddrs};
+use std::collections::BTreeSet;
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::ops::RangeInclusive;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use berth_types::assignment::VirtualIp;
 
-use super::{CONTAINER_BRIDGE, VETH_PREFIX, lock, prefix, run_tool};
+use super::ruleset::Position::{First, Last};
+use super::ruleset::{Installed, Ruleset};
+use super::{CONTAINER_BRIDGE, RANGE_TEXT, VETH_PREFIX, interface_prefix, lock, prefix, routing};
+use crate::policy::{Grant, granted};
 
-/// Name prefix of all host interfaces that lead to tasks.
-const INTERFACE_PREFIX: &str = "berth";
-const RANGE_TEXT: &str = "198.18.0.0/16";
+/// Matches all host interfaces that lead to tasks.
+const FROM_TASKS: &str = "berth+";
 /// The chain that filters traffic from tasks.
 const CHAIN: &str = "BERTH-TASKS";
+/// Docker puts its own rules first, except for those in this chain, which it reserves for administrators.
+const DOCKER_CHAIN: &str = "DOCKER-USER";
+/// The alias of the container bridge once the engine has been seen to masquerade its traffic.
+const MASQUERADED: &str = "masqueraded";
 /// The networks in which clouds offer services to a host, such as its credentials, with their prefix lengths.
-const CLOUD_ENDPOINTS: [(Ipv4Addr, u32); 4] = [
+pub(super) const CLOUD_ENDPOINTS: [(Ipv4Addr, u32); 4] = [
     // Link-local addresses, which most metadata services use.
     (Ipv4Addr::new(169, 254, 0, 0), 16),
     // Azure's WireServer.
@@ -34,57 +47,316 @@ pub(crate) const DEFAULT_PORTS: RangeInclusive<u16> = 7070..=7074;
 /// Maximum number of attempts to resolve a server's host name.
 const RESOLVE_ATTEMPTS: u32 = 1_000;
 const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(10);
+/// The tasks that start within this time share one check, because a check takes longer than starting a task.
+const CHECK_VALIDITY_MIN: Duration = Duration::from_millis(250);
+/// A check also stays valid for this many times as long as it took, which matters on hosts with very many rules.
+const CHECK_VALIDITY_FACTOR: u32 = 20;
 
-/// Installs the rules shared by all agents on a host. Idempotent.
-pub(super) fn install_rules() -> Result<(), String> {
-    let (from_tasks, from_exec) = (format!("{INTERFACE_PREFIX}+"), format!("{VETH_PREFIX}+"));
-    // Creating the chain fails if it already exists. Check every rule even in that case, because a previous
-    // agent may have been interrupted while installing them.
-    let _ = iptables(&["-N", CHAIN]);
-    append(&["-m", "conntrack", "--ctstate", "ESTABLISHED,RELATED", "-j", "RETURN"])?;
-    for (address, length) in CLOUD_ENDPOINTS {
-        let network = format!("{address}/{length}");
-        // Some clouds serve DNS at the same addresses.
-        for protocol in ["udp", "tcp"] {
-            append(&["-d", &network, "-p", protocol, "--dport", "53", "-j", "RETURN"])?;
-        }
-        append(&["-d", &network, "-j", "REJECT"])?;
-    }
-    append(&["-o", &from_tasks, "-j", "REJECT"])?;
-    append(&["-d", VirtualIp::RANGE, "-j", "REJECT"])?;
-    let ports = format!("{}:{}", DEFAULT_PORTS.start(), DEFAULT_PORTS.end());
-    append(&["-p", "tcp", "--dport", &ports, "-j", "REJECT"])?;
-    block_ipv6(&from_tasks);
-    // The proxy identifies a task by its source address, which `NET_RAW` or `NET_ADMIN` would let it forge.
-    ensure(&["PREROUTING", "-t", "raw", "-i", &from_tasks, "-m", "rpfilter", "--invert", "-j", "DROP"])?;
-    // Allow inbound packets only on connections that the task initiated.
-    let to_exec = ["FORWARD", "-o", &from_exec, "-m", "conntrack"];
-    let established = ["--ctstate", "ESTABLISHED,RELATED"];
-    ensure(&[&to_exec[..], &established, &["-j", "ACCEPT"]].concat())?;
-    ensure(&[&to_exec[..], &["!"], &established, &["-j", "REJECT"]].concat())?;
-    // Each rule is prepended, so the last one is evaluated first.
-    ensure(&["FORWARD", "-i", &from_exec, "-j", "ACCEPT"])?;
-    ensure(&["FORWARD", "-i", &from_tasks, "-j", CHAIN])?;
-    ensure(&["INPUT", "-i", &from_tasks, "-j", CHAIN])?;
-    ensure(&["POSTROUTING", "-t", "nat", "-s", RANGE_TEXT, "!", "-o", &from_tasks, "-j", "MASQUERADE"])
+/// An agent's firewall and routing rules. Its methods block and require root, and their errors are human-readable.
+#[derive(Debug)]
+pub struct Firewall {
+    /// Distinguishes the agents on a host.
+    owner: String,
+    cloud_endpoints: Vec<Grant<Ipv4Addr>>,
+    has_lost_engine_rules: AtomicBool,
+    /// Held during checks and repairs.
+    state: Mutex<State>,
 }
 
-/// Drops all IPv6 packets from tasks. Their networks have no IPv6 addresses unless an engine's defaults add
-/// some, which would bypass every other rule and reach metadata services such as `fd00:ec2::254`.
-fn block_ipv6(from_tasks: &str) {
-    // The `mangle` table comes before the rules of container engines.
-    let run = |action| {
-        run_tool(
-            "ip6tables",
-            &["-w", "-t", "mangle", action, "PREROUTING", "-i", from_tasks, "-j", "DROP"],
-            "",
-        )
-    };
-    if Path::new("/proc/net/if_inet6").exists()
-        && let Err(error) = run("-C").or_else(|_| run("-I"))
-    {
-        tracing::warn!(error, "cannot block IPv6 traffic from tasks; do not enable IPv6 for their networks");
+#[derive(Debug, Default)]
+struct State {
+    /// Whether an executor relies on the rules. Until then, nothing is checked.
+    is_required: bool,
+    blocked: BTreeSet<SocketAddr>,
+    /// The proxy's port. While it is unknown, the rules of the previous agent process stay.
+    redirect_port: Option<u16>,
+    /// The time until which tasks can start without another check.
+    valid_until: Option<Instant>,
+    has_warned_of_ipv6: bool,
+}
+
+impl Firewall {
+    /// Creates the firewall without changing the host. Tasks cannot reach `blocked_addresses`, such as
+    /// `server.example:7070`, and can reach the `cloud_endpoints` of their tenant.
+    pub fn new(
+        owner: &str,
+        blocked_addresses: Vec<String>,
+        cloud_endpoints: Vec<Grant<Ipv4Addr>>,
+    ) -> Arc<Firewall> {
+        let (literals, names): (Vec<_>, Vec<_>) =
+            blocked_addresses.into_iter().partition(|address| address.parse::<SocketAddr>().is_ok());
+        let blocked = literals.iter().filter_map(|address| address.parse().ok()).collect();
+        let firewall = Arc::new(Firewall {
+            owner: owner.to_owned(),
+            cloud_endpoints,
+            has_lost_engine_rules: AtomicBool::new(false),
+            state: Mutex::new(State { blocked, ..State::default() }),
+        });
+        if !names.is_empty() {
+            let firewall = Arc::downgrade(&firewall);
+            thread::spawn(move || block_names(&firewall, names));
+        }
+        firewall
     }
+
+    /// Installs the rules, unless that has succeeded before. From then on, they are required and kept in place.
+    pub fn install(&self) -> Result<(), String> {
+        let mut state = self.state();
+        if !state.is_required {
+            self.reconcile_all(&mut state, false)?;
+            routing::revoke_endpoints(&self.endpoints_of_all())?;
+            state.is_required = true;
+        }
+        Ok(())
+    }
+
+    /// Checks all rules if they are required, and repairs them. Call this periodically.
+    pub fn reconcile(&self) -> Result<(), String> {
+        let mut state = self.state();
+        if state.is_required { self.reconcile_all(&mut state, false) } else { Ok(()) }
+    }
+
+    /// Like [`Firewall::reconcile`], but also moves intact rules ahead of those that other software has put before them.
+    pub fn reinstall(&self) -> Result<(), String> {
+        let mut state = self.state();
+        if state.is_required { self.reconcile_all(&mut state, true) } else { Ok(()) }
+    }
+
+    /// Checks and repairs the rules for IPv4, unless that was done a moment ago.
+    pub(crate) fn check_before_start(&self) -> Result<(), String> {
+        let mut state = self.state();
+        let is_valid = state.valid_until.is_some_and(|until| Instant::now() < until);
+        if !state.is_required || is_valid { Ok(()) } else { self.reconcile_ipv4(&mut state, false) }
+    }
+
+    pub fn is_required(&self) -> bool {
+        self.state().is_required
+    }
+
+    /// Returns true if the Docker engine's own rules have disappeared. Only the engine can restore them.
+    pub(crate) fn has_lost_engine_rules(&self) -> bool {
+        self.has_lost_engine_rules.load(Ordering::Relaxed)
+    }
+
+    /// Sends the connections from the agent's tasks to virtual IP addresses to `port` on [`VirtualIp::PROXY`].
+    pub fn redirect(&self, port: u16) -> Result<(), String> {
+        let mut state = self.state();
+        let has_changed = state.redirect_port.replace(port) != Some(port);
+        if state.is_required && has_changed { self.reconcile_ipv4(&mut state, false) } else { Ok(()) }
+    }
+
+    /// Reverses [`Firewall::redirect`].
+    pub fn remove_redirect(&self) {
+        let mut state = self.state();
+        state.redirect_port = None;
+        uninstall(&[proxy_tag(&self.owner)]);
+    }
+
+    /// Stops keeping the rules in place, and removes those of this agent, except for what its containers need to reach
+    /// services.
+    pub(crate) fn release(&self) {
+        let mut state = self.state();
+        if std::mem::take(&mut state.is_required) {
+            uninstall(&[agent_tag(&self.owner)]);
+        }
+    }
+
+    /// Returns the cloud's host endpoints that a tenant's `exec` tasks may reach.
+    pub(super) fn endpoints_of(&self, tenant: &str) -> BTreeSet<Ipv4Addr> {
+        granted(&self.cloud_endpoints, tenant).copied().collect()
+    }
+
+    fn reconcile_all(&self, state: &mut State, is_forced: bool) -> Result<(), String> {
+        // Each layer is repaired even if the other cannot be.
+        let routed = routing::reconcile_host(&self.endpoints_of_all());
+        if Path::new("/proc/net/if_inet6").exists()
+            && let Err(error) = replace_if_different("ip6tables", |_| vec![ipv6_rules()], is_forced)
+            && !std::mem::replace(&mut state.has_warned_of_ipv6, true)
+        {
+            tracing::warn!(
+                error,
+                "cannot block IPv6 traffic from tasks; do not enable IPv6 for their networks"
+            );
+        }
+        self.reconcile_ipv4(state, is_forced).and(routed)
+    }
+
+    fn endpoints_of_all(&self) -> BTreeSet<Ipv4Addr> {
+        self.cloud_endpoints.iter().filter(|grant| grant.tenants.is_all()).map(|grant| grant.value).collect()
+    }
+
+    fn reconcile_ipv4(&self, state: &mut State, is_forced: bool) -> Result<(), String> {
+        let started = Instant::now();
+        state.valid_until = None;
+        let wanted = |installed: &Installed| {
+            let redirect = state.redirect_port.map(|port| self.proxy_rules(port));
+            [host_rules(installed), self.agent_rules(&state.blocked)].into_iter().chain(redirect).collect()
+        };
+        let installed = replace_if_different("iptables", wanted, is_forced)?;
+        state.valid_until = Some(started + CHECK_VALIDITY_MIN.max(started.elapsed() * CHECK_VALIDITY_FACTOR));
+
+        let has_engine_rules =
+            installed.has_rule_ending_with(&format!("! -o {CONTAINER_BRIDGE} -j MASQUERADE"));
+        // An engine can be configured to have no rules. The bridge's alias tells the next agent process that this one had some.
+        let alias = Path::new("/sys/class/net").join(CONTAINER_BRIDGE).join("ifalias");
+        let has_bridge = Path::new("/proc/sys/net/ipv4/conf").join(CONTAINER_BRIDGE).exists();
+        let had_engine_rules =
+            has_bridge && fs::read_to_string(&alias).is_ok_and(|text| text.trim() == MASQUERADED);
+        if has_bridge && has_engine_rules && !had_engine_rules {
+            let _ = fs::write(&alias, MASQUERADED);
+        }
+        self.has_lost_engine_rules.store(had_engine_rules && !has_engine_rules, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Returns the rules that follow from this agent's settings.
+    fn agent_rules(&self, blocked: &BTreeSet<SocketAddr>) -> Ruleset {
+        let mut rules = Ruleset::new(agent_tag(&self.owner));
+        for address in blocked.iter().filter(|address| address.is_ipv4() && address.port() > 0) {
+            // A service on a loopback address may also listen on the host's other addresses, so block them all.
+            let is_local = address.ip().is_loopback() || address.ip().is_unspecified();
+            let to = if is_local {
+                "-m addrtype --dst-type LOCAL".to_owned()
+            } else {
+                format!("-d {}", address.ip())
+            };
+            rules.add("filter", CHAIN, First, &format!("-p tcp --dport {} {to} -j REJECT", address.port()));
+        }
+        for Grant { value: address, tenants } in &self.cloud_endpoints {
+            let (first, last) = routing::ENDPOINT_PORTS;
+            // The routing rules in a task's namespace deny these ports unless its tenant is granted the address.
+            let selector = format!("-i {} -p tcp --dport {first}:{last} ", self.interfaces());
+            let selector = if tenants.is_all() { "" } else { &selector };
+            rules.add("filter", CHAIN, First, &format!("{selector}-d {address} -j RETURN"));
+        }
+        rules
+    }
+
+    fn proxy_rules(&self, port: u16) -> Ruleset {
+        let matching = format!("-i {} -p tcp -d {}", self.interfaces(), VirtualIp::RANGE);
+        let proxy = VirtualIp::PROXY.address();
+        let mut rules = Ruleset::new(proxy_tag(&self.owner));
+        rules.add("nat", "PREROUTING", First, &format!("{matching} -j DNAT --to-destination {proxy}:{port}"));
+        rules.add("filter", CHAIN, First, &format!("{matching} -m conntrack --ctstate DNAT -j ACCEPT"));
+        rules
+    }
+
+    /// Returns the pattern that matches the interfaces of this agent's tasks.
+    fn interfaces(&self) -> String {
+        format!("{}+", interface_prefix(&prefix(&self.owner)))
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Returns the rules that all agents on a host share.
+fn host_rules(installed: &Installed) -> Ruleset {
+    const ESTABLISHED: &str = "--ctstate ESTABLISHED,RELATED";
+    let mut rules = Ruleset::new("berth".to_owned());
+    let mut filter = |text: String| rules.add("filter", CHAIN, Last, &text);
+    filter(format!("-m conntrack {ESTABLISHED} -j RETURN"));
+    for (address, length) in CLOUD_ENDPOINTS {
+        // Some clouds serve DNS at the same addresses.
+        for protocol in ["udp", "tcp"] {
+            filter(format!("-d {address}/{length} -p {protocol} --dport 53 -j RETURN"));
+        }
+        filter(format!("-d {address}/{length} -j REJECT"));
+    }
+    filter(format!("-o {FROM_TASKS} -j REJECT"));
+    filter(format!("-d {} -j REJECT", VirtualIp::RANGE));
+    filter(format!("-p tcp --dport {}:{} -j REJECT", DEFAULT_PORTS.start(), DEFAULT_PORTS.end()));
+
+    let mut prepend = |table, chain, text: String| rules.add(table, chain, First, &text);
+    // The proxy identifies a task by its source address, which `NET_RAW` or `NET_ADMIN` would let it forge.
+    prepend("raw", "PREROUTING", format!("-i {FROM_TASKS} -m rpfilter --invert -j DROP"));
+    prepend("filter", "INPUT", format!("-i {FROM_TASKS} -j {CHAIN}"));
+    // Tasks answer the connections of the proxy and of health checks.
+    prepend("filter", "INPUT", format!("-i {FROM_TASKS} -m conntrack {ESTABLISHED} -j ACCEPT"));
+    prepend("filter", "FORWARD", format!("-i {FROM_TASKS} -j {CHAIN}"));
+    prepend("filter", "FORWARD", format!("-i {VETH_PREFIX}+ -j ACCEPT"));
+    // Allow inbound packets only on connections that the task initiated.
+    prepend("filter", "FORWARD", format!("-o {VETH_PREFIX}+ -m conntrack {ESTABLISHED} -j ACCEPT"));
+    prepend("filter", "FORWARD", format!("-o {VETH_PREFIX}+ -j REJECT"));
+    prepend("nat", "POSTROUTING", format!("-s {RANGE_TEXT} ! -o {FROM_TASKS} -j MASQUERADE"));
+    if installed.has_chain("filter", DOCKER_CHAIN) {
+        prepend("filter", DOCKER_CHAIN, format!("-i {CONTAINER_BRIDGE} -j {CHAIN}"));
+    }
+    rules
+}
+
+/// Returns the rule that drops all IPv6 packets from tasks. Their networks have no IPv6 addresses unless an engine's
+/// defaults add some, which would bypass every other rule and reach metadata services such as `fd00:ec2::254`.
+fn ipv6_rules() -> Ruleset {
+    let mut rules = Ruleset::new("berth".to_owned());
+    // The `mangle` table comes before the rules of container engines.
+    rules.add("mangle", "PREROUTING", First, &format!("-i {FROM_TASKS} -j DROP"));
+    rules
+}
+
+/// Installs each of the `wanted` sets that differs from the host's, or all of them if `is_forced`. Returns the host's rules.
+fn replace_if_different(
+    program: &'static str,
+    wanted: impl Fn(&Installed) -> Vec<Ruleset>,
+    is_forced: bool,
+) -> Result<Installed, String> {
+    let mut installed = Installed::read(program)?;
+    if !is_forced && wanted(&installed).iter().all(|rules| rules.is_installed(&installed)) {
+        return Ok(installed);
+    }
+    let _guard = lock()?;
+    // Another agent may have repaired the shared rules while this one waited for the lock.
+    installed = Installed::read(program)?;
+    for rules in wanted(&installed) {
+        if is_forced || !rules.is_installed(&installed) {
+            rules.install(&installed)?;
+            installed = Installed::read(program)?;
+        }
+    }
+    tracing::info!(program, "installed the firewall rules for tasks");
+    Ok(installed)
+}
+
+fn agent_tag(owner: &str) -> String {
+    format!("{}agent", prefix(owner))
+}
+
+fn proxy_tag(owner: &str) -> String {
+    format!("{}proxy", prefix(owner))
+}
+
+/// Removes all rules of a stopped agent. Those that the agents on a host share stay.
+pub(super) fn remove(owner: &str) {
+    uninstall(&[agent_tag(owner), proxy_tag(owner)]);
+}
+
+fn uninstall(tags: &[String]) {
+    let Ok(installed) = Installed::read("iptables") else { return };
+    for tag in tags {
+        if let Err(error) = Ruleset::new(tag.clone()).install(&installed) {
+            tracing::warn!(error, "cannot remove firewall rules");
+        }
+    }
+}
+
+/// Blocks tasks from reaching the servers with these host names and ports. Retries the names that do not resolve.
+fn block_names(firewall: &Weak<Firewall>, mut names: Vec<String>) {
+    for _ in 0..RESOLVE_ATTEMPTS {
+        let mut resolved = Vec::new();
+        names.retain(|name| name.to_socket_addrs().map(|found| resolved.extend(found)).is_err());
+        let Some(firewall) = firewall.upgrade() else { return };
+        let mut state = firewall.state();
+        state.blocked.extend(resolved);
+        state.valid_until = None;
+        drop(state);
+        drop(firewall);
+        if names.is_empty() {
+            return;
+        }
+        thread::sleep(RESOLVE_RETRY_DELAY);
+    }
+    tracing::warn!(?names, "cannot resolve these addresses, so tasks are not blocked from reaching them");
 }
 
 /// Returns `true` if a cloud offers services to its hosts at `address`.
@@ -101,117 +373,4 @@ pub(crate) fn is_cloud_endpoint(address: IpAddr) -> bool {
 pub fn cloud_endpoint_error(address: Ipv4Addr) -> Option<String> {
     (!is_cloud_endpoint(address.into()))
         .then(|| format!("{address} is not a host endpoint of a cloud, so it needs no permission; remove it"))
-}
-
-/// Lets all tasks on this host reach these host endpoints of the cloud, and revokes those that the agent
-/// `owner` allowed earlier. Requires root.
-///
-/// # Errors
-/// Returns a human-readable message if a rule cannot be installed.
-pub fn allow_cloud_endpoints(owner: &str, addresses: &[Ipv4Addr]) -> Result<(), String> {
-    let comment = format!("{}cloud", prefix(owner));
-    remove(&comment);
-    if addresses.is_empty() {
-        return Ok(());
-    }
-    let _guard = lock()?;
-    install_rules()?;
-    addresses.iter().try_for_each(|address| {
-        ensure(&[CHAIN, "-d", &address.to_string(), "-m", "comment", "--comment", &comment, "-j", "RETURN"])
-    })
-}
-
-/// Installs the rules for containers. Docker puts its own rules first, except for the `DOCKER-USER` chain,
-/// which it reserves for administrators.
-pub(crate) fn install_container_rules() -> Result<(), String> {
-    let _guard = lock()?;
-    install_rules()?;
-    // If this chain is missing, the Docker engine does not manage iptables, so there is nothing to add.
-    match iptables(&["-n", "-L", "DOCKER-USER"]) {
-        Ok(()) => ensure(&["DOCKER-USER", "-i", CONTAINER_BRIDGE, "-j", CHAIN]),
-        Err(_) => Ok(()),
-    }
-}
-
-/// Blocks tasks from reaching Berth's servers and agents. Retries host names that do not resolve.
-pub(super) fn block_all(mut addresses: Vec<String>, comment: &str) {
-    for _ in 0..RESOLVE_ATTEMPTS {
-        addresses.retain(|address| !block(address, comment));
-        if addresses.is_empty() {
-            return;
-        }
-        thread::sleep(RESOLVE_RETRY_DELAY);
-    }
-    tracing::warn!(?addresses, "cannot resolve these addresses, so tasks are not blocked from reaching them");
-}
-
-/// Blocks tasks from reaching an address. `comment` identifies the agent that owns the rule. Returns `false`
-/// if the host name does not resolve.
-fn block(address: &str, comment: &str) -> bool {
-    let Ok(found) = address.to_socket_addrs() else { return false };
-    for address in found.filter(|address| address.is_ipv4() && address.port() > 0) {
-        let (ip, port) = (address.ip().to_string(), address.port().to_string());
-        // A service on a loopback address may also listen on the host's other addresses, so block them all.
-        let to = if address.ip().is_loopback() || address.ip().is_unspecified() {
-            ["-m", "addrtype", "--dst-type", "LOCAL"].to_vec()
-        } else {
-            ["-d", &ip].to_vec()
-        };
-        let rule = [
-            &[CHAIN, "-p", "tcp", "--dport", &port][..],
-            &to,
-            &["-m", "comment", "--comment", comment, "-j", "REJECT"],
-        ]
-        .concat();
-        if let Err(error) = ensure(&rule) {
-            tracing::warn!(%address, error, "cannot block tasks from reaching this address");
-        }
-    }
-    true
-}
-
-/// Removes an agent's firewall rules, which are identified by having `prefix` as their iptables comment.
-pub(super) fn remove(prefix: &str) {
-    remove_matching("filter", CHAIN, prefix);
-}
-
-/// Sends the TCP connections from `interfaces` to virtual IP addresses to the proxy that listens on `port`.
-pub(super) fn redirect(interfaces: &str, port: u16) -> Result<(), String> {
-    let proxy = VirtualIp::PROXY.address();
-    let matching = format!("-i {interfaces} -p tcp -d {}", VirtualIp::RANGE);
-    let translate = format!("PREROUTING -t nat {matching} -j DNAT --to-destination {proxy}:{port}");
-    let accept = format!("{CHAIN} {matching} -m conntrack --ctstate DNAT -j ACCEPT");
-    let [translate, accept] = [&translate, &accept].map(|rule| Vec::from_iter(rule.split(' ')));
-    if iptables(&[&["-C"], &translate[..]].concat()).is_err() {
-        remove_redirect(interfaces);
-    }
-    ensure(&translate)?;
-    ensure(&accept)
-}
-
-pub(super) fn remove_redirect(interfaces: &str) {
-    remove_matching("filter", CHAIN, interfaces);
-    remove_matching("nat", "PREROUTING", interfaces);
-}
-
-fn remove_matching(table: &str, chain: &str, text: &str) {
-    let rules = run_tool("iptables", &["-w", "-t", table, "-S", chain], "").unwrap_or_default();
-    for rule in rules.lines().filter(|rule| rule.contains(text)) {
-        let words: Vec<&str> = rule.split_whitespace().skip(1).map(|word| word.trim_matches('"')).collect();
-        let _ = iptables(&[&["-t", table, "-D"], &words[..]].concat());
-    }
-}
-
-/// Appends a rule to [`CHAIN`] unless it already exists.
-fn append(rule: &[&str]) -> Result<(), String> {
-    iptables(&[&["-C", CHAIN], rule].concat()).or_else(|_| iptables(&[&["-A", CHAIN], rule].concat()))
-}
-
-/// Prepends a rule to its chain (the first element of `rule`) unless it already exists.
-fn ensure(rule: &[&str]) -> Result<(), String> {
-    if iptables(&[&["-C"], rule].concat()).is_ok() { Ok(()) } else { iptables(&[&["-I"], rule].concat()) }
-}
-
-fn iptables(arguments: &[&str]) -> Result<(), String> {
-    run_tool("iptables", &[&["-w"], arguments].concat(), "").map(drop)
 }

@@ -6,8 +6,10 @@
 //! ```
 //! All functions require root, and their errors are human-readable. `owner` distinguishes the agents on a host.
 
-use std::net::Ipv4Addr;
-use std::path::Path;
+use std::io::Read as _;
+use std::net::{Ipv4Addr, TcpStream};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 use std::{fs, io};
 
 use berth_shim::process::Process;
@@ -15,29 +17,57 @@ use berth_types::assignment::VirtualIp;
 use berth_types::id::AttemptHandle;
 
 use super::{
-    NETNS_DIR, address, address_of, delete, firewall, free_numbers, host_side, inside, interface_prefix, ip,
-    lock, names, number_of, prefix, run_tool, task_side,
+    NETNS_DIR, address, address_of, delete, free_numbers, host_side, inside, ip, lock, names, number_of,
+    prefix, run_tool, set_up, task_side,
 };
 
 /// A container's interface for traffic to and from services.
 const CONTAINER_DEVICE: &str = "berth0";
+/// Precedes the number in the name of a [`Probe`]'s namespace.
+const PROBE: &str = "probe-";
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Makes all virtual IP addresses local to the host, so that the proxy can listen on one and connect from any.
 pub fn route_virtual_ips() -> Result<(), String> {
     ip(&[], &format!("route replace local {} dev lo\n", VirtualIp::RANGE))
 }
 
-/// Sends the connections from an agent's tasks to virtual IP addresses to `port` on [`VirtualIp::PROXY`].
-pub fn redirect(owner: &str, port: u16) -> Result<(), String> {
-    firewall::redirect(&interfaces(owner), port)
+/// A network namespace without a task, from which the agent tries the path that its tasks use to reach the proxy.
+#[derive(Debug)]
+pub struct Probe(PathBuf);
+
+impl Probe {
+    /// Creates the agent's namespace for probes, replacing an earlier one.
+    pub fn create(owner: &str) -> Result<Probe, String> {
+        remove_probe(owner);
+        let prefix = prefix(owner);
+        let _guard = lock()?;
+        let number = free_numbers().next().ok_or("no free IP addresses for task networks")?;
+        let name = format!("{prefix}{PROBE}{number}");
+        set_up(&prefix, &[number], std::slice::from_ref(&name))?;
+        Ok(Probe(Path::new(NETNS_DIR).join(name)))
+    }
+
+    /// Connects to a virtual IP address, and waits for the proxy to answer. It resets the connection of a caller that it
+    /// does not know, whereas a missing rule or route refuses the connection or lets it time out.
+    pub fn connect(&self) -> Result<(), String> {
+        let connect = || {
+            let mut stream =
+                TcpStream::connect_timeout(&(VirtualIp::PROXY.address(), 1).into(), PROBE_TIMEOUT)?;
+            stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
+            stream.read(&mut [0]).map(drop)
+        };
+        match inside(&self.0, connect) {
+            Err(error) if error.kind() != io::ErrorKind::ConnectionReset => Err(error.to_string()),
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
 }
 
-pub fn remove_redirect(owner: &str) {
-    firewall::remove_redirect(&interfaces(owner));
-}
-
-fn interfaces(owner: &str) -> String {
-    format!("{}+", interface_prefix(&prefix(owner)))
+/// Deletes the namespace of an agent's [`Probe`].
+pub fn remove_probe(owner: &str) {
+    let start = prefix(owner) + PROBE;
+    delete(&Vec::from_iter(names().filter(|name| name.starts_with(&start))));
 }
 
 /// Lets the task in a namespace bind to its virtual IP address, on any port. The host still sees only the task's

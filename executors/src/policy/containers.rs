@@ -3,32 +3,23 @@
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
+use berth_types::model::DEFAULT_TENANT;
 use serde::{Deserialize, Serialize};
 
-use super::Policy;
+use super::{Grant, Grantable, Policy, Tenants, granted};
 use crate::docker::Registry;
 use crate::networks::DEFAULT_PORTS;
 
 /// Default port of the web UI. Unlike [`DEFAULT_PORTS`], tasks may connect to it.
 const WEB_UI_PORT: u16 = 7080;
 
-/// Images on the node that tenants may run without being able to pull them.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields, expecting = "a table with the key `name`")]
-pub struct ImageGrant {
-    /// An image name with or without a tag, or a prefix followed by `*`.
-    pub name: String,
-    /// The tenants that get access, without their subtenants. `None` means all tenants.
-    pub tenants: Option<Vec<String>>,
-}
-
 /// A registry that tenants may pull from, whatever its address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, expecting = "a table with the key `host`")]
 pub struct RegistryGrant {
     pub host: Registry,
-    /// The tenants that get access, without their subtenants. `None` means all tenants.
-    pub tenants: Option<Vec<String>>,
+    #[serde(default = "Tenants::all")]
+    pub tenants: Tenants,
     /// Credentials for these tenants, in the format that `docker login` writes.
     pub auth_file: Option<PathBuf>,
 }
@@ -76,20 +67,29 @@ impl From<PortRange> for String {
     }
 }
 
-impl ImageGrant {
-    fn matches(&self, spelling: &str) -> bool {
-        self.name.strip_suffix('*').map_or(self.name == spelling, |prefix| spelling.starts_with(prefix))
+impl Grantable for PortRange {
+    const KEY: &'static str = "port";
+
+    /// A port can serve only one tenant. If it were granted to all, the first to ask would get it.
+    fn default_tenants() -> Tenants {
+        Tenants::named(&[DEFAULT_TENANT])
     }
+}
+
+/// Returns whether an entry of `images` covers a spelling of an image's name.
+fn covers(pattern: &str, spelling: &str) -> bool {
+    pattern.strip_suffix('*').map_or(pattern == spelling, |prefix| spelling.starts_with(prefix))
 }
 
 impl Policy {
     /// Looks up an image in `images`, given all `spellings` of its name.
     pub(crate) fn image_access(&self, spellings: &[String], tenant: &str) -> ImageAccess {
-        let is_match = |grant: &&ImageGrant| spellings.iter().any(|spelling| grant.matches(spelling));
+        let is_match =
+            |grant: &&Grant<String>| spellings.iter().any(|spelling| covers(&grant.value, spelling));
         let mut grants = self.images.iter().filter(is_match).peekable();
         if grants.peek().is_none() {
             ImageAccess::Unlisted
-        } else if grants.any(|grant| includes(grant.tenants.as_deref(), tenant)) {
+        } else if grants.any(|grant| grant.tenants.includes(tenant)) {
             ImageAccess::Offered
         } else {
             ImageAccess::Reserved
@@ -98,8 +98,7 @@ impl Policy {
 
     /// Returns the entry of `registries` that applies to the tenant. One with credentials takes precedence.
     pub(crate) fn registry_grant(&self, registry: &Registry, tenant: &str) -> Option<&RegistryGrant> {
-        let applies =
-            |grant: &&RegistryGrant| grant.host == *registry && includes(grant.tenants.as_deref(), tenant);
+        let applies = |grant: &&RegistryGrant| grant.host == *registry && grant.tenants.includes(tenant);
         self.registries.iter().filter(applies).min_by_key(|grant| grant.auth_file.is_none())
     }
 
@@ -108,21 +107,43 @@ impl Policy {
         DEFAULT_PORTS.contains(&port) || port == WEB_UI_PORT || self.berth_ports.contains(&port)
     }
 
-    /// Returns `publish_ports` without Berth's own ports.
-    pub fn publishable_ports(&self) -> Vec<RangeInclusive<u16>> {
-        let listed = self.publish_ports.iter().flat_map(|range| range.0.clone());
-        let ports: Vec<u16> = listed.filter(|port| !self.is_berth_port(*port)).collect();
-        let runs = ports.chunk_by(|port, next| port.checked_add(1) == Some(*next));
-        runs.map(|run| run[0]..=run[run.len() - 1]).collect()
+    /// Returns the entries of `static_ports` or `publish_ports`, split around Berth's own ports.
+    pub fn without_berth_ports(&self, grants: &[Grant<PortRange>]) -> Vec<Grant<PortRange>> {
+        let mut split = Vec::new();
+        for Grant { value, tenants } in grants {
+            let ports: Vec<u16> = value.0.clone().filter(|port| !self.is_berth_port(*port)).collect();
+            for run in ports.chunk_by(|port, next| port.checked_add(1) == Some(*next)) {
+                split.push(Grant { value: PortRange(run[0]..=run[run.len() - 1]), tenants: tenants.clone() });
+            }
+        }
+        split
     }
 
-    pub(crate) fn is_static_port(&self, port: u16) -> bool {
-        self.static_ports.iter().any(|range| range.0.contains(&port))
+    /// Returns an error message if two entries of `static_ports` and `publish_ports` grant a port to different tenants. One
+    /// of them would then seem to reserve a port that the tenants of the other can take.
+    pub fn port_overlap_error(&self) -> Option<String> {
+        let grants = || self.static_ports.iter().chain(&self.publish_ports);
+        let pairs = grants().flat_map(|one| grants().map(move |other| (one, other)));
+        pairs.filter(|(one, other)| one.tenants != other.tenants).find_map(|(one, other)| {
+            let port = Some(one.value.0.start()).filter(|port| other.value.0.contains(port))?;
+            Some(format!(
+                "`static_ports` and `publish_ports` grant port {port} both to `{}` and to `{}`; split the range so that each \
+                 port has one list of tenants",
+                one.tenants, other.tenants
+            ))
+        })
     }
-}
 
-fn includes(tenants: Option<&[String]>, tenant: &str) -> bool {
-    tenants.is_none_or(|tenants| tenants.iter().any(|name| name == tenant))
+    pub(crate) fn is_static_port(&self, port: u16, tenant: &str) -> bool {
+        granted(&self.static_ports, tenant).any(|range| range.0.contains(&port))
+    }
+
+    /// Returns `true` if the policy grants a port, but not to this tenant.
+    pub(crate) fn is_port_of_others(&self, port: u16, tenant: &str) -> bool {
+        let all = self.static_ports.iter().chain(&self.publish_ports);
+        let mut grants = all.filter(|grant| grant.value.0.contains(&port)).peekable();
+        grants.peek().is_some() && !grants.any(|grant| grant.tenants.includes(tenant))
+    }
 }
 
 #[cfg(test)]

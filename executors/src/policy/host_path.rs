@@ -3,72 +3,45 @@
 use std::fs::DirBuilder;
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, lchown};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Component, PathBuf};
 
 use berth_types::name::NameKind;
-use serde::{Deserialize, Serialize};
 
-use super::Policy;
+use super::{Grant, Policy};
 use crate::executor::Launch;
 
 /// Stands for the name of the task's tenant in a path.
 const TENANT: &str = "${tenant}";
 
 /// A host path that tasks can access. `${tenant}` in it stands for the name of the task's tenant.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(untagged, deny_unknown_fields, expecting = "expected a path, or a table with `path` and `tenants`")]
-pub enum HostPath {
-    AllTenants(PathBuf),
-    /// Only these tenants get access. Their subtenants do not.
-    Tenants {
-        path: PathBuf,
-        tenants: Vec<String>,
-    },
-}
-
-impl From<PathBuf> for HostPath {
-    fn from(path: PathBuf) -> HostPath {
-        HostPath::AllTenants(path)
-    }
-}
+type HostPath = Grant<PathBuf>;
 
 impl HostPath {
-    /// Returns the path as configured.
-    pub fn pattern(&self) -> &Path {
-        match self {
-            HostPath::AllTenants(path) | HostPath::Tenants { path, .. } => path,
-        }
-    }
-
     /// Returns the path for a tenant, or `None` if the tenant has no access.
     fn resolve(&self, tenant: &str) -> Option<PathBuf> {
-        if let HostPath::Tenants { tenants, .. } = self
-            && !tenants.iter().any(|listed| listed == tenant)
-        {
+        if !self.tenants.includes(tenant) {
             return None;
         }
         if !self.has_placeholder() {
-            return Some(self.pattern().to_owned());
+            return Some(self.value.clone());
         }
         // The name comes from a server, which must not be able to widen the policy.
-        NameKind::Object
-            .is_valid(tenant)
-            .then(|| self.pattern().to_string_lossy().replace(TENANT, tenant).into())
+        NameKind::Object.is_valid(tenant).then(|| self.value.to_string_lossy().replace(TENANT, tenant).into())
     }
 
     fn has_placeholder(&self) -> bool {
-        self.pattern().to_string_lossy().contains(TENANT)
+        self.value.to_string_lossy().contains(TENANT)
     }
 
     fn is_per_tenant(&self) -> bool {
-        self.has_placeholder() || matches!(self, HostPath::Tenants { .. })
+        self.has_placeholder() || !self.tenants.is_all()
     }
 
     /// Returns true if this path can be strictly below `outer` for some tenants.
     fn can_be_below(&self, outer: &HostPath) -> bool {
         let is_variable = |name: Component<'_>| name.as_os_str().to_string_lossy().contains(TENANT);
-        let mut names = self.pattern().components();
-        let mut has_same_start = outer.pattern().components().map(|outer| {
+        let mut names = self.value.components();
+        let mut has_same_start = outer.value.components().map(|outer| {
             names.next().is_some_and(|name| name == outer || is_variable(name) || is_variable(outer))
         });
         has_same_start.all(|is_same| is_same) && names.next().is_some()
@@ -103,24 +76,24 @@ impl Policy {
     }
 
     /// Returns what is wrong with `entries`, which are this policy's `host_paths` or `writable_paths`.
-    pub fn host_path_error(&self, entries: &[HostPath]) -> Option<String> {
+    pub fn host_path_error(&self, entries: &[Grant<PathBuf>]) -> Option<String> {
         entries.iter().find_map(|entry| {
-            let path = entry.pattern().to_string_lossy();
+            let path = entry.value.to_string_lossy();
             if path.replace(TENANT, "").contains("${") {
                 return Some(format!("{path} has an unknown variable; only {TENANT} is supported"));
             }
-            if entry.pattern().iter().nth(1).is_some_and(|name| name.to_string_lossy().contains(TENANT)) {
+            if entry.value.iter().nth(1).is_some_and(|name| name.to_string_lossy().contains(TENANT)) {
                 return Some(format!("{path} would give a tenant named `etc` or `root` that directory; add a parent"));
             }
             let exposes = |outer: &&HostPath| entry.is_per_tenant() && !outer.is_per_tenant() && entry.can_be_below(outer);
             if let Some(outer) = self.host_paths.iter().find(exposes) {
-                let outer = outer.pattern().display();
+                let outer = outer.value.display();
                 return Some(format!("{path} is inside the host path {outer}, which all tenants can read; move one of them"));
             }
             let is_outer = |outer: &&HostPath| {
                 (entry.is_per_tenant() || outer.is_per_tenant()) && entry.can_be_below(outer)
             };
-            let outer = self.writable_paths.iter().find(is_outer)?.pattern().display();
+            let outer = self.writable_paths.iter().find(is_outer)?.value.display();
             Some(format!(
                 "{path} is inside the writable path {outer}, so a task could replace it with a symlink; move one \
                  of them"

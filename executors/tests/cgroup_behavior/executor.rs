@@ -7,6 +7,7 @@ use std::time::Duration;
 use berth_executors::devices::Devices;
 use berth_executors::exec::{Config, ExecExecutor, IsolationChoice};
 use berth_executors::executor::{AttemptResult, Event, Executor, Health, Isolation, Launch, Limits, Program};
+use berth_executors::networks::Firewall;
 use berth_executors::policy::Policy;
 use berth_executors::{cgroups, networks};
 use berth_shim::cgroup::CgroupSet;
@@ -46,13 +47,13 @@ impl Fixture {
             unpacked: "/nowhere".into(),
             python: Default::default(),
             registry: None,
-            blocked_addresses: Vec::new(),
+            firewall: Firewall::new(&root(), Vec::new(), Vec::new()),
             uploads: "/nowhere".into(),
             devices: Devices::default(),
             // Use the host network, because the test VM has no networking tools.
             policy: Policy {
                 host_paths: vec![test_binary.clone().into()],
-                host_network: true,
+                host_network: true.into(),
                 ..Policy::default()
             },
             shim_program: test_binary,

@@ -9,6 +9,7 @@ use std::sync::mpsc::sync_channel;
 
 use berth_executors::docker::{Config, engine_dirs};
 use berth_executors::executor::{Executor, Health, Launch, Program};
+use berth_executors::policy::{Grant, Tenants};
 use berth_executors::policy::{Policy, PortRange};
 use berth_executors::secrets::Secrets;
 use berth_shim::log::Stream;
@@ -235,7 +236,7 @@ fn image_cannot_choose_its_user() {
 #[test]
 fn custom_user_shares_run_directory_only_through_its_group() {
     let Some(fixture) = privileged_fixture() else { return };
-    let mut agent = with_policy(&fixture, Policy { users: vec![4711], ..fixture.policy() });
+    let mut agent = with_policy(&fixture, Policy { users: vec![4711.into()], ..fixture.policy() });
     let dir = fixture.path().join("runs/one");
     let mut launch = script(&fixture, A, &format!("touch {}/file && id -u", dir.display()));
     (launch.params.run_dir, launch.params.security.user) = (Some(dir.display().to_string()), Some(4711));
@@ -269,8 +270,13 @@ fn invalid_spec_is_not_a_node_failure() {
     launches[1].params.container.work_dir = Some("/bin/busybox/below".to_owned());
     launches[2].params.container.ports =
         vec![Port { name: "http".to_owned(), container: 80, node, udp: false }];
-    let mut agent =
-        with_policy(&fixture, Policy { static_ports: vec![PortRange(1..=u16::MAX)], ..fixture.policy() });
+    let mut agent = with_policy(
+        &fixture,
+        Policy {
+            static_ports: vec![Grant { value: PortRange(1..=u16::MAX), tenants: Tenants::all() }],
+            ..fixture.policy()
+        },
+    );
     for (launch, expected) in
         launches.iter().zip(["not a directory", "not a directory", "is already in use on the node"])
     {

@@ -685,6 +685,7 @@ fn rejects_non_local_engine_host() {
     let (sink, _events) = sync_channel(1);
     let config = Config {
         registry: None,
+        firewall: berth_executors::networks::Firewall::new("test", Vec::new(), Vec::new()),
         secrets: berth_executors::secrets::Secrets::new("/nowhere".into(), None),
         host: Some("tcp://10.0.0.1:2375".to_owned()),
         agent: "test".to_owned(),

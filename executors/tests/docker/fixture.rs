@@ -13,7 +13,8 @@ use berth_executors::docker::{
     Config, DisconnectConfig, DockerExecutor, ImageConfig, SWEEP_INTERVAL, VolumeConfig,
 };
 use berth_executors::executor::{AttemptResult, Event, EventSink, Executor, Health, Launch, Limits, Program};
-use berth_executors::policy::{ImageGrant, Policy};
+use berth_executors::networks::Firewall;
+use berth_executors::policy::Policy;
 use berth_shim::log::{Chunk, Reader, Stream};
 use berth_shim::process::boot_id;
 use berth_shim::record::LogSizes;
@@ -60,14 +61,14 @@ impl DockerFixture {
 
     /// Returns a policy that grants only the images of the tests.
     pub(crate) fn policy(&self) -> Policy {
-        let images = [self.image.as_str(), "berth-test"]
-            .map(|name| ImageGrant { name: name.to_owned(), tenants: None });
+        let images = [self.image.as_str(), "berth-test"].map(|name| name.to_owned().into());
         Policy { images: images.into(), ..Policy::default() }
     }
 
     pub(crate) fn config(&self) -> Config {
         Config {
             registry: None,
+            firewall: Firewall::new(&self.agent, Vec::new(), Vec::new()),
             secrets: berth_executors::secrets::Secrets::new("/nowhere".into(), None),
             host: Some(self.host.clone()),
             agent: self.agent.clone(),

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use berth_executors::docker::Config;
 use berth_executors::executor::{Event, Executor, Launch, Program};
-use berth_executors::policy::{ImageGrant, Policy, RegistryGrant};
+use berth_executors::policy::{Grant, Policy, RegistryGrant, Tenants};
 use berth_executors::secrets::{SecretError, SecretSource, Secrets};
 use berth_types::id::AttemptHandle;
 use berth_types::reason::EndReason;
@@ -79,7 +79,7 @@ fn launch(fixture: &DockerFixture, tenant: &str, image: &str) -> Launch {
 }
 
 fn grant(address: &str, tenants: &[&str]) -> RegistryGrant {
-    let tenants = Some(tenants.iter().map(ToString::to_string).collect());
+    let tenants = Tenants::named(tenants);
     RegistryGrant { host: address.parse().unwrap(), tenants, auth_file: None }
 }
 
@@ -179,7 +179,7 @@ fn verified_image_starts_while_another_tenant_pulls_it() {
 #[test]
 fn local_image_runs_only_by_name_and_for_tenants_that_it_is_offered_to() {
     let Some(fixture) = DockerFixture::new() else { return };
-    let images = vec![ImageGrant { name: "*".to_owned(), tenants: Some(vec!["good".to_owned()]) }];
+    let images = vec![Grant { value: "*".to_owned(), tenants: Tenants::named(&["good"]) }];
     let policy = Policy { images, listed_registries_only: true, ..Policy::default() };
     let mut agent = Agent::new(Config { policy, ..fixture.config() });
     assert_eq!(

@@ -9,7 +9,8 @@ use berth_executors::contract::AttemptDirs;
 use berth_executors::devices::Devices;
 use berth_executors::docker::{Config, DockerExecutor, ImageConfig, SWEEP_INTERVAL, VolumeConfig};
 use berth_executors::executor::{Event, Executor, Health, Launch, Program, Recovered};
-use berth_executors::policy::{ImageGrant, Policy};
+use berth_executors::networks::Firewall;
+use berth_executors::policy::Policy;
 use berth_shim::record::LogSizes;
 use berth_types::fixtures::test_launch;
 use berth_types::reason::EndReason;
@@ -25,6 +26,7 @@ const ATTEMPTS: usize = 8;
 fn executor(engine: &HungEngine) -> (DockerExecutor, Receiver<Event>) {
     let config = Config {
         registry: None,
+        firewall: Firewall::new("test", Vec::new(), Vec::new()),
         secrets: berth_executors::secrets::Secrets::new("/nowhere".into(), None),
         host: Some(engine.socket.display().to_string()),
         agent: "test".to_owned(),
@@ -33,10 +35,7 @@ fn executor(engine: &HungEngine) -> (DockerExecutor, Receiver<Event>) {
         sweep_interval: SWEEP_INTERVAL,
         disconnect_timeouts: None,
         images: ImageConfig { dir: None, retention: Duration::MAX, bytes_max: u64::MAX },
-        policy: Policy {
-            images: vec![ImageGrant { name: "berth-any".to_owned(), tenants: None }],
-            ..Policy::default()
-        },
+        policy: Policy { images: vec!["berth-any".to_owned().into()], ..Policy::default() },
         devices: Devices::default(),
         volumes: VolumeConfig {
             shim_program: "/nowhere".into(),

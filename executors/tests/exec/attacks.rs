@@ -11,8 +11,7 @@ use std::sync::Arc;
 
 use berth_executors::exec::IsolationChoice::Best;
 use berth_executors::executor::{Executor, Health, Launch, Program};
-use berth_executors::networks::allow_cloud_endpoints;
-use berth_executors::policy::{HostPath, Policy};
+use berth_executors::policy::{Grant, Policy, Tenants};
 use berth_executors::secrets::{SecretError, SecretSource, Secrets};
 use berth_shim::log::Stream;
 use berth_test_support::{require_root, skip};
@@ -220,7 +219,7 @@ fn task_cannot_fill_the_tmpfs_for_secrets() {
 fn custom_user_shares_run_directory_only_through_its_group() {
     let Some((mut fixture, agent)) = privileged_fixture() else { return };
     drop(agent);
-    fixture.policy.users = vec![4711];
+    fixture.policy.users = vec![4711.into()];
     let dir = fixture.path().join("runs/one");
     let mut launch = script(&fixture, A, &format!("touch {}/file", dir.display()));
     (launch.params.run_dir, launch.params.security.user) = (Some(dir.display().to_string()), Some(4711));
@@ -397,7 +396,7 @@ fn task_sees_only_the_host_paths_of_its_tenant() {
     let (data, lake) = (dir.path().join("data"), dir.path().join("lake"));
     [&data, &lake].into_iter().for_each(|dir| fs::create_dir(dir).unwrap());
     fixture.policy.writable_paths = vec![data.join("${tenant}").into()];
-    fixture.policy.host_paths = vec![HostPath::Tenants { path: lake, tenants: vec!["good".into()] }];
+    fixture.policy.host_paths = vec![Grant { value: lake, tenants: Tenants::named(&["good"]) }];
     let mut agent = fixture.start();
     for (tenant, tenant_user, expected) in
         [("good", 2_113_929_217, "data/good/file lake\n"), ("evil", 2_113_929_218, "data/evil/file lak?\n")]
@@ -480,7 +479,7 @@ fn ip(arguments: &str) {
 }
 
 fn check_private_network() {
-    let Some((fixture, mut agent)) = privileged_fixture() else { return };
+    let Some((mut fixture, mut agent)) = privileged_fixture() else { return };
     let remote = RemoteHost::new();
     let host_listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let name = format!("berth-test-{}", std::process::id());
@@ -510,21 +509,49 @@ fn check_private_network() {
     assert_eq!(output(Stream::Stdout), format!("{}\nrefused\nrefused\nTrue\n", RemoteHost::HOST));
 
     // The remote host also plays the cloud's host endpoints.
-    let mut reachable = || {
+    let reachable = |fixture: &ExecFixture, agent: &mut Agent, tenant: &str| {
         let text = format!(
             "import socket\nfor host in {:?}: socket.socket().connect_ex((host, 80)) or print(host)",
             RemoteHost::CLOUD_ENDPOINTS
         );
         let mut launch = fixture.command(&["python3", "-c", &text]);
         launch.params.user = Some(A);
+        launch.params.labels.tenant = tenant.to_owned();
         assert_eq!(agent.run_to_completion(&launch).reason, EndReason::Succeeded);
         String::from_utf8(fixture.read_log(&launch, Stream::Stdout)).unwrap()
     };
-    assert_eq!(reachable(), "");
-    allow_cloud_endpoints(&fixture.cgroup_root, &[Ipv4Addr::new(100, 100, 100, 200)]).unwrap();
-    assert_eq!(reachable(), "100.100.100.200\n");
-    allow_cloud_endpoints(&fixture.cgroup_root, &[]).unwrap();
-    assert_eq!(reachable(), "");
+    assert_eq!(reachable(&fixture, &mut agent, "good"), "");
+    let allowed = "100.100.100.200\n";
+    for (tenants, for_evil) in [(Tenants::all(), allowed), (Tenants::named(&["good"]), "")] {
+        drop(agent);
+        fixture.policy.cloud_endpoints = vec![Grant { value: Ipv4Addr::new(100, 100, 100, 200), tenants }];
+        agent = fixture.start();
+        // Later tasks reuse the namespaces of earlier ones.
+        for (tenant, expected) in [("good", allowed), ("evil", for_evil)] {
+            (0..5).for_each(|_| assert_eq!(reachable(&fixture, &mut agent, tenant), expected, "{tenant}"));
+        }
+    }
+
+    // Nothing repairs the rules while this task runs, because only agents check them periodically.
+    let text = "import signal, socket\n\
+                signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])\n\
+                print('ready', flush=True)\n\
+                signal.sigwait([signal.SIGTERM])\n\
+                print([socket.socket().connect_ex((host, 80)) == 0 for host in ['168.63.129.16', '203.0.113.2']])";
+    let mut launch = fixture.command(&["python3", "-c", text]);
+    launch.params.user = Some(A);
+    agent.executor.start(launch.clone());
+    agent.wait_started(&launch);
+    crate::fixture::wait_for("the task", || fixture.read_log(&launch, Stream::Stdout) == b"ready\n");
+    assert!(Command::new("iptables").arg("-F").status().unwrap().success());
+    agent.executor.stop(launch.attempt, berth_types::time::Millis(60_000));
+    agent.wait_ended(&launch);
+    assert_eq!(fixture.read_log(&launch, Stream::Stdout), b"ready\n[False, True]\n");
+    crate::fixture::wait_for("a start to restore the rules", || {
+        reachable(&fixture, &mut agent, "evil");
+        let rules = Command::new("iptables").args(["-S", "INPUT"]).output().unwrap().stdout;
+        String::from_utf8(rules).unwrap().contains("BERTH-TASKS")
+    });
     drop(remote);
 }
 
@@ -594,13 +621,13 @@ fn task_gets_only_privileges_that_policy_allows() {
     let mut agent = fixture.start();
     agent.executor.start(rejected.clone());
     let end = agent.wait_ended(&rejected);
-    assert!(end.reason.text().contains("policy must set `users = [0]`"), "{end:?}");
+    assert!(end.reason.text().contains("policy must set `users = [{ uid = 0, tenants = ["), "{end:?}");
     let allowed = launch(&requested);
     drop(agent);
-    fixture.policy.users = vec![0];
-    fixture.policy.capabilities = requested.capabilities.clone();
-    fixture.policy.devices = requested.devices.clone();
-    fixture.policy.disable_seccomp = true;
+    fixture.policy.users = vec![0.into()];
+    fixture.policy.capabilities = requested.capabilities.iter().map(|name| name.clone().into()).collect();
+    fixture.policy.devices = requested.devices.iter().map(|path| PathBuf::from(path).into()).collect();
+    fixture.policy.disable_seccomp = true.into();
     let mut agent = fixture.start();
     let end = agent.run_to_completion(&allowed);
     let seen = String::from_utf8(fixture.read_log(&allowed, Stream::Stdout)).unwrap();

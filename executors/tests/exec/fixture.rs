@@ -13,6 +13,7 @@ use berth_executors::devices::Devices;
 use berth_executors::exec::{Config, ExecExecutor, IsolationChoice, PythonConfig};
 use berth_executors::executor::{AttemptResult, Event, EventSink, Executor, Launch, Program};
 use berth_executors::networks;
+use berth_executors::networks::Firewall;
 use berth_executors::policy::Policy;
 use berth_executors::secrets::Secrets;
 use berth_shim::log::{Chunk, Reader, Stream};
@@ -60,7 +61,7 @@ impl ExecFixture {
             cgroup_root,
             isolation,
             // Use the host network, because the test host may lack the tools to create task networks.
-            policy: Policy { host_network: true, ..Policy::default() },
+            policy: Policy { host_network: true.into(), ..Policy::default() },
             python: PythonConfig::default(),
             end_with: None,
             open_files: None,
@@ -92,7 +93,7 @@ impl ExecFixture {
             unpacked: self.dir.path().join("unpacked"),
             python: PythonConfig { cache: self.dir.path().join("venvs"), ..self.python.clone() },
             registry: None,
-            blocked_addresses: Vec::new(),
+            firewall: Firewall::new(&self.cgroup_root, Vec::new(), self.policy.cloud_endpoints.clone()),
             uploads: self.dir.path().join("uploads"),
             policy: self.policy.clone(),
             devices: Devices::default(),

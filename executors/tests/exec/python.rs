@@ -198,6 +198,40 @@ fn failed_build_is_the_fault_of_the_task_and_shows_the_resolver_message() {
     assert_eq!(node.environments(), 0);
 }
 
+/// The limits of TOML parsers on nesting and on dotted keys multiply, which overflows their stack.
+#[test]
+fn hostile_toml_fails_only_its_own_attempt() {
+    let Some(node) = Node::new(Best) else { return };
+    let mut agent = node.fixture.start();
+    let key = ["a"; 70].join(".");
+    let toml = format!("dependencies = {}1{}", format!("{{{key}=").repeat(70), "}".repeat(70));
+    let script = node.launch(code(&format!("# /// script\n# {toml}\n# ///\n"), &[]));
+    start_failure(&mut agent, script, FailureSource::Task);
+    for (name, file) in [("project", "pyproject.toml"), ("settings", "uv.toml")] {
+        node.upload(name, &[(file, &toml), ("requirements.txt", "alpha==3")]);
+        let mut launch = node.launch(code("pass", &[]));
+        launch.params.upload = Some(name.to_owned());
+        start_failure(&mut agent, launch, FailureSource::Task);
+    }
+    assert_eq!(node.run(&mut agent, &node.launch(code(PRINT_VERSION, &["alpha"]))), "2\n");
+}
+
+#[test]
+fn required_version_applies_without_dependencies_beside_it() {
+    let Some(node) = Node::new(Best) else { return };
+    let mut agent = node.fixture.start();
+    for (name, requirements) in [("none", ""), ("listed", "alpha")] {
+        node.upload(
+            name,
+            &[("pyproject.toml", "project.requires-python = '>=4'"), ("requirements.txt", requirements)],
+        );
+        let mut launch = node.launch(code("pass", &[]));
+        launch.params.upload = Some(name.to_owned());
+        let message = start_failure(&mut agent, launch, FailureSource::Task);
+        assert!(message.contains("No interpreter found"), "{message}");
+    }
+}
+
 #[test]
 fn tasks_with_different_proxies_share_no_environment() {
     let Some(node) = Node::new(Best) else { return };
@@ -233,6 +267,17 @@ fn installs_what_the_upload_declares() {
         upload("inline", &[("main.py", "# /// script\n# dependencies = ['alpha<2']\n# ///\nimport helper")]);
         upload("included", &[("requirements.txt", "-r base.txt"), ("base.txt", "alpha==1")]);
         upload("changed", &[("requirements.txt", "-r base.txt"), ("base.txt", "alpha==2")]);
+        upload(
+            "tools-only",
+            &[("pyproject.toml", "[tool.a]\ndependencies = ['b']"), ("requirements.txt", "alpha==1")],
+        );
+        upload(
+            "project",
+            &[
+                ("pyproject.toml", "project = { name = 'p', version = '1', dependencies = ['alpha==2'] }"),
+                ("requirements.txt", "alpha==1"),
+            ],
+        );
         let project =
             "[project]\nname = 'p'\nversion = '1'\nrequires-python = '>=3.8'\ndependencies = ['alpha']";
         let locked = Command::new(node.fixture.python.search_path[0].join("uv"))
@@ -242,8 +287,14 @@ fn installs_what_the_upload_declares() {
             .output()
             .unwrap();
         assert!(locked.status.success(), "{locked:?}");
-        for (name, version) in [("inline", "1\n"), ("included", "1\n"), ("changed", "2\n"), ("locked", "1\n")]
-        {
+        for (name, version) in [
+            ("inline", "1\n"),
+            ("included", "1\n"),
+            ("changed", "2\n"),
+            ("tools-only", "1\n"),
+            ("project", "2\n"),
+            ("locked", "1\n"),
+        ] {
             let mut launch =
                 node.launch(Python { entry: PythonEntry::Script("main.py".to_owned()), ..code("", &[]) });
             launch.params.upload = Some(name.to_owned());

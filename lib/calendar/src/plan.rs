@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use berth_types::code::Code;
-use berth_types::encoding::hash;
+use berth_types::encoding::canonical::Digested;
 use berth_types::job_spec::{Calendar, Pattern, Recurrence, ScheduleOwner};
 use berth_types::time::business::BusinessCalendar;
 use berth_types::time::{Millis, Timestamp};
@@ -182,8 +182,8 @@ const MEMO_SIZE: usize = 4;
 /// time is computed only once.
 #[derive(Debug, Default)]
 pub struct ScheduleCache {
-    /// Cache entries, keyed by the hash of the schedule and its business calendar.
-    entries: HashMap<u128, CacheEntry>,
+    /// Tenants share the cache, so its key is the whole schedule and never a checksum of it.
+    entries: HashMap<Recurrence, HashMap<OwnerKey, CacheEntry>>,
     /// The number of patterns and exceptions in `entries`.
     patterns: usize,
     /// When the cache is next cleared.
@@ -191,8 +191,29 @@ pub struct ScheduleCache {
     evaluations: u64,
 }
 
+/// The parts of a [`ScheduleOwner`] that a schedule's fire times depend on. The others are empty.
+#[derive(Debug, Default, PartialEq, Eq, Hash)]
+struct OwnerKey {
+    tenant: String,
+    job: String,
+}
+
+impl OwnerKey {
+    fn of(when: &Recurrence, owner: ScheduleOwner<'_>) -> OwnerKey {
+        if depends_on_owner(when) {
+            OwnerKey { tenant: owner.tenant.to_owned(), job: owner.job.to_owned() }
+        } else if owner.calendar.is_some() {
+            OwnerKey { tenant: owner.tenant.to_owned(), job: String::new() }
+        } else {
+            OwnerKey::default()
+        }
+    }
+}
+
 #[derive(Debug)]
 struct CacheEntry {
+    /// The business calendar that `plan` was compiled with.
+    calendar: Option<Digested<BusinessCalendar>>,
     /// The compiled schedule, or `None` if this release cannot compile it.
     plan: Option<CompiledSchedule>,
     /// A ring buffer of recent `next_after` arguments and results. `next` is its write position.
@@ -202,16 +223,20 @@ struct CacheEntry {
 
 impl ScheduleCache {
     fn entry(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>) -> &mut CacheEntry {
-        let key = if depends_on_owner(when) {
-            hash::of(&(when, (owner.tenant, owner.job)))
-        } else {
-            hash::of(when)
-        };
-        self.entries.entry(hash::of(&(key, owner.calendar))).or_insert_with(|| {
+        if !self.entries.contains_key(when) {
+            self.entries.insert(when.clone(), HashMap::new());
+        }
+        let by_owner = self.entries.get_mut(when).expect("the schedule was just added");
+        let key = OwnerKey::of(when, owner);
+        if by_owner.get(&key).is_some_and(|entry| entry.calendar.as_ref() != owner.calendar) {
+            by_owner.remove(&key);
+        }
+        by_owner.entry(key).or_insert_with(|| {
             self.patterns += when.patterns.len() + when.except.len();
             self.patterns +=
                 owner.calendar.map_or(0, |calendar| calendar.holidays().len() / HOLIDAYS_PER_PATTERN);
             CacheEntry {
+                calendar: owner.calendar.cloned(),
                 plan: CompiledSchedule::compile(when, owner, &mut self.evaluations).ok(),
                 memo: [(Timestamp::MAX, None); MEMO_SIZE],
                 next: 0,

@@ -12,6 +12,9 @@ use jiff::tz::{self, TimeZone, TimeZoneDatabase};
 use crate::ScheduleDiagnostic;
 use crate::diagnostic::quote;
 
+/// No city is similar to a longer name, and comparing one with every zone takes time in proportion to its length.
+const SUGGESTED_BYTES_MAX: usize = 32;
+
 /// Looks up a time zone by name. The host's database takes precedence, because it is usually newer than the
 /// bundled one.
 ///
@@ -54,6 +57,9 @@ pub fn offsets(name: &str) -> Result<Vec<Offset>, ScheduleDiagnostic> {
 fn suggest(name: &str) -> Option<String> {
     let city = |name: &str| name.rsplit('/').next().unwrap_or(name).to_lowercase().replace(' ', "_");
     let query = city(name);
+    if query.len() > SUGGESTED_BYTES_MAX {
+        return None;
+    }
     let distance = |zone: &str| strsim::osa_distance(&city(zone), &query);
     let zones = TimeZoneDatabase::bundled();
     let nearest = zones.available().min_by_key(|zone| distance(zone.as_str()))?;

@@ -21,6 +21,8 @@ enum Language {
     Sql,
 }
 
+/// How many programs such as `ssh` are examined in one command. Each can claim all of the remaining arguments.
+const PROGRAMS_MAX: usize = 8;
 const SHELLS: [&str; 10] = ["sh", "bash", "dash", "ash", "ksh", "mksh", "zsh", "csh", "tcsh", "fish"];
 /// Other interpreters, with the letters of their options that take code, and the extension of their scripts.
 const INTERPRETERS: [(&str, &str, &str); 6] = [
@@ -154,12 +156,12 @@ fn inline_scripts(words: &[String]) -> Vec<(usize, Language)> {
             current = interpreter(word);
         }
     }
-    for (position, word) in words.iter().enumerate() {
-        // In `rsync -e ssh`, the remaining arguments are not those of `ssh`.
-        if position == 0 || !matches!(words[position - 1].as_str(), "-e" | "--rsh") {
-            let (indexes, language) = code_arguments(word, &words[position + 1..]);
-            scripts.extend(indexes.into_iter().map(|index| (position + 1 + index, language)));
-        }
+    // In `rsync -e ssh`, the remaining arguments are not those of `ssh`.
+    let programs = (0..words.len())
+        .filter(|&position| position == 0 || !matches!(words[position - 1].as_str(), "-e" | "--rsh"))
+        .filter_map(|position| Some((position, code_arguments(&words[position], &words[position + 1..])?)));
+    for (position, (indexes, language)) in programs.take(PROGRAMS_MAX) {
+        scripts.extend(indexes.into_iter().map(|index| (position + 1 + index, language)));
     }
     scripts.sort_by_key(|(position, language)| (*position, *language != Language::RemoteShell));
     scripts.dedup_by_key(|(position, _)| *position);
@@ -167,8 +169,9 @@ fn inline_scripts(words: &[String]) -> Vec<(usize, Language)> {
 }
 
 /// Returns the indexes of the `arguments` that are code, for programs that take operands before their code.
-fn code_arguments(program: &str, arguments: &[String]) -> (Vec<usize>, Language) {
-    match program.rsplit('/').next().unwrap_or_default() {
+/// Returns `None` for any other program.
+fn code_arguments(program: &str, arguments: &[String]) -> Option<(Vec<usize>, Language)> {
+    Some(match program.rsplit('/').next().unwrap_or_default() {
         name @ ("su" | "runuser") => {
             // `runuser -u USER -- PROGRAM` starts the program without a shell.
             let end = arguments.iter().position(|word| name == "runuser" && word == "--");
@@ -187,8 +190,8 @@ fn code_arguments(program: &str, arguments: &[String]) -> (Vec<usize>, Language)
         }
         "psql" => (option_values(arguments, "aAbeEHnqtwxXz01", 'c', &["--command"]), Language::Sql),
         "mysql" | "mariadb" => (option_values(arguments, "BEfHnNrstvX", 'e', &["--execute"]), Language::Sql),
-        _ => (Vec::new(), Language::Shell),
-    }
+        _ => return None,
+    })
 }
 
 /// Returns the indexes of the arguments that contain a value of the option `short`, also named `long`. The
@@ -373,5 +376,10 @@ mod tests {
             ["add `env: { VALUE: \"${task.value}\" }`, and write `\"$VALUE\"` in the script"]
         );
         assert!(suggestions(&format!("count: [a, b], {script}"), "task.value").is_empty());
+    }
+
+    #[test]
+    fn work_is_linear_in_the_length_of_a_command() {
+        assert_eq!(super::inline_scripts(&vec!["ssh".to_owned(); 20_000]).len(), 19_998);
     }
 }

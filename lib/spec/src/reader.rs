@@ -20,6 +20,9 @@ const COLLECTED_MAX: usize = 1_000;
 /// diagnostic holds a copy.
 const KEY_BYTES_MAX: usize = 2_048;
 
+/// Maximum length of the path in a [`Spanned`], in bytes. Every value holds a copy of the keys that lead to it.
+const SPANNED_PATH_BYTES_MAX: usize = 256;
+
 /// A value with its source location.
 #[derive(Debug, Clone)]
 pub(crate) struct Spanned<T> {
@@ -133,6 +136,11 @@ impl<'s> Reader<'s> {
         &self.path
     }
 
+    /// Returns the path of the value being read, shortened for a [`Spanned`].
+    pub(crate) fn spanned_path(&self) -> String {
+        self.path[..self.path.floor_char_boundary(SPANNED_PATH_BYTES_MAX)].to_owned()
+    }
+
     /// Returns the name of the innermost field or item being read.
     pub(crate) fn field(&self) -> &str {
         &self.path[self.field_start..]
@@ -185,7 +193,7 @@ impl<'s> Reader<'s> {
         let read = (0usize..).zip(items).filter_map(|(index, item)| {
             self.inside(&format!("[{index}]"), |reader| {
                 let value = T::read(item, reader)?;
-                Some(Spanned { value, span: item.span, key: item.span, path: reader.path.clone() })
+                Some(Spanned { value, span: item.span, key: item.span, path: reader.spanned_path() })
             })
         });
         Some(read.collect())

@@ -3,6 +3,7 @@
 //! An assignment contains the fully rendered command, its environment and its limits. `berth-state` derives
 //! it from the state on demand; it is never stored.
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -149,6 +150,18 @@ canonical!(Discovery { 1: run_scoped, 2: name });
 impl Discovery {
     /// The node attribute that holds the address at which a proxy accepts connections from other proxies.
     pub const PROXY_ATTRIBUTE: &'static str = "berth.proxy";
+    /// The node attribute that lists the nodes whose proxies this node's proxy cannot reach, separated by commas.
+    pub const UNREACHABLE_ATTRIBUTE: &'static str = "berth.unreachable_nodes";
+    /// The node attribute that lists the published ports that the proxy cannot open, separated by commas.
+    pub const OCCUPIED_ATTRIBUTE: &'static str = "berth.occupied_ports";
+
+    /// Returns the items of one of the attributes that hold lists.
+    pub fn listed<'a>(
+        attributes: &'a BTreeMap<String, String>,
+        name: &str,
+    ) -> impl Iterator<Item = &'a str> + use<'a> {
+        attributes.get(name).into_iter().flat_map(|list| list.split(','))
+    }
 
     /// Returns the number that identifies a run's names among those of its tenant.
     pub fn scope_of(run: RunId) -> u64 {

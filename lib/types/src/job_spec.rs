@@ -375,10 +375,13 @@ impl TaskSpec {
 }
 
 impl JobSpec {
-    /// Returns the spec without its tenant and job names, so that otherwise identical jobs can share it.
+    /// Returns the spec without its tenant and job names, so that otherwise identical jobs can share it. It keeps the
+    /// tenant if a task needs a permission, because the nodes that can run it then depend on the tenant.
     #[must_use]
     pub fn body(&self) -> JobSpec {
-        JobSpec { tenant: String::new(), name: String::new(), ..self.clone() }
+        let needs_grant = self.tasks.iter().any(|task| !task.permissions().is_empty());
+        let tenant = if needs_grant { self.tenant.clone() } else { String::new() };
+        JobSpec { tenant, name: String::new(), ..self.clone() }
     }
 
     /// Returns the name of the business calendar that the schedule uses. A template uses none, but its instances do.

@@ -11,7 +11,7 @@ use std::ops::{Add, Sub};
 use crate::encoding::canonical::canonical;
 
 /// Milliseconds since the Unix epoch.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Timestamp(pub u64);
 
 canonical!(Timestamp(_));
@@ -22,7 +22,7 @@ canonical!(Timestamp(_));
 pub struct BootTime(pub u64);
 
 /// A duration in milliseconds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Millis(pub u64);
 
 canonical!(Millis(_));

@@ -143,4 +143,12 @@ mod tests {
         let levels = [0, 1, 2].map(|number| LogLine::nth("acme", &chunk, number).unwrap().level);
         assert_eq!(levels, [Level::Info, Level::Error, Level::Info]);
     }
+
+    #[test]
+    fn hostile_lines_are_safe() {
+        let valid = [r#"{"level":"error","msg":"status 503"}"#, "E1225 10:00:00 \x1b[31mfailed"];
+        berth_fuzz::check_parser(&valid, |text| {
+            LogLine::new("acme", &Fragment::default(), 0, text.as_bytes()).level == Level::Error
+        });
+    }
 }

@@ -192,3 +192,15 @@ impl IdentityProvider for Provider {
 fn nonce_for(challenge: &PkceCodeChallenge) -> Nonce {
     Nonce::new(challenge.as_str().to_owned())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hostile_redirect_uris_are_safe() {
+        berth_fuzz::check_parser(&["http://127.0.0.1:8400/callback?a=1", "https://berth.example/"], |text| {
+            RedirectUrl::new(text.to_owned()).is_ok()
+        });
+    }
+}

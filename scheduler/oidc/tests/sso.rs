@@ -205,6 +205,11 @@ async fn groups_decide_access_and_the_audit_log_names_the_user() {
     let actions: Vec<_> =
         events.map(|event| &*event.action).filter(|action| *action != "denied request").collect();
     assert_eq!(actions, ["set secret", "sign in"]);
+
+    // Otherwise, a user could keep access that outlives the revocation of all their logins.
+    let login = tokens.iter().find(|token| token.tenant == "default").unwrap();
+    let kept = olga.revoke_token("default", &login.name, berth_client::CreatedTokens::Keep).await;
+    assert!(matches!(kept, Err(Error::Denied(_))), "{kept:?}");
     tasks.begin_shutdown();
     server.join().await.unwrap();
 }

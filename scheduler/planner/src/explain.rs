@@ -81,8 +81,8 @@ pub fn task_wait_reason(state: &State, handle: TaskHandle) -> Option<WaitReason>
     }
 }
 
-/// Finds the first task that needs a permission that no node's policy grants. Lost nodes count, since they
-/// may return. Returns `None` if the cluster has no nodes.
+/// Finds the first task that needs a permission that no node's policy grants to its tenant. Lost nodes count,
+/// since they may return. Returns `None` if the cluster has no nodes.
 pub fn find_forbidden(state: &State, spec: &JobSpec) -> Option<(u16, Permission)> {
     let nodes = || {
         state
@@ -91,13 +91,12 @@ pub fn find_forbidden(state: &State, spec: &JobSpec) -> Option<(u16, Permission)
             .iter()
             .filter(|(_, node)| matches!(node.state, NodeState::Ready | NodeState::Lost { .. }))
     };
-    nodes().next()?;
+    // A template runs only as its instances, which belong to other tenants.
+    nodes().next().filter(|_| !spec.is_template())?;
     (0u16..).zip(&spec.tasks).find_map(|(position, task)| {
         let mut needed = task.permissions().into_iter();
-        let forbidden = needed.find(|permission| {
-            let attribute = permission.attribute();
-            nodes().all(|(_, node)| !node.facts.attributes.contains_key(&attribute))
-        });
+        let forbidden =
+            needed.find(|permission| nodes().all(|(_, node)| !node.facts.grants(permission, &spec.tenant)));
         Some((position, forbidden?))
     })
 }

@@ -29,7 +29,7 @@ use crate::auth::sso::{SignIn, Sso};
 use crate::auth::vault::Vault;
 use crate::auth::{
     Access, Action, Caller, ConnectionSecurity, Grant, Identity, Resource, Role, Scope, TokenUse, authorize,
-    check_role,
+    check_role, check_token,
 };
 use crate::blobs::BlobStore;
 use crate::leader::runner::Connections;
@@ -174,20 +174,16 @@ impl Authorized<'_> {
         self.server.log.read_within(self.deadlines, stale_ok).await.map_err(|error| failed(&error))
     }
 
-    /// Resolves when the caller's token is revoked, expires or loses access to a granted tenant. Streaming
-    /// responses end at that point.
+    /// Resolves when the caller's token is revoked, expires or loses access to a granted tenant, or when this server
+    /// is cut off. Streaming responses end at that point.
     pub(super) fn revoked(&self) -> BoxFuture<'static, ()> {
         let (log, token) = (self.server.log.clone(), self.grant.caller().token);
         let granted = self.scope().clone();
         Box::pin(async move {
             let Some(token) = token else { return std::future::pending().await };
             let is_valid = || {
-                let view = log.latest();
-                let token = view.state.tables().tokens.get(&token);
-                let scope = token
-                    .filter(|token| !log.is_token_expired(&view.state, token))
-                    .map(|token| Scope::of(&view.state, token.tenant));
-                scope.is_some_and(|scope| granted.names().all(|name| scope.includes(name)))
+                check_token(&log, token)
+                    .is_ok_and(|caller| granted.names().all(|name| caller.scope.includes(name)))
             };
             while is_valid() {
                 tokio::time::sleep(TOKEN_CHECK_INTERVAL).await;

@@ -1,15 +1,19 @@
 //! Authentication: identifies a caller by bearer token, client certificate or Unix user.
 
 use std::fmt;
+use std::time::Duration;
 
 use berth_proto::bearer;
 use berth_proto::convert::status::detail;
 use berth_proto::v1::{ErrorCode, ErrorDetail};
 use berth_state::State;
 use berth_tls::PeerInfo;
+use berth_types::id::TokenHash;
 use berth_types::model::{Role, Token};
+use berth_types::time::Millis;
 use futures_util::future::BoxFuture;
 use http::HeaderMap;
+use tokio::time::sleep;
 
 use super::certificates::Revocable;
 use super::{Caller, Identity, Peer, Scope};
@@ -20,6 +24,11 @@ use crate::raft_log::Log;
 pub(super) const ACTOR_HEADER: &str = "berth-actor";
 /// Maximum length of a self-declared name. Longer names are ignored.
 const NAME_BYTES_MAX: usize = 128;
+/// A server accepts no tokens while its state may be older than this, because they may have been revoked since. It is
+/// longer than an election takes.
+const STATE_AGE_MAX: Millis = Millis::from_secs(10);
+/// How often a server confirms that its state is current, if no request does.
+const CONFIRM_INTERVAL: Millis = Millis::from_secs(2);
 
 /// Authenticates callers. All requests are authenticated through this trait.
 pub trait Identify: fmt::Debug + Send + Sync {
@@ -30,7 +39,7 @@ pub trait Identify: fmt::Debug + Send + Sync {
     fn identify(&self, headers: &HeaderMap, from: Peer) -> Result<Caller, AuthError>;
 
     /// Waits until the local state has caught up with the leader, and returns whether that succeeded. Called
-    /// after [`AuthError::StaleState`].
+    /// after [`AuthError::StaleState`] and [`AuthError::CutOff`].
     fn catch_up(&self) -> BoxFuture<'static, bool> {
         Box::pin(std::future::ready(false))
     }
@@ -86,6 +95,11 @@ pub enum AuthError {
     /// The token may be too new to have been replicated to this server.
     #[error("this server does not know the token yet; try the leader")]
     StaleState,
+    #[error(
+        "this server accepts no tokens, because it has not heard from a leader for {STATE_AGE_MAX}; try another server, \
+         or run the command as root on the server's host"
+    )]
+    CutOff,
 }
 
 impl AuthError {
@@ -100,6 +114,7 @@ impl AuthError {
             | AuthError::UnknownCertificate => ErrorCode::Token,
             AuthError::Revoked | AuthError::Superseded => ErrorCode::Revoked,
             AuthError::StaleState => ErrorCode::NotLeader,
+            AuthError::CutOff => ErrorCode::NoLeader,
         };
         detail(code, self.to_string())
     }
@@ -173,13 +188,32 @@ impl Authenticator {
             return Err(AuthError::Plaintext);
         }
         let hash = header.to_str().ok().and_then(bearer::hash_from_header).ok_or(AuthError::InvalidToken)?;
-        let view = self.log.latest();
-        match view.state.tables().tokens.get(&hash) {
-            Some(token) if self.log.is_token_expired(&view.state, token) => Err(AuthError::InvalidToken),
-            Some(token) => Ok(Caller { token: Some(hash), ..caller_from_token(&view.state, token) }),
-            None if self.log.is_leader() => Err(AuthError::InvalidToken),
-            None => Err(AuthError::StaleState),
+        check_token(&self.log, hash)
+    }
+}
+
+/// Returns the caller that has the token with this hash. Requests and open streams are both checked here.
+pub(crate) fn check_token(log: &Log, hash: TokenHash) -> Result<Caller, AuthError> {
+    if !log.is_fresher_than(STATE_AGE_MAX) {
+        return Err(AuthError::CutOff);
+    }
+    let view = log.latest();
+    match view.state.tables().tokens.get(&hash) {
+        Some(token) if log.is_token_expired(&view.state, token) => Err(AuthError::InvalidToken),
+        Some(token) => Ok(Caller { token: Some(hash), ..caller_from_token(&view.state, token) }),
+        None if log.is_leader() => Err(AuthError::InvalidToken),
+        None => Err(AuthError::StaleState),
+    }
+}
+
+/// Keeps confirming that this server's state is current, so that [`check_token`] can rely on it. Never returns.
+pub(crate) async fn keep_state_fresh(log: Log) {
+    loop {
+        if !log.is_fresher_than(CONFIRM_INTERVAL) {
+            // Requests report the failure once it has lasted long enough to matter.
+            let _ = log.read(false).await;
         }
+        sleep(Duration::from(CONFIRM_INTERVAL) / 4).await;
     }
 }
 

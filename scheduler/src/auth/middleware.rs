@@ -159,7 +159,8 @@ impl Guard {
         let Source { from, security } = relayed::source(&parts.headers, &peer);
         let rule = access_rule(parts.uri.path());
         let mut caller = self.identify.identify(&parts.headers, peer.clone());
-        if caller == Err(AuthError::StaleState) && matches!(rule, Some(AccessRule::Action(_))) {
+        let may_be_behind = matches!(caller, Err(AuthError::StaleState | AuthError::CutOff));
+        if may_be_behind && matches!(rule, Some(AccessRule::Action(_))) {
             caller = self.identify_after_catch_up(&parts.headers, &peer).await;
             if caller == Err(AuthError::StaleState) {
                 // The response does not count as a rejection, but it does tell a guesser that the token is wrong.
@@ -188,10 +189,10 @@ impl Guard {
         Admission { from, caller: caller.ok(), verdict }
     }
 
-    /// Identifies a caller whose token may be too new to have been replicated to this server.
+    /// Identifies a caller whose token could not be checked, because this server may be behind the leader.
     async fn identify_after_catch_up(&self, headers: &HeaderMap, peer: &Peer) -> Result<Caller, AuthError> {
-        let _permit = self.catch_ups.try_acquire().map_err(|_| AuthError::StaleState)?;
-        let caught_up = self.identify.catch_up().await;
+        let permit = self.catch_ups.try_acquire();
+        let caught_up = permit.is_ok() && self.identify.catch_up().await;
         match self.identify.identify(headers, peer.clone()) {
             Err(AuthError::StaleState) if caught_up => Err(AuthError::InvalidToken),
             result => result,

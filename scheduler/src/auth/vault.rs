@@ -464,4 +464,15 @@ mod tests {
             assert_eq!(text, "password=******, gehe und ************\nxyz", "{size}");
         }
     }
+
+    #[test]
+    fn hostile_secrets_and_output_are_safe_to_mask() {
+        let mask = Mask::new(["password".to_owned()].into_iter());
+        berth_fuzz::check_parser(&["pass\x1b[31mword"], |text| mask.text(text) != text);
+        berth_fuzz::check_parser(&["password1"], |secret| {
+            // Building a matcher is slow in an unoptimized build.
+            secret.len() <= 1_000
+                && Mask::new([secret.to_owned()].into_iter()).text("a password1") != "a password1"
+        });
+    }
 }

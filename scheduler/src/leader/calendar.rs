@@ -1,4 +1,4 @@
-//! Each top-level tenant's share of the leader's time for evaluating schedules. A schedule with many exceptions takes
+//! Each tenant's share of the leader's time for evaluating schedules. A schedule with many exceptions takes
 //! up to 200,000 evaluations per search. A tenant that exceeds its share has its schedules fire late.
 
 use std::collections::BTreeMap;
@@ -9,28 +9,35 @@ use berth_types::id::TenantHandle;
 use berth_types::job_spec::{Calendar, Recurrence, ScheduleOwner};
 use berth_types::time::{Millis, Timestamp};
 
-/// The sustained rate per tenant. An evaluation takes about a microsecond.
-const EVALUATIONS_PER_MS: u64 = 50;
-/// The number of evaluations that a tenant may be ahead of that rate.
-const BURST: u64 = 500_000;
+use crate::shared_rate::{RateLimit, WorkShares};
+
+/// The limit on evaluations, each of which takes about a microsecond.
+const LIMIT: RateLimit = RateLimit { per_second: 50_000, burst: 500_000 };
 /// A tenant's remaining schedules wait for the next command after this many evaluations. It is enough to finish the
 /// interval of any run that [`berth_state::due::intervals`] begins.
 const PER_COMMAND_MAX: u64 = 300_000;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct SharedCalendar {
     cache: ScheduleCache,
-    /// The time up to which each tenant has used its rate, as evaluations since the monotonic clock's origin.
-    paid_until: BTreeMap<TenantHandle, u64>,
+    shares: WorkShares,
+}
+
+impl Default for SharedCalendar {
+    fn default() -> SharedCalendar {
+        SharedCalendar { cache: ScheduleCache::default(), shares: WorkShares::new(LIMIT) }
+    }
 }
 
 /// The calendar for computing one command.
 struct Round<'a> {
     shared: &'a mut SharedCalendar,
     state: &'a State,
-    /// In the unit of [`SharedCalendar::paid_until`].
-    now: u64,
+    now: Millis,
+    /// The evaluations of each tenant. They are charged at the end, so that a run's interval can be finished.
     spent: BTreeMap<TenantHandle, u64>,
+    /// The sums of `spent` for each top-level tenant.
+    spent_by_tree: BTreeMap<TenantHandle, u64>,
 }
 
 impl SharedCalendar {
@@ -42,12 +49,11 @@ impl SharedCalendar {
         now: Millis,
         compute: impl FnOnce(&mut dyn Calendar) -> T,
     ) -> T {
-        let now = now.0.saturating_mul(EVALUATIONS_PER_MS);
-        let mut round = Round { shared: self, state, now, spent: BTreeMap::new() };
+        let mut round =
+            Round { shared: self, state, now, spent: BTreeMap::new(), spent_by_tree: BTreeMap::new() };
         let result = compute(&mut round);
         for (tenant, spent) in round.spent {
-            let paid_until = self.paid_until.entry(tenant).or_default();
-            *paid_until = now.max(*paid_until).saturating_add(spent);
+            self.shares.charge(state, tenant, spent, now);
         }
         result
     }
@@ -55,12 +61,14 @@ impl SharedCalendar {
 
 impl Round<'_> {
     fn payer(&self, owner: ScheduleOwner<'_>) -> Option<TenantHandle> {
-        Some(self.state.index().quotas.top(self.state.tenant_named(owner.tenant)?))
+        self.state.tenant_named(owner.tenant)
     }
 
     fn is_over_share(&self, tenant: TenantHandle) -> bool {
-        self.shared.paid_until.get(&tenant).is_some_and(|until| until.saturating_sub(self.now) > BURST)
+        let top = self.state.index().quotas.top(tenant);
+        self.shared.shares.is_over(self.state, tenant, self.now)
             || self.spent.get(&tenant).is_some_and(|spent| *spent >= PER_COMMAND_MAX)
+            || self.spent_by_tree.get(&top).is_some_and(|spent| *spent >= 3 * PER_COMMAND_MAX)
     }
 
     fn metered<T>(&mut self, owner: ScheduleOwner<'_>, query: impl FnOnce(&mut ScheduleCache) -> T) -> T {
@@ -71,6 +79,7 @@ impl Round<'_> {
             && let Some(tenant) = self.payer(owner)
         {
             *self.spent.entry(tenant).or_default() += spent;
+            *self.spent_by_tree.entry(self.state.index().quotas.top(tenant)).or_default() += spent;
         }
         result
     }
@@ -106,8 +115,17 @@ mod tests {
 
     #[test]
     fn expensive_schedules_delay_only_their_own_tenant() {
+        check_isolation(["evil", "good"].map(TenantInTree::new).into());
+    }
+
+    #[test]
+    fn expensive_schedules_delay_no_sibling() {
+        let child = |name| TenantInTree { parent: "top".into(), ..TenantInTree::new(name) };
+        check_isolation(vec![TenantInTree::new("top"), child("evil"), child("good")]);
+    }
+
+    fn check_isolation(tenants: Vec<TenantInTree>) {
         let (mut state, mut calendar) = (State::new(), SharedCalendar::default());
-        let tenants = vec![TenantInTree::new("evil"), TenantInTree::new("good")];
         simulate(&mut state, Command::ApplyTenants { tenants, force: false }, Timestamp(1));
         let every = |seconds| Pattern::Every(Millis::from_secs(seconds));
         let mut supports = |tenant, now, when: &Recurrence| {
@@ -121,6 +139,6 @@ mod tests {
         }
         let plain = Recurrence::new(every(60));
         assert!(!supports("evil", 0, &plain) && supports("good", 0, &plain));
-        assert!(supports("evil", 5_000, &plain), "the share is restored over time");
+        assert!(supports("evil", 8_000, &plain), "the share is restored over time");
     }
 }

@@ -1,46 +1,46 @@
-//! Each top-level tenant's share of the leader's time for evaluating the `if` of tasks. A tenant that exceeds its share
+//! Each tenant's share of the leader's time for evaluating the `if` of tasks. A tenant that exceeds its share
 //! has its conditional tasks start late. Costs are in bytes processed, each of which takes a few nanoseconds.
-
-use std::collections::BTreeMap;
 
 use berth_state::{State, conditions};
 use berth_types::command::ConditionResult;
 use berth_types::id::TenantHandle;
 use berth_types::time::Millis;
 
-/// The sustained rate per tenant.
-const COST_PER_MS: u64 = 32 << 10;
-/// How far a tenant may be ahead of that rate.
-const BURST: u64 = 32 << 20;
+use crate::shared_rate::{RateLimit, WorkShares};
+
+const LIMIT: RateLimit = RateLimit { per_second: 32 << 20, burst: 32 << 20 };
 /// The remaining conditions wait for the next command after this much.
 const PER_COMMAND_MAX: u64 = 4 << 20;
 /// The cost of any result, which also limits a command to 1,024 of them.
 const RESULT_COST: u64 = 4 << 10;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ConditionEvaluator {
-    /// The time up to which each tenant has used its rate, as cost since the monotonic clock's origin.
-    paid_until: BTreeMap<TenantHandle, u64>,
+    shares: WorkShares,
+}
+
+impl Default for ConditionEvaluator {
+    fn default() -> ConditionEvaluator {
+        ConditionEvaluator { shares: WorkShares::new(LIMIT) }
+    }
 }
 
 impl ConditionEvaluator {
     /// Returns the results for one command, serving the tenants that have used the least first. `now` is monotonic.
     pub(super) fn evaluate(&mut self, state: &State, now: Millis) -> Vec<ConditionResult> {
-        let now = now.0.saturating_mul(COST_PER_MS);
-        let payer = |tenant| state.index().quotas.top(tenant);
         let mut tenants: Vec<TenantHandle> = conditions::tenants(state).collect();
-        tenants.sort_by_cached_key(|tenant| self.paid_until.get(&payer(*tenant)).copied());
-        let (mut results, mut spent) = (Vec::new(), 0);
+        tenants.sort_by_cached_key(|tenant| self.shares.usage(state, *tenant, now));
+        let mut results = Vec::new();
+        let mut spent = 0;
         for tenant in tenants {
-            let paid_until = self.paid_until.entry(payer(tenant)).or_default();
             let mut pending = conditions::evaluate(state, tenant, berth_calendar::format_date);
             while spent < PER_COMMAND_MAX
-                && paid_until.saturating_sub(now) < BURST
+                && !self.shares.is_over(state, tenant, now)
                 && let Some((result, cost)) = pending.next()
             {
                 results.push(result);
                 spent += RESULT_COST + cost;
-                *paid_until = now.max(*paid_until).saturating_add(RESULT_COST + cost);
+                self.shares.charge(state, tenant, RESULT_COST + cost, now);
             }
         }
         results
@@ -62,8 +62,17 @@ mod tests {
 
     #[test]
     fn expensive_conditions_delay_only_their_own_tenant() {
+        check_isolation(["evil", "good"].map(TenantInTree::new).into());
+    }
+
+    #[test]
+    fn expensive_conditions_delay_no_sibling() {
+        let child = |name| TenantInTree { parent: "top".into(), ..TenantInTree::new(name) };
+        check_isolation(vec![TenantInTree::new("top"), child("evil"), child("good")]);
+    }
+
+    fn check_isolation(tenants: Vec<TenantInTree>) {
         let (mut state, mut evaluator) = (State::new(), ConditionEvaluator::default());
-        let tenants = vec![TenantInTree::new("evil"), TenantInTree::new("good")];
         simulate(&mut state, Command::ApplyTenants { tenants, force: false }, Timestamp(1));
         for (tenant, text) in [("evil", format!("{:1000}", "task.index < 0")), ("good", "true".into())] {
             let mut task = TaskSpec { count: Count::Fixed(100), ..test_task("a", &[]) };

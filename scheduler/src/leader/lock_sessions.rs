@@ -13,8 +13,6 @@ use berth_types::time::Millis;
 #[derive(Debug, Default)]
 pub(super) struct SessionDeadlines {
     deadlines: BTreeMap<(JobHandle, SessionId), Deadline>,
-    /// The hash of the session table for which `deadlines` was last completed.
-    synced: u128,
     /// The expired sessions that the last check found, unless their expiry has been proposed since.
     due: Vec<(JobHandle, SessionId)>,
 }
@@ -48,15 +46,12 @@ impl SessionDeadlines {
 
     pub(super) fn check_expiry(&mut self, state: &State, now: Millis) {
         let sessions = &state.tables().sessions;
-        if self.synced != sessions.hash().sum() {
-            self.synced = sessions.hash().sum();
+        if !sessions.iter().map(|(key, _)| key).eq(self.deadlines.keys()) {
             for (key, session) in sessions.iter() {
                 self.deadlines
                     .entry(*key)
                     .or_insert(Deadline::At(now + session_lifetime(session.options.ttl)));
             }
-        }
-        if self.deadlines.len() > sessions.len() {
             self.deadlines.retain(|key, _| sessions.get(key).is_some());
         }
         self.due.clear();

@@ -24,6 +24,7 @@ use crate::clock::JUMP_THRESHOLD;
 use crate::raft_log::run_logging;
 use crate::raft_log::state_machine::HASH_INTERVAL;
 use crate::raft_log::views::{RecordedEvent, View};
+use crate::shared_rate::{RateLimit, WorkShares};
 
 /// Retry delay after a rejected proposal.
 const RETRY_DELAY: Millis = Millis(50);
@@ -36,6 +37,9 @@ const IDLE_INTERVAL: Millis = Millis::from_secs(3600);
 /// The same while cluster time is ahead. A restart then continues from the last recorded time, which delays
 /// timers by up to this much.
 const IDLE_INTERVAL_AHEAD: Millis = Millis::from_secs(10);
+/// How many queues of control tasks the leader examines for a tenant. It looks at them after every input, so a tenant with
+/// thousands of waiting child jobs would otherwise slow down everything. Each takes a few microseconds.
+const CONTROL_QUEUES_LIMIT: RateLimit = RateLimit { per_second: 20_000, burst: 100_000 };
 
 macro_rules! leader_tasks {
     ($($task:ident),+ $(,)?) => {
@@ -88,6 +92,7 @@ pub(super) struct LeaderTasks {
     planner: Planner,
     calendar: SharedCalendar,
     conditions: ConditionEvaluator,
+    control_queues: WorkShares,
     states: [ProposalState; LEADER_TASKS.len()],
     /// Set if the last placement pass placed nothing and no events have occurred since.
     nothing_fits: bool,
@@ -115,6 +120,7 @@ impl LeaderTasks {
             planner: Planner::new(&view.state),
             calendar: SharedCalendar::default(),
             conditions: ConditionEvaluator::default(),
+            control_queues: WorkShares::new(CONTROL_QUEUES_LIMIT),
             states: [ProposalState::Idle; LEADER_TASKS.len()],
             nothing_fits: false,
             pass_size: PassSize::new(now.monotonic),
@@ -245,10 +251,7 @@ impl LeaderTasks {
             }
             LeaderTask::Place => self.preempt(view, now).or_else(|| self.place(view, now)),
             LeaderTask::Fire => self.fire(view, now),
-            LeaderTask::StartControlTasks => {
-                let starts = control::starts(&view.state, berth_calendar::format_date);
-                (!starts.is_empty()).then_some(Command::StartControlTasks(starts))
-            }
+            LeaderTask::StartControlTasks => self.start_control_tasks(&view.state, now.monotonic),
             LeaderTask::SetIntervals => {
                 let intervals = self
                     .calendar
@@ -331,6 +334,16 @@ impl LeaderTasks {
         }
         self.nothing_fits = placements.is_empty();
         (!placements.is_empty()).then_some(Command::Place(placements))
+    }
+
+    fn start_control_tasks(&mut self, state: &State, now: Millis) -> Option<Command> {
+        let is_served = |tenant| !self.control_queues.is_over(state, tenant, now);
+        let control::Starts { starts, examined } =
+            control::starts(state, berth_calendar::format_date, is_served);
+        for (tenant, queues) in examined {
+            self.control_queues.charge(state, tenant, queues, now);
+        }
+        (!starts.is_empty()).then_some(Command::StartControlTasks(starts))
     }
 
     fn fire(&mut self, view: &View, now: Now) -> Option<Command> {

@@ -66,4 +66,13 @@ mod tests {
             assert!(!other.verify(secret, header));
         }
     }
+
+    #[test]
+    fn hostile_signatures_are_safe() {
+        let signed = SignedContent { id: "a", seconds: 1, body: b"{}" };
+        let valid = signed.signature(b"secret");
+        berth_fuzz::check_parser(&[&valid], |text| {
+            signed.verify("secret", text) || signed.verify(text, &valid)
+        });
+    }
 }

@@ -119,9 +119,9 @@ pub(crate) fn check_spec(state: &State, spec: &JobSpec) -> Option<ErrorDetail> {
 /// Reports a task that needs a permission that no node's policy grants.
 fn forbidden(state: &State, spec: &JobSpec) -> Option<FieldViolation> {
     let (index, permission) = explain::find_forbidden(state, spec)?;
-    let (task, line) = (&spec.tasks[usize::from(index)].name, permission.policy_line());
+    let (task, line) = (&spec.tasks[usize::from(index)].name, permission.policy_line(&spec.tenant));
     let field = match permission.key {
-        "host_network" => "network",
+        Permission::HOST_NETWORK => "network",
         Permission::STATIC_PORTS => "docker.ports",
         _ => "security",
     };

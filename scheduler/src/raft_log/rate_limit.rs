@@ -10,6 +10,9 @@ use berth_types::encoding::stored;
 use berth_types::id::{JobHandle, TenantHandle};
 use berth_types::model::{AuditEventKind, SpecRecord};
 
+pub use crate::shared_rate::RateLimit;
+use crate::shared_rate::{SharedRate, user_under};
+
 /// The limit on the size of a top-level tenant's commands in KiB, as estimated once they are decoded. Every member
 /// spends time on a command in proportion to it.
 const KIB_LIMIT: RateLimit = RateLimit { per_second: 32 << 10, burst: 128 << 10 };
@@ -41,15 +44,6 @@ impl KvCall {
     }
 }
 
-/// A tenant's rate limit for writes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RateLimit {
-    /// The sustained rate. At least 1.
-    pub per_second: u32,
-    /// The maximum burst after an idle period.
-    pub burst: u32,
-}
-
 impl Default for RateLimit {
     /// Returns the default limit, which is high enough to allow a large share of a small cluster's
     /// throughput.
@@ -74,22 +68,24 @@ enum Meter {
 struct Charge {
     meter: Meter,
     limit: RateLimit,
+    /// The tenant that writes, if it is a descendant of the meter's.
+    user: Option<TenantHandle>,
     units: u32,
 }
 
-/// Rate limiter using the generic cell rate algorithm (GCRA; ITU-T I.371, Annex A). It stores a theoretical
-/// arrival time for each meter. Each write advances that time by one interval per unit. A write is rejected if it
-/// would move the time further into the future than the burst allows.
+/// Counts each write against all of its limits.
 #[derive(Debug)]
 pub struct RateLimiter {
     /// The limit for tenants that have none of their own.
     default: RateLimit,
-    arrival_times: Mutex<BTreeMap<Meter, Instant>>,
+    /// The origin of the meters' times.
+    created: Instant,
+    meters: Mutex<BTreeMap<Meter, SharedRate>>,
 }
 
 impl RateLimiter {
     pub fn new(limit: RateLimit) -> RateLimiter {
-        RateLimiter { default: limit, arrival_times: Mutex::default() }
+        RateLimiter { default: limit, created: Instant::now(), meters: Mutex::default() }
     }
 
     /// Counts a write against its tenant, its top-level tenant, and each ancestor that has a limit of its own.
@@ -109,25 +105,41 @@ impl RateLimiter {
         }
         let kib = u32::try_from(size_of_command(command) >> 10).unwrap_or(u32::MAX).min(KIB_LIMIT.burst);
         if matches!(command, Command::RevokeToken { .. }) {
-            let charge = Charge { meter: Meter::Revocations(payer), limit: self.default, units: kib.max(1) };
+            let charge = Charge {
+                meter: Meter::Revocations(payer),
+                limit: self.default,
+                user: None,
+                units: kib.max(1),
+            };
             return self.count([charge], now);
         }
         let quotas = &state.index().quotas;
         let top = payer.map(|tenant| quotas.top(tenant));
         let ancestors = payer.into_iter().flat_map(|tenant| quotas.path(tenant).skip(1));
         let owners = std::iter::once(payer).chain(ancestors.map(|(tenant, _)| Some(tenant)));
+        let user = |owner: Option<TenantHandle>| user_under(owner?, payer?);
         let writes = owners.filter_map(|owner| {
             let own = owner.and_then(|owner| state.tenant(owner).policy.submissions_per_second);
             let own = own.map(|per_second| RateLimit { per_second, burst: per_second });
             let limit = own.or((owner == payer || owner == top).then_some(self.default))?;
-            Some(Charge { meter: Meter::Writes(owner), limit, units: 1 })
+            Some(Charge { meter: Meter::Writes(owner), limit, user: user(owner), units: 1 })
         });
-        self.count(writes.chain([Charge { meter: Meter::Kibibytes(top), limit: KIB_LIMIT, units: kib }]), now)
+        self.count(
+            writes.chain([Charge {
+                meter: Meter::Kibibytes(top),
+                limit: KIB_LIMIT,
+                user: user(top),
+                units: kib,
+            }]),
+            now,
+        )
     }
 
-    /// Like [`RateLimiter::admit`], for a call to the sessions or keys of a service under the top-level `tenant`.
+    /// Like [`RateLimiter::admit`], for a call to the sessions or keys of a service of `tenant`, whose top-level
+    /// tenant is `top`.
     pub(crate) fn admit_kv(
         &self,
+        top: TenantHandle,
         tenant: TenantHandle,
         job: JobHandle,
         call: KvCall,
@@ -135,28 +147,33 @@ impl RateLimiter {
         now: Instant,
     ) -> Result<(), Duration> {
         let units = u32::try_from(1 + bytes / KV_UNIT_BYTES).unwrap_or(u32::MAX);
-        let service = Charge { meter: Meter::ServiceKv(job, call), limit: call.limit(1), units };
-        let tenant =
-            Charge { meter: Meter::TenantKv(tenant, call), limit: call.limit(KV_SERVICES_PER_TENANT), units };
+        let service = Charge { meter: Meter::ServiceKv(job, call), limit: call.limit(1), user: None, units };
+        let tenant = Charge {
+            meter: Meter::TenantKv(top, call),
+            limit: call.limit(KV_SERVICES_PER_TENANT),
+            user: user_under(top, tenant),
+            units,
+        };
         self.count([service, tenant], now)
     }
 
     fn count(&self, charges: impl IntoIterator<Item = Charge>, now: Instant) -> Result<(), Duration> {
-        let mut arrival_times = self.arrival_times.lock().unwrap_or_else(PoisonError::into_inner);
-        let updated = charges.into_iter().map(|Charge { meter, limit, units }| {
-            let step = Duration::from_secs(1) / limit.per_second.max(1);
-            let next = arrival_times.get(&meter).map_or(now, |at| now.max(*at)) + step * units;
-            let wait = next.duration_since(now).saturating_sub(step * limit.burst);
-            if wait.is_zero() { Ok((meter, next)) } else { Err(wait) }
-        });
-        let updated: Vec<_> = updated.collect::<Result<_, _>>()?;
-        let meters = arrival_times.len();
-        arrival_times.extend(updated);
-        // Services come and go, so forget the idle meters as the map grows.
-        if arrival_times.len() / PRUNE_INTERVAL > meters / PRUNE_INTERVAL {
-            arrival_times.retain(|_, at| *at > now);
+        let now = now.saturating_duration_since(self.created);
+        let charges = Vec::from_iter(charges);
+        let mut meters = self.meters.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = meters.len();
+        let mut delay = Duration::ZERO;
+        for &Charge { meter, limit, user, units } in &charges {
+            delay = delay.max(meters.entry(meter).or_default().delay(limit, user, units.into(), now));
         }
-        Ok(())
+        for Charge { meter, limit, user, units } in charges.into_iter().filter(|_| delay.is_zero()) {
+            meters.entry(meter).or_default().charge(limit, user, units.into(), now);
+        }
+        // Services come and go, so forget the idle meters as the map grows.
+        if meters.len() / PRUNE_INTERVAL > before / PRUNE_INTERVAL {
+            meters.retain(|_, rate| !rate.is_idle(now));
+        }
+        if delay.is_zero() { Ok(()) } else { Err(delay) }
     }
 }
 
@@ -186,7 +203,7 @@ mod tests {
     const OTHER: TenantHandle = TenantHandle(2);
 
     fn write(tenant: TenantHandle, limiter: &RateLimiter) -> Charge {
-        Charge { meter: Meter::Writes(Some(tenant)), limit: limiter.default, units: 1 }
+        Charge { meter: Meter::Writes(Some(tenant)), limit: limiter.default, user: None, units: 1 }
     }
 
     #[test]
@@ -197,7 +214,19 @@ mod tests {
         simulate(&mut state, Command::ApplyTenants { tenants, force: false }, Timestamp(1));
         let (limiter, now) = (RateLimiter::new(RateLimit { per_second: 10, burst: 3 }), Instant::now());
         let admits = |name| limiter.admit(&state, state.tenant_named(name), &Command::Advance, now).is_ok();
-        assert_eq!(["a", "a", "b", "b", "top", "good"].map(admits), [true, true, true, false, false, true]);
+        assert_eq!(["a", "a", "a", "b", "top", "good"].map(admits), [true, true, false, true, false, true]);
+    }
+
+    #[test]
+    fn services_of_one_child_leave_lock_writes_for_its_sibling() {
+        let limiter = RateLimiter::new(RateLimit::default());
+        let now = Instant::now();
+        let write = |tenant, job| {
+            limiter.admit_kv(TenantHandle(9), tenant, JobHandle(job), KvCall::Write, 0, now).is_ok()
+        };
+        let flood: usize = (0..100).map(|job| (0..).take_while(|_| write(ONE, job)).count()).sum();
+        assert!(flood > 1_800, "{flood}");
+        assert!((0..100).all(|_| write(OTHER, 100)));
     }
 
     #[test]
@@ -212,7 +241,9 @@ mod tests {
     fn kv_calls_are_limited_by_service_tenant_and_size() {
         let (limiter, now) = (RateLimiter::new(RateLimit::default()), Instant::now());
         let burst = |tenant, job, call, bytes| {
-            (0..).take_while(|_| limiter.admit_kv(tenant, JobHandle(job), call, bytes, now).is_ok()).count()
+            (0..)
+                .take_while(|_| limiter.admit_kv(tenant, tenant, JobHandle(job), call, bytes, now).is_ok())
+                .count()
         };
         assert_eq!(burst(ONE, 0, KvCall::Write, 0), 100);
         assert_eq!((1..50).map(|job| burst(ONE, job, KvCall::Write, 0)).sum::<usize>(), 2_400);

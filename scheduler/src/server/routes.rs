@@ -84,6 +84,8 @@ pub(super) fn routes(
         .http2_keepalive_interval(Some(Duration::from_secs(5)))
         .http2_keepalive_timeout(Some(Duration::from_secs(5)))
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        // With the default of 20, one tenant's cancelled requests could close the connection that a gateway uses for all.
+        .http2_max_pending_accept_reset_streams(Some(STREAMS_PER_CONNECTION_MAX as usize))
         .layer(RequestSpanLayer)
         .layer(epoch)
         .layer(access)

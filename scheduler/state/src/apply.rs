@@ -67,7 +67,7 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
     if let Err(rejection) = poison::check(state, &envelope) {
         return rejected(rejection);
     }
-    let fingerprint = envelope.request.map(|_| hash::of(&envelope.command));
+    let fingerprint = envelope.request.map(|_| hash::fingerprint(&envelope.command));
     let payer = state.payer(envelope.origin, &envelope.command);
     let to_retry = job::instances::tenant_to_retry(state, &envelope.command);
 
@@ -104,7 +104,7 @@ pub fn cached_reply(state: &State, key: RequestId, command: &Command) -> Option<
     let record = state.tables.requests.get(&key)?;
     // The actor is not compared: anonymous clients are identified by address, and a retry through another
     // server may come from a different address.
-    if record.fingerprint == hash::of(command) {
+    if record.fingerprint == hash::fingerprint(command) {
         Some(record.reply.clone())
     } else {
         Some(Reply::Rejected(Rejection::KeyReused))

@@ -1,5 +1,6 @@
 //! Queries over control tasks: which ones the leader should start, and what the live ones wait for.
 
+use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
 use berth_types::command::{ControlInput, ControlStart};
@@ -20,24 +21,46 @@ const TASK_COST: u64 = 1 << 10;
 /// This much rendering work costs as much as one byte.
 const WORK_PER_BYTE: u64 = 32;
 
-/// Renders the ready control tasks, as many as fit in one command and with an equal share for each tenant.
-pub fn starts(state: &State, format_date: DateFormatter) -> Vec<ControlStart> {
+/// The control tasks for one command.
+#[derive(Debug, Default)]
+pub struct Starts {
+    pub starts: Vec<ControlStart>,
+    /// The number of queues that each tenant has. Examining them takes time even if none has a task that can start.
+    pub examined: Vec<(TenantHandle, u64)>,
+}
+
+/// Renders the ready control tasks of the tenants for which `is_served` holds, as many as fit in one command. Top-level
+/// tenants get equal shares, which their descendants divide.
+pub fn starts(state: &State, format_date: DateFormatter, is_served: impl Fn(TenantHandle) -> bool) -> Starts {
     let first_from = |tenant: TenantHandle| {
         let first = (tenant, String::new(), QueueKey { tenant, rank: 0, step: StepHandle(0) });
         state.index.control_queue.range(first..).next().map(|(tenant, ..)| *tenant)
     };
-    let mut tenants: Vec<TenantHandle> =
-        std::iter::successors(first_from(TenantHandle(0)), |tenant| first_from(TenantHandle(tenant.0 + 1)))
-            .collect();
-    let Some(share) = COMMAND_COST_MAX.checked_div(tenants.len() as u64) else { return Vec::new() };
+    let tenants =
+        std::iter::successors(first_from(TenantHandle(0)), |tenant| first_from(TenantHandle(tenant.0 + 1)));
+    let mut tenants: Vec<TenantHandle> = tenants.filter(|tenant| is_served(*tenant)).collect();
+    if tenants.is_empty() {
+        return Starts::default();
+    }
     // One task can exceed a share, so no tenant may always go first.
     let first =
         usize::try_from(state.hash() % tenants.len() as u128).expect("the remainder is less than a length");
     tenants.rotate_left(first);
-    let (mut starts, mut cost) = (Vec::new(), 0);
-    for tenant in tenants {
-        let limit = COMMAND_COST_MAX.min(cost + share);
-        let steps = startable_steps(state, tenant);
+    let top_of = |tenant| state.index.quotas.top(tenant);
+    let mut tree_sizes: BTreeMap<TenantHandle, u64> = BTreeMap::new();
+    // Serve one tenant of each tree before the second of any.
+    let turn =
+        |tenant| (*tree_sizes.entry(top_of(tenant)).and_modify(|size| *size += 1).or_insert(1), tenant);
+    let mut tenants: Vec<(u64, TenantHandle)> = tenants.into_iter().map(turn).collect();
+    tenants.sort_by_key(|(turn, _)| *turn);
+    let mut starts = Vec::new();
+    let mut examined = Vec::new();
+    let mut cost = 0;
+    for (_, tenant) in tenants {
+        let share = COMMAND_COST_MAX / tree_sizes.len() as u64 / tree_sizes[&top_of(tenant)];
+        let limit = COMMAND_COST_MAX.min(cost + share.max(1));
+        let (queues, steps) = startable_steps(state, tenant);
+        examined.push((tenant, queues as u64));
         for (step, index) in steps.flat_map(|step| ready_indexes(state, step).map(move |index| (step, index)))
         {
             if cost >= limit {
@@ -53,12 +76,12 @@ pub fn starts(state: &State, format_date: DateFormatter) -> Vec<ControlStart> {
             });
         }
     }
-    starts
+    Starts { starts, examined }
 }
 
-/// Returns a tenant's queued steps that need not wait for memory. The steps that run the same job wait behind each
-/// other, so the cost does not depend on how many are waiting.
-fn startable_steps(state: &State, tenant: TenantHandle) -> impl Iterator<Item = &Step> {
+/// Returns the number of a tenant's queues, and the steps in them that need not wait for memory. The steps that run the
+/// same job wait in one queue, so the cost does not depend on how many are waiting.
+fn startable_steps(state: &State, tenant: TenantHandle) -> (usize, impl Iterator<Item = &Step>) {
     let queue = &state.index.control_queue;
     let first = QueueKey { tenant, rank: 0, step: StepHandle(0) };
     let last = QueueKey { tenant, rank: u8::MAX, step: StepHandle(u64::MAX) };
@@ -67,12 +90,14 @@ fn startable_steps(state: &State, tenant: TenantHandle) -> impl Iterator<Item = 
     });
     let mut heads: Vec<_> = heads.take_while(|(owner, ..)| *owner == tenant).collect();
     heads.sort_by_key(|(.., key)| *key);
-    heads.into_iter().flat_map(move |(_, job, head)| {
+    let queues = heads.len();
+    let steps = heads.into_iter().flat_map(move |(_, job, head)| {
         queue
             .range((tenant, job.clone(), *head)..=(tenant, job.clone(), last))
             .map(|(.., key)| state.step(key.step))
             .take_while(|step| state.control_start_wait_reason(step).is_none())
-    })
+    });
+    (queues, steps)
 }
 
 /// Returns the indexes of the tasks that may start now. Requeued tasks come first.

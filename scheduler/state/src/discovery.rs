@@ -5,16 +5,17 @@
 //! such as `web` has the first address, followed by `web-0`, `web-1` and so on. A service has two more in between,
 //! for `web-leader` and `web-replicas` (ADR 125).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::assignment::{Discovery, InstanceName, VirtualIp};
 use berth_types::command::reply::Rejection;
 use berth_types::encoding::hash;
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunId, TenantHandle};
-use berth_types::job_spec::{Count, JobSpec, Leader, REPLICAS_MAX, ServicePort, TaskSpec};
-use berth_types::model::{AttemptState, Leadership, NodeState, Run, Step};
+use berth_types::job_spec::{Count, JobSpec, Leader, Permission, REPLICAS_MAX, ServicePort, TaskSpec};
+use berth_types::model::{AttemptState, Leadership, Node, NodeState, Run, Step};
 
 use crate::State;
+use crate::shares::SharedResource;
 
 /// The number of addresses in each half of the range.
 const HALF: u16 = 1 << 15;
@@ -193,7 +194,7 @@ impl State {
 
     /// Rejects a spec whose names or published ports are taken, or whose names would get no addresses.
     pub(crate) fn check_names(&self, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
-        if spec.has_run_services() && spec.tasks.iter().map(address_count).sum::<u32>() > u32::from(HALF) {
+        if spec.has_run_services() && names_of_run(spec) > u64::from(HALF) {
             return Err(Rejection::Invalid(format!(
                 "cannot name the tasks of `{}`: a job with `services` has {HALF} addresses, and each array takes \
                  up to {REPLICAS_MAX}; move some arrays to another job",
@@ -255,26 +256,53 @@ impl State {
         Ok(())
     }
 
+    /// Returns the nodes that accept a tenant, including lost ones, which may return.
+    pub fn nodes_admitting(&self, tenant: TenantHandle) -> impl Iterator<Item = &Node> {
+        let nodes = self.index.nodes.values().map(|node| self.node(*node));
+        nodes.filter(move |node| self.may_run_on(tenant, node))
+    }
+
+    /// Returns the nodes that listen on a port if a service of this tenant publishes it.
+    pub fn nodes_publishing(&self, tenant: TenantHandle, port: u16) -> impl Iterator<Item = &Node> {
+        let grant = Permission::port(Permission::PUBLISH_PORTS, port).constraint(&self.tenant(tenant).name);
+        self.nodes_admitting(tenant).filter(move |node| grant.matches(&node.name, &node.facts.attributes))
+    }
+
+    /// Rejects a port that another service of the tenant publishes. Another tenant's service is in the way only if a node
+    /// grants the port to both, so publishing a port without a grant keeps nobody from it (ADR 132).
     fn check_published_ports(&self, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
-        let wanted: BTreeSet<u16> = spec.published_ports().map(|(_, port)| port).collect();
+        let own = self.job_named(tenant, &spec.name);
+        let mut wanted: BTreeSet<u16> = spec.published_ports().map(|(_, port)| port).collect();
+        // A node that joined later may grant a port to two services. Neither is then kept from being updated.
+        for (_, port) in own.iter().flat_map(|job| self.spec(self.job(*job).spec).published_ports()) {
+            wanted.remove(&port);
+        }
         if wanted.is_empty() {
             return Ok(());
         }
-        let own = self.job_named(tenant, &spec.name);
-        for (job, _) in self.tables.services.iter().filter(|(job, _)| Some(**job) != own) {
-            let mut published =
-                self.declared_specs(*job).flat_map(JobSpec::published_ports).map(|(_, port)| port);
-            if let Some(port) = published.find(|port| wanted.contains(port)) {
-                let job = self.job(*job);
-                let owner = if job.tenant == tenant {
-                    format!("service `{}`", job.name)
-                } else {
-                    "another tenant".to_owned()
-                };
-                return Err(Rejection::Invalid(format!(
-                    "cannot publish port {port}: {owner} already publishes it; choose another port"
-                )));
-            }
+        let mut owners: BTreeMap<(u16, TenantHandle), &str> = BTreeMap::new();
+        for (handle, _) in self.tables.services.iter().filter(|(job, _)| Some(**job) != own) {
+            let job = self.job(*handle);
+            let ports = self.declared_specs(*handle).flat_map(JobSpec::published_ports).map(|(_, port)| port);
+            owners.extend(
+                ports.filter(|port| wanted.contains(port)).map(|port| ((port, job.tenant), &*job.name)),
+            );
+        }
+        for ((port, other), service) in owners {
+            let permission = Permission::port(Permission::PUBLISH_PORTS, port);
+            let serves_other = |node: &Node| {
+                self.may_run_on(other, node) && node.facts.grants(&permission, &self.tenant(other).name)
+            };
+            let owner = if other == tenant {
+                format!("service `{service}`")
+            } else if self.nodes_publishing(tenant, port).any(serves_other) {
+                "another tenant that is granted it too".to_owned()
+            } else {
+                continue;
+            };
+            return Err(Rejection::Invalid(format!(
+                "cannot publish port {port}: {owner} already publishes it; choose another port"
+            )));
         }
         Ok(())
     }
@@ -283,13 +311,16 @@ impl State {
     pub(crate) fn reserve_addresses(&mut self, job: JobHandle, replicas: u32) -> Result<(), Rejection> {
         let (tenant, name) = (self.job(job).tenant, self.job(job).name.clone());
         let blocks = self.extended_blocks(tenant, &name, replicas)?;
-        self.tables.address_blocks.insert((tenant, name), blocks);
+        self.index.charge_names(tenant, names_in(&blocks));
+        let replaced = self.tables.address_blocks.insert((tenant, name), blocks);
+        self.index.refund_names(tenant, names_in(&replaced.unwrap_or_default()));
         Ok(())
     }
 
     pub(crate) fn release_addresses(&mut self, job: JobHandle) {
         let key = (self.job(job).tenant, self.job(job).name.clone());
-        self.tables.address_blocks.remove(&key);
+        let released = self.tables.address_blocks.remove(&key);
+        self.index.refund_names(key.0, names_in(&released.unwrap_or_default()));
     }
 
     /// Returns a service's blocks, followed by the free ones that it needs for this many instances. The search
@@ -307,7 +338,7 @@ impl State {
         if missing > 0 {
             let taken: BTreeSet<u16> =
                 self.address_blocks_of(tenant).flat_map(|(_, blocks)| blocks).copied().collect();
-            let start = u16::try_from(hash::of(name) % u128::from(BLOCKS)).unwrap_or_default().max(1);
+            let start = u16::try_from(hash::checksum(name).below(BLOCKS.into())).unwrap_or_default().max(1);
             blocks
                 .extend((start..BLOCKS).chain(1..start).filter(|block| !taken.contains(block)).take(missing));
         }
@@ -317,8 +348,19 @@ impl State {
                  for each instance that they may have; delete a service, or use another tenant"
             )));
         }
+        self.check_share(tenant, SharedResource::Names, missing as u64 * u64::from(BLOCK_SIZE))?;
         Ok(blocks)
     }
+}
+
+/// Returns what a service with these blocks holds of [`SharedResource::Names`].
+pub(crate) fn names_in(blocks: &[u16]) -> u64 {
+    blocks.len() as u64 * u64::from(BLOCK_SIZE)
+}
+
+/// Returns what an unfinished run of a spec with services holds of [`SharedResource::Names`].
+pub(crate) fn names_of_run(spec: &JobSpec) -> u64 {
+    spec.tasks.iter().map(|task| u64::from(address_count(task))).sum()
 }
 
 fn ports_of(task: &TaskSpec) -> impl Iterator<Item = &ServicePort> {

@@ -266,17 +266,15 @@ impl State {
                 survey.nodes_left_out
             ))
         } else {
-            self.check_room_for_run(self.job(job).tenant)
-                .err()
-                .filter(|_| !settled)
-                .map(|error| error.to_string())
-                .or_else(|| {
+            self.check_room_for_run_of(job).err().filter(|_| !settled).map(|error| error.to_string()).or_else(
+                || {
                     (deferred > 0).then(|| {
                         format!(
                             "{deferred} of the instances cannot be updated until their nodes are schedulable"
                         )
                     })
-                })
+                },
+            )
         };
         Some(ServiceStatus {
             desired: narrow(survey.slots.len() + survey.nodes_left_out),

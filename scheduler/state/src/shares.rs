@@ -14,7 +14,9 @@ mod tally;
 
 use berth_types::command::reply::Rejection;
 use berth_types::command::{Command, Origin};
+use berth_types::id::JobHandle;
 use berth_types::id::{RunId, TenantHandle};
+use berth_types::job_spec::JobSpec;
 use berth_types::resources::{self, MEMORY};
 
 pub(crate) use cache::FairCache;
@@ -23,6 +25,7 @@ pub(crate) use memory::{HEALTH_BYTES, INSTANCE_BYTES, Memory, checkpoint_memory,
 pub(crate) use tally::{Holder, Tally};
 
 use crate::State;
+use crate::discovery::names_of_run;
 
 /// The default of [`State::state_memory`]. It is sized so that one tenant cannot exhaust a server with 1 GiB.
 const STATE_MEMORY_DEFAULT: u64 = 512 << 20;
@@ -45,16 +48,19 @@ pub enum SharedResource {
     Volumes,
     /// Bytes of uploads and large outputs on each server's disk.
     Blobs,
+    /// The names that services and unfinished runs with services reserve. Nodes hold them in routes and hosts files.
+    Names,
 }
 
 impl SharedResource {
-    pub const ALL: [SharedResource; 6] = [
+    pub const ALL: [SharedResource; 7] = [
         SharedResource::Memory,
         SharedResource::Classes,
         SharedResource::Secrets,
         SharedResource::Tokens,
         SharedResource::Volumes,
         SharedResource::Blobs,
+        SharedResource::Names,
     ];
 
     /// Returns the name used in messages and in `berth tenant show`.
@@ -66,6 +72,7 @@ impl SharedResource {
             SharedResource::Tokens => "tokens",
             SharedResource::Volumes => "volumes",
             SharedResource::Blobs => "blob space",
+            SharedResource::Names => "service names",
         }
     }
 
@@ -125,6 +132,7 @@ impl State {
             SharedResource::Secrets | SharedResource::Tokens => memory / (32 << 10),
             SharedResource::Volumes => VOLUMES_MAX,
             SharedResource::Blobs => self.blob_space(),
+            SharedResource::Names => memory / (4 << 10),
         }
     }
 
@@ -149,16 +157,20 @@ impl State {
 
     /// Returns a tenant's share of a resource.
     pub fn share(&self, tenant: TenantHandle, resource: SharedResource) -> Share {
-        let (ledger, quotas) = (&self.index.ledger, &self.index.quotas);
-        let tally = match resource {
+        self.tally_of(resource).share(&self.index.quotas, tenant, self.capacity_of(resource))
+    }
+
+    fn tally_of(&self, resource: SharedResource) -> &Tally {
+        let ledger = &self.index.ledger;
+        match resource {
             SharedResource::Memory => &ledger.memory,
             SharedResource::Classes => &ledger.classes,
             SharedResource::Secrets => &ledger.secrets,
             SharedResource::Blobs => &ledger.blobs,
             SharedResource::Tokens => &ledger.tokens,
             SharedResource::Volumes => &ledger.volumes,
-        };
-        tally.share(quotas, tenant, self.capacity_of(resource))
+            SharedResource::Names => &ledger.service_names,
+        }
     }
 
     /// Checks that a tenant may add `amount` to what it holds of a resource.
@@ -194,10 +206,21 @@ impl State {
         self.share(tenant, SharedResource::Memory).room > 0
     }
 
-    /// Checks that a tenant may create or retry a run.
-    pub(crate) fn check_room_for_run(&self, tenant: TenantHandle) -> Result<(), Rejection> {
+    /// Checks that a tenant may create or retry a run, which has `spec` if that is known.
+    pub(crate) fn check_room_for_run(
+        &self,
+        tenant: TenantHandle,
+        spec: Option<&JobSpec>,
+    ) -> Result<(), Rejection> {
         self.check_share(tenant, SharedResource::Memory, 1)?;
+        let names = spec.filter(|spec| spec.has_run_services()).map_or(0, names_of_run);
+        self.check_share(tenant, SharedResource::Names, names)?;
         self.check_finished_runs(tenant)
+    }
+
+    /// Checks that a job's tenant may create or retry a run of its current version.
+    pub(crate) fn check_room_for_run_of(&self, job: JobHandle) -> Result<(), Rejection> {
+        self.check_room_for_run(self.job(job).tenant, Some(self.spec(self.job(job).spec)))
     }
 
     /// Checks that a tenant may add a control task to a run. Only finishing its runs frees memory, so it may exceed its
@@ -214,15 +237,23 @@ impl State {
     pub(crate) fn check_finished_runs(&self, tenant: TenantHandle) -> Result<(), Rejection> {
         // Finished runs cannot be evicted during their first minute, so a fast tenant could outrun the eviction.
         let top = self.index.quotas.top(tenant);
-        let held = self.index.ledger.finished.held(top);
+        let held = self.index.ledger.finished.held(tenant);
+        let total = self.index.ledger.finished.held(top);
         let limit = self.retention().bytes.saturating_add(self.state_memory() / 16);
-        if held <= limit {
+        let has_room = if tenant == top {
+            total <= limit
+        } else {
+            // The runs that a sibling has in progress can take the total past the limit, so a part is always reserved.
+            let reserved = limit / (2 * self.index.tenants.len() as u64);
+            held <= reserved.max(limit.saturating_sub(total).saturating_mul(tally::CHILD_FACTOR))
+        };
+        if has_room {
             return Ok(());
         }
         let what = format!(
             "cannot start a run until older ones are compacted, within a minute: finished runs of tenant `{}` use \
              {held} bytes",
-            self.tenant(top).name
+            self.tenant(tenant).name
         );
         Err(Rejection::Full { what, limit })
     }

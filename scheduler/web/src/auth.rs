@@ -205,8 +205,9 @@ impl Authenticator {
 
     async fn create_session(&self, token: &str, request: &RequestInfo) -> Result<Secrets, ApiError> {
         let identity = Identity::Token(token.to_owned());
-        let tenant = self.client(&identity, request)?.who_am_i().await?.tenant;
-        Ok(self.sessions().create(identity, tenant, SystemTime::now()))
+        let caller = self.client(&identity, request)?.who_am_i().await?;
+        let owner = sessions::Owner { tenant: caller.tenant, subject: caller.subject };
+        Ok(self.sessions().create(identity, owner, SystemTime::now()))
     }
 
     fn unauthenticated(&self) -> ApiError {

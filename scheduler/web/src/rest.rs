@@ -262,4 +262,16 @@ mod tests {
         assert_eq!(parse_key(&uuid.to_string()), Ok(uuid));
         assert!(parse_key("1").is_err());
     }
+
+    #[test]
+    fn hostile_requests_are_safe() {
+        let bodies = [r#"{"start": true, "params": {"day": 1}}"#];
+        berth_fuzz::check_parser(&bodies, |text| {
+            serde_json::from_str::<Value>(text)
+                .is_ok_and(|body| call("POST", "/v1/jobs/acme/a", &body).is_ok())
+        });
+        let targets = ["/v1/runs?statuses=failed,waiting&job=a%2Fb&page_size=7"];
+        berth_fuzz::check_parser(&targets, |target| Call::for_topic(target).is_ok());
+        berth_fuzz::check_parser(&["01010101-0101-0101-0101-010101010101"], |key| parse_key(key).is_ok());
+    }
 }

@@ -2,5 +2,6 @@
 
 mod access;
 mod certificates;
+mod grants;
 mod joining;
 mod noisy_neighbor;

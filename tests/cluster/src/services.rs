@@ -15,6 +15,7 @@ mod leader;
 mod lease;
 mod linearizability;
 mod load;
+mod node_setup;
 mod prometheus;
 mod recovery;
 mod scaling;

@@ -1,5 +1,6 @@
 //! A cluster with a standby site.
 
+mod credentials;
 mod promotion;
 mod switchover;
 

@@ -6,8 +6,11 @@
 
 pub mod archive;
 pub mod message;
+mod parser;
 
 use std::env;
+
+pub use parser::{check_parser, on_small_stack};
 
 /// Job specs that together use every field.
 pub const SPECS: [&str; 7] = [

@@ -1,4 +1,4 @@
-//! What a proxy knows about a peer that it calls: whether it answers, and which of its tasks are draining.
+//! What a proxy knows about a peer that it calls: whether it answers, and which of its tasks exist or are draining.
 //!
 //! This comes from the peer itself, so it does not depend on the servers or on a current table. A late announcement
 //! only prolongs a drain, because the peer waits for its tunnels to close.
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{Purpose, dial};
+use super::{Heartbeat, Purpose, dial};
 use crate::frame;
 use crate::local::{CONNECT_TIMEOUT, Refusal, Target};
 use crate::server::Proxy;
@@ -25,6 +25,8 @@ use crate::table::AttemptId;
 const DOWN_AFTER: Duration = Duration::from_secs(3);
 /// The tunnels to a peer that stays down for this long are closed.
 const LOST_AFTER: Duration = Duration::from_secs(15);
+/// A peer that stays down for this long is reported to the agent. Restarting a proxy takes less.
+const REPORT_AFTER: Duration = Duration::from_secs(5);
 const RECONNECT_DELAY: Duration = Duration::from_millis(250);
 const REPLY_BYTES_MAX: u32 = 1 << 20;
 
@@ -32,12 +34,15 @@ const REPLY_BYTES_MAX: u32 = 1 << 20;
 pub(crate) struct Link {
     node: String,
     state: watch::Sender<State>,
-    /// Stops the monitor, which starts with the first tunnel, so that nodes that exchange no traffic have no link.
+    /// Stops the monitor. That starts with the first tunnel or published port that leads to the node, so that nodes that
+    /// exchange no traffic have no link.
     monitor: OnceLock<DropGuard>,
 }
 
 #[derive(Debug, Default)]
 struct State {
+    /// `None` until the first heartbeat.
+    serving: Option<BTreeSet<AttemptId>>,
     draining: BTreeSet<AttemptId>,
     down_since: Option<Instant>,
     /// Counts the link's connections. Each may lead to a different process.
@@ -52,6 +57,17 @@ impl Link {
     pub(crate) fn is_available(&self, attempt: AttemptId) -> bool {
         let state = self.state.borrow();
         state.down_since.is_none() && !state.draining.contains(&attempt)
+    }
+
+    pub(crate) fn is_unreachable(&self) -> bool {
+        self.state.borrow().down_since.is_some_and(|since| since.elapsed() >= REPORT_AFTER)
+    }
+
+    /// Returns `true` if the peer has said that it lacks the task, or has been down for so long that its tunnels are closed.
+    pub(crate) fn has_lost(&self, attempt: AttemptId) -> bool {
+        let state = self.state.borrow();
+        state.down_since.is_some_and(|since| since.elapsed() >= LOST_AFTER)
+            || state.serving.as_ref().is_some_and(|serving| !serving.contains(&attempt))
     }
 
     pub(crate) fn generation(&self) -> u64 {
@@ -72,12 +88,7 @@ impl Link {
         }
     }
 
-    pub(crate) async fn open_tunnel(
-        &self,
-        proxy: &Arc<Proxy>,
-        target: &Target,
-        source: Option<Ipv4Addr>,
-    ) -> io::Result<Stream> {
+    pub(crate) fn start_monitor(&self, proxy: &Arc<Proxy>) {
         self.monitor.get_or_init(|| {
             let monitor =
                 Monitor { proxy: Arc::clone(proxy), node: self.node.clone(), state: self.state.clone() };
@@ -85,6 +96,15 @@ impl Link {
             proxy.spawn(dropped.clone().run_until_cancelled_owned(monitor.run()));
             dropped.drop_guard()
         });
+    }
+
+    pub(crate) async fn open_tunnel(
+        &self,
+        proxy: &Arc<Proxy>,
+        target: &Target,
+        source: Option<Ipv4Addr>,
+    ) -> io::Result<Stream> {
+        self.start_monitor(proxy);
         let open = async {
             let (mut stream, _) =
                 dial(proxy, &self.node, Purpose::Tunnel { target: target.clone(), source }).await?;
@@ -122,14 +142,15 @@ impl Monitor {
         let (mut stream, remote) =
             timeout(DOWN_AFTER, dial(&self.proxy, &self.node, Purpose::Link)).await??;
         loop {
-            let draining = timeout(DOWN_AFTER, frame::read(&mut stream, REPLY_BYTES_MAX)).await??;
+            let Heartbeat { serving, draining } =
+                timeout(DOWN_AFTER, frame::read(&mut stream, REPLY_BYTES_MAX)).await??;
             remote.check(&self.proxy)?;
             // Subscribers wait only for failures, so a heartbeat does not wake them.
             self.state.send_if_modified(|state| {
                 if state.down_since.is_some() {
                     tracing::info!(node = self.node, "a peer is reachable again");
                 }
-                *state = State { draining, down_since: None, generation };
+                *state = State { serving: Some(serving), draining, down_since: None, generation };
                 false
             });
         }

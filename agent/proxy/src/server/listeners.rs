@@ -1,12 +1,12 @@
 //! The TCP listeners: one for redirected connections, one for peers, and one per published port.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::future::poll_fn;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use berth_listener::{Limiter, Limits};
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,10 @@ use crate::{frontend, peer};
 
 /// The delay after `accept` fails, for example because the process is out of file descriptors.
 pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How long a published port stays open while it leads nowhere. New routes arrive sooner than that.
+const DEAD_END_GRACE: Duration = Duration::from_secs(5);
+/// An agent that has made no request for this long is down.
+const AGENT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The bound addresses. They are kept across restarts, because the firewall and the peers know them.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -37,6 +41,10 @@ pub(super) struct Listeners {
     peer: Option<Listener>,
     published: BTreeMap<u16, Listener>,
     pub(super) unavailable: BTreeMap<u16, String>,
+    /// The published ports that lead to no instance, and since when.
+    dead_ends: BTreeMap<u16, Instant>,
+    /// When the agent last made a request.
+    pub(super) agent_seen: Instant,
     /// The predecessor's sockets. Empty after startup.
     inherited: HashMap<SocketAddr, TcpListener>,
 }
@@ -53,6 +61,8 @@ impl Listeners {
             peer: None,
             published: BTreeMap::new(),
             unavailable: BTreeMap::new(),
+            dead_ends: BTreeMap::new(),
+            agent_seen: Instant::now(),
             inherited,
         };
         // Bind both before accepting on either, so that a takeover that fails loses no connection.
@@ -86,6 +96,9 @@ impl Listeners {
         let previous = previous.filter(|previous| address.port() == 0 && address.ip() == previous.ip());
         let socket = previous.and_then(|previous| listen(previous).ok()).map_or_else(|| listen(address), Ok);
         let acceptor = socket.and_then(|socket| {
+            if matches!(role, Role::Redirect) {
+                socket::configure_for_task(&SockRef::from(&socket))?;
+            }
             let (address, socket) = (socket.local_addr()?, tokio::net::TcpListener::from_std(socket)?);
             Ok(Acceptor {
                 proxy: Arc::clone(&self.proxy),
@@ -100,8 +113,7 @@ impl Listeners {
 
     /// Opens and closes published ports to match the routes.
     pub(super) fn update_published(&mut self) {
-        let mut wanted = self.proxy.routes.load().published_ports();
-        wanted.retain(|port| self.proxy.config.publish_ports.iter().any(|range| range.contains(port)));
+        let mut wanted = self.wanted_ports();
         self.published.retain(|port, _| wanted.remove(port));
         let reported = std::mem::take(&mut self.unavailable);
         for port in wanted {
@@ -117,6 +129,28 @@ impl Listeners {
                 }
             }
         }
+    }
+
+    /// Returns the published ports that should be open. One whose instances are all gone is closed, so that an external load
+    /// balancer stops choosing this node even if no agent is updating its routes.
+    fn wanted_ports(&mut self) -> BTreeSet<u16> {
+        let is_agent_down = self.agent_seen.elapsed() >= AGENT_TIMEOUT;
+        let earlier = std::mem::take(&mut self.dead_ends);
+        let mut wanted = BTreeSet::new();
+        for (port, route) in self.proxy.routes.load().published() {
+            let all = route.backends().count();
+            let gone = route.backends().filter(|backend| backend.is_gone(&self.proxy)).count();
+            // A connection to a service without instances can start one, but only through the agent.
+            if gone == all && (all > 0 || is_agent_down) {
+                self.dead_ends.insert(port, earlier.get(&port).copied().unwrap_or_else(Instant::now));
+            }
+            if self.dead_ends.get(&port).is_none_or(|since| since.elapsed() < DEAD_END_GRACE) {
+                wanted.insert(port);
+            } else if self.published.contains_key(&port) {
+                tracing::warn!(port, "closing a published port until one of its instances can be reached");
+            }
+        }
+        wanted
     }
 
     /// Runs `change`, which gives addresses new owners, after identifying the connections in the accept queue. One

@@ -138,3 +138,19 @@ fn exits_on_request_or_without_its_socket() {
     fs::remove_file(cluster.far.config.dir.join("control.sock")).unwrap();
     wait_until(|| cluster.near.running.is_finished() && cluster.far.running.is_finished());
 }
+
+#[test]
+fn a_published_port_closes_while_its_routes_lead_to_no_instance() {
+    let cluster = Cluster::start();
+    let old = cluster.far.serve();
+    cluster.route(Http, &[&old.endpoint]);
+    let is_open = || std::net::TcpStream::connect((cluster.near.address, PUBLISHED)).is_ok();
+    assert!(cluster.near.connect_published().is_answered());
+    // As on a node whose agent is down, the routes do not change.
+    old.drain_and_stop();
+    wait_until(|| !is_open());
+    let new = cluster.far.serve();
+    cluster.route(Http, &[&new.endpoint]);
+    wait_until(is_open);
+    assert!(cluster.near.connect_published().is_answered());
+}

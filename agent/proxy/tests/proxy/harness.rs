@@ -8,7 +8,8 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant, SystemTime};
 
 use berth_proxy::{
-    AttemptId, Client, Config, Endpoint, Peer, Port, Protocol, Server, Service, ServiceCounters, Table, Task,
+    AttemptId, Client, Config, Endpoint, Peer, Port, PortGrant, Protocol, Server, Service, ServiceCounters,
+    Table, Task,
 };
 use berth_tls::{CertificateRequest, CredentialBundle, Credentials, HostKey, Identity};
 use bytes::Bytes;
@@ -26,6 +27,7 @@ pub(crate) const TENANT: &str = "shop";
 pub(crate) const PORT: u16 = 21_780;
 pub(crate) const PUBLISHED: u16 = 21_781;
 pub(crate) const CONNECTIONS_MAX: usize = 32;
+pub(crate) const MEMORY_BYTES: u64 = 16 << 20;
 const TIMEOUT: Duration = Duration::from_secs(60);
 const WORKERS: usize = 2;
 
@@ -70,7 +72,11 @@ impl Cluster {
                 redirect_listen: Some((address, PORT).into()),
                 peer_listen: Some((address, 0).into()),
                 publish_address: address.into(),
-                publish_ports: vec![PUBLISHED..=PUBLISHED],
+                publish_ports: vec![PortGrant {
+                    ports: PUBLISHED..=PUBLISHED,
+                    tenants: Some([TENANT.into(), "partner".into()].into()),
+                }],
+                memory_bytes: MEMORY_BYTES,
                 connections_per_tenant: CONNECTIONS_MAX,
                 exit_with_stdin: false,
             };

@@ -1,14 +1,15 @@
 //! Who may connect, and how often.
 
+use std::io::{ErrorKind, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
-use berth_proxy::Protocol::Http;
+use berth_proxy::Protocol::{Http, Tcp};
 use berth_proxy::{AttemptId, Endpoint, Service, Task};
 
 use crate::harness::{
-    CONNECTIONS_MAX, Cluster, PORT, PUBLISHED, TENANT, Wire, issue, new_address, wait_until,
+    CONNECTIONS_MAX, Cluster, MEMORY_BYTES, PORT, PUBLISHED, TENANT, Wire, issue, new_address, wait_until,
 };
 
 #[test]
@@ -173,4 +174,78 @@ fn a_tenant_at_its_limit_affects_neither_others_nor_its_published_ports() {
     assert!(near.connect_published().is_answered());
     drop(held);
     wait_until(|| near.connect(&caller).is_answered());
+}
+
+#[test]
+fn a_published_port_leads_only_to_the_tenant_that_is_granted_it() {
+    let cluster = Cluster::start();
+    let app = cluster.near.serve();
+    cluster.route(Http, &[&app.endpoint]);
+    cluster.near.edit(|table| {
+        table.services.push(Service {
+            tenant: "other".into(),
+            ready: Vec::new(),
+            ..table.services[0].clone()
+        });
+    });
+    assert!(cluster.near.connect_published().is_answered());
+    cluster.near.edit(|table| drop(table.services.remove(0)));
+    wait_until(|| TcpStream::connect((cluster.near.address, PUBLISHED)).is_err());
+}
+
+#[test]
+fn a_port_that_two_tenants_publish_leads_to_neither() {
+    let cluster = Cluster::start();
+    let app = cluster.near.serve();
+    cluster.route(Http, &[&app.endpoint]);
+    cluster
+        .near
+        .edit(|table| table.services.push(Service { tenant: "partner".into(), ..table.services[0].clone() }));
+    wait_until(|| TcpStream::connect((cluster.near.address, PUBLISHED)).is_err());
+    cluster.near.edit(|table| drop(table.services.pop()));
+    assert!(cluster.near.connect_published().is_answered());
+}
+
+/// Returns the bytes that `ss` shows in the queues of the sockets with this local address.
+fn queued_at(address: Ipv4Addr) -> u64 {
+    let output =
+        std::process::Command::new("ss").args(["-Htn", "src", &address.to_string()]).output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    text.lines()
+        .flat_map(|line| line.split_whitespace().skip(1).take(2))
+        .map(|bytes| bytes.parse::<u64>().unwrap())
+        .sum()
+}
+
+#[test]
+fn a_tenant_that_does_not_read_holds_only_its_share_of_memory() {
+    let cluster = Cluster::start();
+    let near = &cluster.near;
+    let (sink, _listener) = near.listen();
+    cluster.route(Tcp, &[&sink]);
+    let quiet = near.add_task("quiet");
+    let quiet_listener = TcpListener::bind((quiet.address.unwrap(), PORT)).unwrap();
+    near.edit(|table| {
+        let ready = vec![Endpoint { attempt: quiet.attempt, node: "near".into() }];
+        table.services.push(Service { tenant: "quiet".into(), ready, ..table.services[0].clone() });
+    });
+    let mut quiet_client = near.connect(&quiet);
+    let mut quiet_server = Wire::accept(&quiet_listener);
+
+    let caller = near.add_task(TENANT);
+    let open = |_| [near.connect(&caller), near.connect_published()];
+    let mut flood = Vec::from_iter((0..CONNECTIONS_MAX).flat_map(open).map(|wire| wire.0.into_inner()));
+    flood.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
+    let is_open = |stream: &mut TcpStream| loop {
+        if let Err(error) = stream.write(&[0; 16 << 10]) {
+            return error.kind() == ErrorKind::WouldBlock;
+        }
+    };
+    wait_until(|| {
+        flood.retain_mut(is_open);
+        flood.len() < 2 * CONNECTIONS_MAX && queued_at(near.address) <= MEMORY_BYTES / 4
+    });
+    assert!(!flood.is_empty(), "the tenant keeps the connections that fit its share");
+    quiet_client.send("still open\n");
+    quiet_server.read_through("still open\n");
 }

@@ -277,3 +277,24 @@ fn response(status: StatusCode, content_type: &'static str, body: Bytes) -> Repl
     reply.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     reply
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hostile_calls_are_safe() {
+        let create = Uri::from_static("/v1/session/create");
+        let sessions = [r#"{"TTL": "10s", "Name": "a", "Checks": []}"#, r#"{"ttl": "1m30.5s"}"#];
+        berth_fuzz::check_parser(&sessions, |body| {
+            Call::parse(&Method::PUT, &create, body.to_owned().into()).is_ok()
+        });
+        // No field takes a number, so this one is nested where the error message repeats it.
+        berth_fuzz::check_parser(&[r#"{"Other": 1}"#], |body| session_options(body.as_bytes()).is_err());
+        let acquire = format!("/v1/kv/a?acquire={}", format_id(1));
+        berth_fuzz::check_parser(&["/v1/kv/a%2Fb?recurse&wait=5s&index=1", &acquire], |target| {
+            let Ok(uri) = target.parse::<Uri>() else { return false };
+            [Method::GET, Method::PUT].iter().any(|method| Call::parse(method, &uri, Bytes::new()).is_ok())
+        });
+    }
+}

@@ -26,7 +26,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::Error;
-use super::servers::{Renewal, Servers};
+use super::servers::{Connections, Renewal};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a request waits for the shim to record a task that has just started.
@@ -42,14 +42,14 @@ pub(crate) struct Location {
 }
 
 impl Location {
-    fn fence(self) -> io::Result<Fence> {
+    fn fence(self, tenant: String) -> io::Result<Fence> {
         let init = match self.container {
             Some((pid, start_ticks)) => Process { pid, start_ticks },
             None => {
                 RunRecord::decode(&std::fs::read(self.dir.join(RUN_FILE))?).map_err(io::Error::other)?.task
             }
         };
-        Fence::of(init, self.dir)
+        Fence::of(tenant, init, self.dir)
     }
 }
 
@@ -66,13 +66,22 @@ impl Instance {
         Ok(Instance { task, location, fence: OnceCell::new() })
     }
 
-    pub(super) async fn read(&self, servers: &Servers, request: KvReadRequest) -> Result<KvReadReply, Error> {
+    pub(super) async fn read(
+        &self,
+        servers: &Connections<'_>,
+        request: KvReadRequest,
+    ) -> Result<KvReadReply, Error> {
         let reply = servers.read(KvReadRequest { attempt: self.task.attempt.0, ..request }).await?;
         self.reconcile(servers, reply.leader).await?;
         Ok(reply)
     }
 
-    pub(super) async fn write(&self, servers: &Servers, write: Write) -> Result<KvWriteReply, Error> {
+    pub(super) async fn write(&self, servers: &Connections<'_>, write: Write) -> Result<KvWriteReply, Error> {
+        // An instance must not get a lock for which it cannot be fenced.
+        if matches!(write, Write::Put(KvPut { condition: Some(Condition::Acquire(_)), .. })) {
+            let fence = self.fence().await?.clone();
+            blocking(move || fence.check_share()).await?;
+        }
         let (attempt, requested_ms) = (self.task.attempt.0, clock::boot_ms());
         let reply =
             servers.write(KvWriteRequest { attempt, write: Some(write.clone()), requested_ms }).await?;
@@ -85,7 +94,7 @@ impl Instance {
 
     async fn fence_after_write(
         &self,
-        servers: &Servers,
+        servers: &Connections<'_>,
         write: Write,
         reply: &KvWriteReply,
     ) -> Result<(), Error> {
@@ -108,7 +117,7 @@ impl Instance {
     /// Returns `None` if the instance has no such session.
     pub(super) async fn renew(
         &self,
-        servers: &Servers,
+        servers: &Connections<'_>,
         session: u64,
     ) -> Result<Option<SessionOptions>, Error> {
         let renewal = servers.renew(self.task.attempt.0, session).await?;
@@ -123,12 +132,21 @@ impl Instance {
     }
 
     /// Arms or disarms the fence. The instance may see the reply that contained `observed` only if this succeeds.
-    async fn reconcile(&self, servers: &Servers, observed: Option<LeaderLock>) -> Result<(), Error> {
+    async fn reconcile(&self, servers: &Connections<'_>, observed: Option<LeaderLock>) -> Result<(), Error> {
         let held = holder(observed)?;
         if held.is_none() && !self.fence().await?.exists() {
             return Ok(());
         }
-        let guard = self.lock().await?;
+        let guard = match (self.lock().await, held) {
+            // Another instance took the tenant's last watchdog during the request, so the lock must be given back.
+            (Err(error), Some(session)) if error.kind() == io::ErrorKind::QuotaExceeded => {
+                let write = Some(Write::DestroySession(session));
+                let attempt = self.task.attempt.0;
+                servers.write(KvWriteRequest { attempt, write, requested_ms: clock::boot_ms() }).await?;
+                return Err(error.into());
+            }
+            (result, _) => result?,
+        };
         let armed = guard.deadline().map(|deadline| deadline.session);
         let Some(session) = held.or(armed).filter(|_| held != armed) else { return Ok(()) };
         let renewal = servers.renew(self.task.attempt.0, session).await?;
@@ -181,7 +199,8 @@ impl Instance {
         let started = Instant::now();
         loop {
             let location = self.location.clone();
-            let found = self.fence.get_or_try_init(|| blocking(move || location.fence())).await;
+            let tenant = self.task.tenant.clone();
+            let found = self.fence.get_or_try_init(|| blocking(move || location.fence(tenant))).await;
             if found.is_ok() || started.elapsed() > RECORD_TIMEOUT {
                 return found;
             }

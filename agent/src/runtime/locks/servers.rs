@@ -1,11 +1,14 @@
 //! The proxy's connections to the servers. Reads and renewals are hedged (Dean and Barroso, "The Tail at Scale"),
 //! because waiting for a frozen server to time out could cost a leader its lock.
+//!
+//! Each tenant has connections of its own. HTTP/2 implementations close a connection on which many streams are reset
+//! (CVE-2023-44487), and a task can cause that by abandoning its requests.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use berth_proto::agent::kv_write_request::Write;
 use berth_proto::agent::locks_client::LocksClient;
@@ -34,6 +37,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Long enough for an election.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const KEEPALIVE: Duration = Duration::from_secs(3);
+/// A tenant's connections are closed when no call has begun for this long, once those in progress have ended.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// The preferred server is forgotten after this many reloads, because it may be a distant standby.
 const RELOADS_PER_PREFERENCE: u64 = 60;
@@ -66,11 +71,22 @@ pub(super) struct Servers {
     watches: Semaphore,
 }
 
+/// One tenant's connections to the servers.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Connections<'a> {
+    servers: &'a Servers,
+    tenant: &'a str,
+}
+
 #[derive(Debug, Default)]
 struct Pool {
     settings: Settings,
-    /// They connect on first use.
-    clients: BTreeMap<String, Client>,
+    /// `None` until the settings have been loaded.
+    credentials: Option<(Dialer, Bearer)>,
+    /// The permits for calls, by address.
+    calls: BTreeMap<String, Arc<Semaphore>>,
+    /// By tenant and address, with the time of their last use.
+    clients: BTreeMap<(String, String), (Client, Instant)>,
     /// The address of the server that answered last.
     preferred: String,
     last_error: Option<String>,
@@ -94,6 +110,7 @@ impl Servers {
             if reloads.is_multiple_of(RELOADS_PER_PREFERENCE) {
                 self.pool().preferred.clear();
             }
+            self.pool().clients.retain(|_, (_, used)| used.elapsed() < IDLE_TIMEOUT);
             if let Err(error) = self.reload().await {
                 self.pool().last_error = Some(format!("cannot load the node's settings: {error}"));
             }
@@ -121,23 +138,53 @@ impl Servers {
         };
         let mut bearer = Bearer::default();
         bearer.epoch = epoch;
-        let connect = |address: &String| {
-            let endpoint = endpoint(address).ok()?.keep_alive_while_idle(true);
-            let endpoint = endpoint.http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE);
-            let channel = if is_local(address) {
-                endpoint.connect_lazy()
-            } else {
-                endpoint.connect_with_connector_lazy(Connector(dialer.clone()))
-            };
-            let locks = LocksClient::with_interceptor(channel, bearer.clone());
-            Some((address.clone(), Client { locks, calls: Arc::new(Semaphore::new(CALLS_MAX)) }))
-        };
+        let permits = |address: &String| (address.clone(), Arc::new(Semaphore::new(CALLS_MAX)));
         let mut pool = self.pool();
-        pool.clients = settings.addresses.iter().filter_map(connect).collect();
+        pool.calls = settings.addresses.iter().map(permits).collect();
+        pool.clients.clear();
+        pool.credentials = Some((dialer, bearer));
         pool.settings = settings;
         Ok(())
     }
 
+    pub(super) fn connections_of<'a>(&'a self, tenant: &'a str) -> Connections<'a> {
+        Connections { servers: self, tenant }
+    }
+
+    fn pool(&self) -> MutexGuard<'_, Pool> {
+        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Pool {
+    /// Returns a tenant's client for a server, which connects on first use.
+    fn client(&mut self, tenant: &str, address: &str) -> Option<Client> {
+        let key = (tenant.to_owned(), address.to_owned());
+        let client = match self.clients.remove(&key) {
+            Some((client, _)) => client,
+            None => self.new_client(address)?,
+        };
+        self.clients.insert(key, (client.clone(), Instant::now()));
+        Some(client)
+    }
+
+    fn new_client(&self, address: &str) -> Option<Client> {
+        let (dialer, bearer) = self.credentials.clone()?;
+        let endpoint = endpoint(address).ok()?.keep_alive_while_idle(true);
+        let endpoint = endpoint.http2_keep_alive_interval(KEEPALIVE).keep_alive_timeout(KEEPALIVE);
+        let channel = if is_local(address) {
+            endpoint.connect_lazy()
+        } else {
+            endpoint.connect_with_connector_lazy(Connector(dialer))
+        };
+        Some(Client {
+            locks: LocksClient::with_interceptor(channel, bearer),
+            calls: Arc::clone(self.calls.get(address)?),
+        })
+    }
+}
+
+impl Connections<'_> {
     pub(super) async fn renew(&self, attempt: u64, session: u64) -> Result<Renewal, Error> {
         self.hedge(|mut client| async move {
             let sent = Now::read().boot;
@@ -165,7 +212,7 @@ impl Servers {
     /// Makes a blocking read on one server. Returns `None` if an ordinary read must take its place.
     async fn watch(&self, request: KvReadRequest) -> Option<KvReadReply> {
         let wait = Duration::from_millis(request.wait_ms);
-        let Ok(_permit) = self.watches.try_acquire() else {
+        let Ok(_permit) = self.servers.watches.try_acquire() else {
             sleep(wait.min(DEGRADED_WAIT)).await;
             return None;
         };
@@ -241,7 +288,7 @@ impl Servers {
     {
         sleep(delay).await;
         loop {
-            let client = self.pool().clients.get(&address).cloned();
+            let client = self.pool().client(self.tenant, &address);
             if let Some(client) = client {
                 let _permit = client.calls.acquire().await;
                 match call(client.clone()).await {
@@ -272,7 +319,7 @@ impl Servers {
     }
 
     fn pool(&self) -> MutexGuard<'_, Pool> {
-        self.pool.lock().unwrap_or_else(PoisonError::into_inner)
+        self.servers.pool()
     }
 }
 

@@ -6,11 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _};
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use berth_types::assignment::VirtualIp;
+use nix::fcntl::OFlag;
 
 use super::routes::{Names, Routes, Scope};
 
@@ -22,6 +23,9 @@ const BYTES_MAX: usize = 16 << 20;
 /// How much of a container's file is kept, plus [`BYTES_PER_NAME`] for each name. Its root user can write to it.
 const CONTAINER_BYTES_MAX: usize = 64 << 10;
 const BYTES_PER_NAME: usize = 128;
+/// One update writes about this many names for each tenant, and leaves its other files to the next. No task can start
+/// during an update.
+const NAMES_PER_UPDATE_MAX: usize = 20_000;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum HostsFile<'a> {
@@ -68,8 +72,9 @@ impl HostsFiles {
             (HostsFile::Shared, None) => self.dir.join(&scope.tenant),
             (HostsFile::Shared, Some(run)) => self.dir.join(format!("{}.{run:x}", scope.tenant)),
         };
-        if !self.files.contains_key(&path) {
+        if !self.files.contains_key(&path) || self.outdated.contains(&path) {
             self.write(&path, scope)?;
+            self.outdated.remove(&path);
             self.files.insert(path.clone(), scope.clone());
         }
         self.users.insert(attempt.to_owned(), path.clone());
@@ -104,29 +109,43 @@ impl HostsFiles {
         }
         if self.routes.as_ref().map(Arc::as_ptr) != routes.as_ref().map(Arc::as_ptr) {
             let mut changed: BTreeSet<&Scope> = self.files.values().collect();
-            changed.retain(|scope| {
-                self.routes.as_ref().map(|old| old.names(scope))
-                    != routes.as_ref().map(|new| new.names(scope))
+            changed.retain(|Scope { tenant, run }| match self.routes.as_ref().zip(routes.as_ref()) {
+                Some((old, new)) => ![None, *run].iter().all(|run| old.has_same_names(new, tenant, *run)),
+                None => true,
             });
             let files = self.files.iter().filter(|(_, scope)| changed.contains(scope));
             self.outdated.extend(files.map(|(path, _)| path.clone()));
             self.routes = routes;
         }
         let mut result = Ok(());
+        let mut written: BTreeMap<&str, usize> = BTreeMap::new();
         for path in std::mem::take(&mut self.outdated) {
-            if let Some(Err(error)) = self.files.get(&path).map(|scope| self.write(&path, scope)) {
-                self.outdated.insert(path);
-                result = Err(error);
+            let Some(scope) = self.files.get(&path) else { continue };
+            let written = written.entry(&scope.tenant).or_default();
+            match if *written < NAMES_PER_UPDATE_MAX { self.write(&path, scope) } else { Ok(None) } {
+                Ok(Some(names)) => *written += names,
+                deferred => {
+                    self.outdated.insert(path);
+                    result = result.and(deferred.map(drop));
+                }
             }
         }
         result
     }
 
-    fn write(&self, path: &Path, scope: &Scope) -> Result<(), String> {
+    /// Returns the number of names that it has written, or `None` if a task holds a lease on the file (fcntl(2)). Waiting for
+    /// that would hold up every tenant.
+    fn write(&self, path: &Path, scope: &Scope) -> Result<Option<usize>, String> {
         let is_shared = path.starts_with(&self.dir);
-        let write = || -> io::Result<()> {
+        let write = || -> io::Result<usize> {
             fs::create_dir_all(&self.dir)?;
-            let file = File::options().read(true).write(true).create(is_shared).truncate(false).open(path)?;
+            let file = File::options()
+                .read(true)
+                .write(true)
+                .create(is_shared)
+                .truncate(false)
+                .custom_flags(OFlag::O_NONBLOCK.bits())
+                .open(path)?;
             file.set_permissions(Permissions::from_mode(0o644))?;
             let names = self.routes.as_ref().map(|routes| routes.names(scope));
             let name_bytes = BYTES_PER_NAME * names.as_ref().map_or(0, Names::len);
@@ -134,14 +153,19 @@ impl HostsFiles {
             let names = match names {
                 Some(names) => names,
                 // Keep the names from the previous agent process while the servers are unreachable.
-                None if old.contains('\n') => return Ok(()),
+                None if old.contains('\n') => return Ok(0),
                 None => Names::new(),
             };
             let new = arrange(&old, &entries(if is_shared { &self.host_entries } else { &old }, &names));
             file.write_all_at(new.as_bytes(), 0)?;
-            file.set_len(new.len() as u64)
+            file.set_len(new.len() as u64)?;
+            Ok(names.len())
         };
-        write().map_err(|error| format!("cannot write {}: {error}", path.display()))
+        match write() {
+            Ok(names) => Ok(Some(names)),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(None),
+            Err(error) => Err(format!("cannot write {}: {error}", path.display())),
+        }
     }
 }
 
@@ -195,6 +219,10 @@ fn arrange(old: &str, lines: &[String]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::process::{Command, Stdio};
+
+    use berth_proto::agent::{Route, RouteUpdate};
+
     use super::*;
 
     fn names(names: &[&str]) -> Names {
@@ -223,6 +251,54 @@ mod tests {
     }
 
     #[test]
+    fn leased_file_is_left_for_later() {
+        const HOLD_LEASE: &str = "import fcntl, signal, sys; signal.signal(signal.SIGIO, signal.SIG_IGN); \
+            file = open(sys.argv[1]); fcntl.fcntl(file, fcntl.F_SETLEASE, fcntl.F_RDLCK); print(flush=True); sys.stdin.read()";
+        let dir = tempfile::tempdir().unwrap();
+        let mut files = HostsFiles::new(dir.path());
+        let scope = Scope { tenant: "evil".into(), run: None };
+        let path = files.acquire("a", &scope, HostsFile::Shared).unwrap();
+        let mut holder = Command::new("python3");
+        holder.args(["-c", HOLD_LEASE]).arg(&path).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut holder = holder.spawn().unwrap();
+        holder.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+        assert_eq!(files.write(&path, &scope), Ok(None));
+        holder.wait().unwrap();
+        assert_eq!(files.write(&path, &scope), Ok(Some(0)));
+    }
+
+    #[test]
+    fn tenant_with_many_names_delays_only_its_own_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut files = HostsFiles::new(dir.path());
+        let scopes = [("evil", Some(1)), ("evil", Some(2)), ("good", None)];
+        let paths = scopes.map(|(tenant, run)| {
+            let scope = Scope { tenant: tenant.into(), run };
+            files.acquire(&format!("{tenant}{run:?}"), &scope, HostsFile::Shared).unwrap()
+        });
+        let route = |tenant: &str, names| {
+            let instance_ips = vec![VirtualIp { host: 16 }.address().to_bits(); names];
+            (
+                format!("{tenant}/0/web"),
+                Route { tenant: tenant.into(), name: "web".into(), instance_ips, ..Route::default() },
+            )
+        };
+        let mut routes = Routes::default();
+        routes.apply(RouteUpdate {
+            routes: [route("evil", NAMES_PER_UPDATE_MAX), route("good", 1)].into(),
+            ..RouteUpdate::default()
+        });
+        let routes = Arc::new(routes);
+        for expected in [[true, false, true], [true, true, true]] {
+            files.update(Some(Arc::clone(&routes))).unwrap();
+            assert_eq!(
+                paths.each_ref().map(|path| fs::read_to_string(path).unwrap().contains("web-0")),
+                expected
+            );
+        }
+    }
+
+    #[test]
     fn a_container_file_is_cut_at_a_line_when_it_is_too_large() {
         let dir = tempfile::tempdir().unwrap();
         let (path, line) = (dir.path().join("container"), "10.0.0.1\tpadding\n");
@@ -232,5 +308,13 @@ mod tests {
         let scope = Scope { tenant: "acme".into(), run: None };
         files.acquire("a.1", &scope, HostsFile::Container(&path)).unwrap();
         assert_eq!(fs::read_to_string(path).unwrap(), line.repeat(CONTAINER_BYTES_MAX / line.len()));
+    }
+
+    #[test]
+    fn hostile_hosts_files_are_safe() {
+        let names = names(&["db"]);
+        berth_fuzz::check_parser(&["127.0.0.1\tlocalhost\n10.0.0.1 db host1 # a comment\n"], |old| {
+            arrange(old, &entries(old, &names)).contains("\tdb\n")
+        });
     }
 }

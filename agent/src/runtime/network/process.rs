@@ -12,7 +12,7 @@ use std::{fs, io, thread};
 
 use berth_daemon::telemetry::Format;
 use berth_executors::cgroups;
-use berth_executors::networks::services::{redirect, remove_redirect, route_virtual_ips};
+use berth_executors::networks::services::route_virtual_ips;
 use berth_proxy::{AttemptId, Client, Status, Task};
 use berth_shim::process::{Pidfd, Process};
 use berth_types::assignment::VirtualIp;
@@ -27,6 +27,8 @@ pub const PEER_PORT: u16 = 7074;
 /// The subdirectory of the data directory.
 const DIR: &str = "proxy";
 const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// The least memory for the proxy's connections, however little the node reserves.
+const MEMORY_BYTES_MIN: u64 = 128 << 20;
 /// An address that only a default route matches (RFC 5737).
 const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), PEER_PORT);
 
@@ -46,7 +48,6 @@ pub(super) struct ProxyProcess {
 struct Running {
     process: Pidfd,
     redirect_port: Option<u16>,
-    is_redirected: bool,
     peer_address: Option<SocketAddr>,
     routes: Option<Arc<Routes>>,
     servers: Vec<String>,
@@ -112,7 +113,6 @@ impl ProxyProcess {
         Ok(Running {
             process: Process::from_pid(status.pid.cast_signed())?.open()?,
             redirect_port: status.redirect_address.map(|address| address.port()),
-            is_redirected: false,
             peer_address: status.peer_address.map(|bound| self.advertised(bound)),
             routes: None,
             servers: Vec::new(),
@@ -146,6 +146,7 @@ impl ProxyProcess {
             publish_address: config.publish_address,
             publish_ports: config.publish_ports.clone(),
             connections_per_tenant: config.connections_per_tenant,
+            memory_bytes: (config.reserved_memory / 2).max(MEMORY_BYTES_MIN),
             exit_with_stdin: config.ends_with_agent,
         }
     }
@@ -206,14 +207,13 @@ impl ProxyProcess {
     }
 
     pub(super) fn set_tasks(&mut self, tasks: Vec<Task>) -> Result<(), String> {
-        let has_callers = tasks.iter().any(|task| task.address.is_some());
         let wanted: BTreeMap<AttemptId, Task> =
             tasks.iter().map(|task| (task.attempt, task.clone())).collect();
         if self.running()?.tasks.take().is_none_or(|known| known != wanted) {
             self.call(|client| client.set_tasks(tasks))?;
         }
         self.running()?.tasks = Some(wanted);
-        if has_callers { self.ensure_redirected() } else { Ok(()) }
+        self.ensure_redirected()
     }
 
     pub(super) fn add_task(&mut self, task: Task) -> Result<(), String> {
@@ -238,22 +238,24 @@ impl ProxyProcess {
         }
         if let Err(error) = removed {
             tracing::error!(error, "cannot remove a task from the service proxy; restarting the proxy");
+            self.kill();
+        }
+    }
+
+    /// Kills the proxy, so that [`ProxyProcess::ensure_running`] starts another.
+    pub(super) fn kill(&self) {
+        if let Ok(running) = &self.running {
             let _ = running.process.signal(Signal::SIGKILL as i32);
         }
     }
 
     fn ensure_redirected(&mut self) -> Result<(), String> {
-        let running = self.running()?;
-        if let Some(port) = running.redirect_port.filter(|_| !running.is_redirected) {
-            redirect(&self.config.cgroup_root, port)?;
-            self.running()?.is_redirected = true;
-        }
-        Ok(())
+        self.running()?.redirect_port.map_or(Ok(()), |port| self.config.firewall.redirect(port))
     }
 
     /// Stops the proxy, and removes its saved routes and its firewall rules.
     pub(super) fn stop(&mut self) {
-        remove_redirect(&self.config.cgroup_root);
+        self.config.firewall.remove_redirect();
         if let Ok(running) =
             std::mem::replace(&mut self.running, Err("the service proxy has stopped".to_owned()))
         {

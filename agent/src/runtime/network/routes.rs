@@ -52,7 +52,9 @@ impl Routes {
     }
 
     fn owned_by(&self, tenant: &str, run: Option<u64>) -> impl Iterator<Item = &Route> {
-        self.routes.values().filter(move |route| route.run == run && route.tenant == tenant)
+        // A route's key starts with its tenant.
+        let of_tenant = self.routes.range(format!("{tenant}/")..).map(|(_, route)| route);
+        of_tenant.take_while(move |route| route.tenant == tenant).filter(move |route| route.run == run)
     }
 
     /// Returns true if the scope has a route, which leads to `attempt` if that is set.
@@ -67,6 +69,15 @@ impl Routes {
         let own = self.routes.values().filter(|route| leads_to(route, attempt));
         let own = own.filter(|route| route.leader.is_none_or(|leader| leader.holder != Some(attempt.0)));
         own.flat_map(|route| &route.targets).any(|target| target.ready && target.attempt != attempt.0)
+    }
+
+    /// Returns true if `other` gives a tenant, or one of its runs, the same names. This is much faster than listing them.
+    pub(super) fn has_same_names(&self, other: &Routes, tenant: &str, run: Option<u64>) -> bool {
+        fn names_of(route: &Route) -> impl PartialEq {
+            let leader = route.leader.map(|leader| (leader.leader_ip, leader.replicas_ip));
+            (&route.name, route.virtual_ip, &route.instance_ips, leader)
+        }
+        self.owned_by(tenant, run).map(names_of).eq(other.owned_by(tenant, run).map(names_of))
     }
 
     /// Returns the names in a scope. A run's names hide those of its tenant.

@@ -83,6 +83,11 @@ fn format_reported(metrics: &[(String, f64)]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use hyper::Request;
+    use hyper::client::conn::http1;
+    use hyper_util::rt::TokioIo;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
     use super::*;
 
     #[test]
@@ -91,5 +96,30 @@ mod tests {
         let mut metrics = names.map(|name| (name.to_owned(), 1.5)).to_vec();
         metrics.push(("text".to_owned(), f64::NAN));
         assert_eq!(format_reported(&metrics), format!("depth 1.5\n{}", format_metric("invalid_metrics", 6)));
+    }
+
+    /// Sends a request to an instance that answers with `response`, and reads the body.
+    async fn fetch(response: &str) -> Option<String> {
+        let (client, mut server) = tokio::io::duplex(1 << 20);
+        let (mut sender, connection) = http1::handshake::<_, String>(TokioIo::new(client)).await.unwrap();
+        let read = async move {
+            let received = sender.send_request(Request::new(String::new())).await.ok()?;
+            read_text(received).await.ok()
+        };
+        let answer = async move {
+            server.read_u8().await.unwrap();
+            server.write_all(response.as_bytes()).await.unwrap();
+        };
+        tokio::join!(read, connection, answer).0
+    }
+
+    #[test]
+    fn hostile_responses_of_instances_are_safe() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let valid = [
+            "HTTP/1.1 200 OK\r\nConnection: close\r\n\r\ndepth 1\n",
+            "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n4\r\nup 1\r\n0\r\n\r\n",
+        ];
+        berth_fuzz::check_parser(&valid, |response| runtime.block_on(fetch(response)).is_some());
     }
 }

@@ -249,4 +249,13 @@ mod tests {
             assert!(pack(output.as_bytes(), &BTreeMap::new()).unwrap_err().contains("KEY<PATH"));
         }
     }
+
+    #[test]
+    fn hostile_output_files_are_safe() {
+        berth_fuzz::check_parser(&["report<out/a.csv\nk=a\nk=1\n"], |text| {
+            let Ok(paths) = file_paths(text.as_bytes()) else { return false };
+            let files = BTreeMap::from_iter(paths.into_iter().map(|path| (path, Digest::of(b""))));
+            pack(text.as_bytes(), &files).is_ok()
+        });
+    }
 }

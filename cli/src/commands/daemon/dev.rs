@@ -11,7 +11,7 @@ use berth_client::api::{NodeState, RunView, TaskView, TenantSpec};
 use berth_client::{Client, Config, Error, LogQuery, LogStream, TaskFilter};
 use berth_daemon::tasks::Tasks;
 use berth_daemon::{shutdown, telemetry};
-use berth_executors::policy::{ImageGrant, PortRange};
+use berth_executors::policy::{Grant, PortRange, Tenants};
 use berth_web::{Listener, LoginMethods};
 use clap::Args;
 use futures_util::{StreamExt, TryStreamExt, future};
@@ -125,16 +125,17 @@ impl Dev {
         let mounted = self.mounted_dir()?;
         let create_dir =
             |dir: &PathBuf| std::fs::create_dir_all(dir).and_then(|()| dir.canonicalize()).map(Into::into);
+        let all_ports = || vec![Grant { value: PortRange(1..=u16::MAX), tenants: Tenants::all() }];
         let policy = config::Policy {
             writable_paths: self.writable.iter().map(create_dir).collect::<Result<_, _>>()?,
             image_dir: Some(mounted.join("images")),
             host_paths: [mounted].into_iter().filter(|dir| dir.parent().is_some()).map(Into::into).collect(),
-            host_network: true,
+            host_network: true.into(),
             no_sandbox: true,
             // The only user is the host's own, who builds images locally.
-            images: vec![ImageGrant { name: "*".to_owned(), tenants: None }],
-            static_ports: vec![PortRange(1..=u16::MAX)],
-            publish_ports: vec![PortRange(1..=u16::MAX)],
+            images: vec!["*".to_owned().into()],
+            static_ports: all_ports(),
+            publish_ports: all_ports(),
             ..config::Policy::default()
         };
         let agent = agent(dir, cgroup, socket.clone());

@@ -92,6 +92,12 @@ fn lost_node_is_a_problem_unless_drained() {
     assert_eq!(with(NodeView { attempts: 1, ..drained }), "node_lost node_drained");
     assert_eq!(with(NodeView { unhealthy: Some(UnhealthyView::default()), ..node("b") }), "node_unhealthy");
     assert_eq!(with(NodeView { over_quota_tenants: 1, ..node("b") }), "tenant_over_disk_quota");
+    let reporting = |name: &str, value: &str| {
+        let facts = NodeFacts { attributes: [(name.into(), value.into())].into(), ..NodeFacts::default() };
+        NodeView { facts: Some(facts), ..node("b") }
+    };
+    assert_eq!(with(reporting("berth.unreachable_nodes", "gone,b")), "proxy_unreachable");
+    assert_eq!(with(reporting("berth.occupied_ports", "443")), "port_occupied");
     let weak = ExecutorStatus { ready: true, missing: vec![1], ..ExecutorStatus::default() };
     let facts = NodeFacts { executors: vec![ExecutorStatus::default(), weak], ..NodeFacts::default() };
     assert_eq!(with(NodeView { facts: Some(facts), ..node("b") }), "executor_off weak_isolation");

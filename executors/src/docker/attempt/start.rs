@@ -29,7 +29,7 @@ use crate::docker::engine::phase::{Exit, Phase, parse_phase};
 use crate::docker::monitor::PROBE_INTERVAL;
 use crate::docker::{Shared, engine, orphans};
 use crate::executor::{Event, Kind, Program, exit};
-use crate::staging;
+use crate::{networks, staging};
 
 /// Maximum time that a container start holds its concurrency permit, so that a hung start does not block
 /// other containers.
@@ -70,7 +70,9 @@ impl Attempt {
         if ContainerRecord::find(&self.launch.dir).is_some() {
             return Err(Error::StartedBefore);
         }
-        if let Some(rejection) = config.policy.rejection(&self.launch.params.security) {
+        if let Some(rejection) =
+            config.policy.rejection(&self.launch.params.security, &self.launch.params.labels.tenant)
+        {
             return Err(Error::Rights(rejection));
         }
         container::validate(&self.launch, command).map_err(Error::Unfit)?;
@@ -115,9 +117,11 @@ impl Attempt {
 
     /// Returns the name of the Docker network for the container, and reserves its ports if that is the host's.
     async fn network(&self) -> Result<&'static str, Error> {
+        let may_use_host =
+            self.shared.config.policy.host_network.tenants.includes(&self.launch.params.labels.tenant);
         match self.launch.params.runtime.network {
             Some(Network::None) => Ok("none"),
-            Some(Network::Host) if self.shared.config.policy.host_network => {
+            Some(Network::Host) if may_use_host => {
                 let (registry, launch) = (self.shared.config.registry.clone(), self.launch.clone());
                 let reserving = spawn_blocking(move || launch.reserve_host_ports(registry.as_deref()));
                 reserving.await.expect("the blocking task does not panic").map_err(Error::Rights)?;
@@ -125,19 +129,24 @@ impl Attempt {
             }
             Some(Network::Host) => Err(Error::HostNetwork),
             wanted @ (Some(Network::Outbound) | None) => match self.shared.engine.ensure_network().await? {
-                Ok(()) => Ok(engine::NETWORK),
+                Ok(()) => self.check_firewall().await.map(|()| engine::NETWORK),
                 // If the task has no `network` setting, run it without a network instead of failing. This
                 // applies only if the agent is unprivileged or the node's policy allows the host network.
-                Err(error)
-                    if wanted.is_none()
-                        && (self.launch.user().is_none() || self.shared.config.policy.host_network) =>
-                {
+                Err(error) if wanted.is_none() && (self.launch.user().is_none() || may_use_host) => {
                     tracing::warn!(%error, "cannot create the task network; starting the container without a network");
                     Ok("none")
                 }
                 Err(error) => Err(Error::Network(error)),
             },
         }
+    }
+
+    /// Checks the firewall, and repairs it if necessary, before a container joins the task network.
+    async fn check_firewall(&self) -> Result<(), Error> {
+        let firewall = Arc::clone(&self.shared.config.firewall);
+        let checked = spawn_blocking(move || firewall.check_before_start()).await;
+        let checked = checked.expect("the blocking task does not panic");
+        checked.map_err(|cause| Error::NotStarted { cause, failure_source: FailureSource::Node })
     }
 
     async fn create_and_start(&self, found: ImageInspect) -> Result<Timestamp, Error> {
@@ -241,7 +250,10 @@ impl Attempt {
     /// Connects the started container to services, or else removes it.
     async fn attach(&self, plan: EndpointPlan, running: Option<RunningContainer>) -> Result<(), Error> {
         let (registry, launch) = (self.shared.config.registry.clone(), self.launch.clone());
-        let attaching = spawn_blocking(move || plan.attach(registry.as_deref(), &launch, running));
+        let attaching = spawn_blocking(move || {
+            networks::isolate_bridge_ports();
+            plan.attach(registry.as_deref(), &launch, running)
+        });
         let Err(cause) = attaching.await.expect("the blocking task does not panic") else { return Ok(()) };
         self.force_remove().await;
         Err(Error::NotStarted { cause, failure_source: FailureSource::Node })

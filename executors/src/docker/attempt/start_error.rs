@@ -20,7 +20,9 @@ pub(super) enum Error {
     ContainerRecord(io::Error),
     #[error("{0}")]
     Image(#[from] images::Error),
-    #[error("`network: host` is not allowed on this node; set `host_network = true` in its policy")]
+    #[error(
+        "`network: host` is not allowed on this node; its policy must grant `host_network` to the tenant"
+    )]
     HostNetwork,
     #[error("{0}; set `network: none` if the task needs no network")]
     Network(engine::Error),

@@ -233,4 +233,13 @@ mod tests {
         assert_eq!(image.resolve("../absent/../run/app".as_ref()).await.unwrap().entry, Entry::Dir);
         assert!(matches!(image.resolve("/loop".as_ref()).await, Err(Error::TooComplex)));
     }
+
+    #[test]
+    fn hostile_links_are_safe() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        berth_fuzz::check_parser(&["../srv/./app/1"], |target| {
+            let mut image = vec![("/run/app", Entry::Link(target.into())), ("/srv/app", Entry::Dir)];
+            runtime.block_on(image.resolve(Path::new("/run/app/new"))).is_ok()
+        });
+    }
 }

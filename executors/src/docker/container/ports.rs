@@ -15,8 +15,8 @@ const DRAWS_MAX: usize = 64;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Error {
     #[error(
-        "cannot publish host port {0}: it is not among the `static_ports` in this node's policy; specify only \
-         the container port to be assigned a free host port"
+        "cannot publish host port {0}: this node's policy does not grant it to the tenant in `static_ports`; \
+         specify only the container port to be assigned a free host port"
     )]
     NotAllowed(u16),
     #[error("cannot publish host port {0}: it is reserved for Berth; choose another port")]
@@ -30,20 +30,26 @@ pub(crate) enum Error {
 pub(crate) fn choose(launch: &Launch, policy: &Policy) -> Result<Vec<PublishedPort>, Error> {
     let is_host_network = launch.params.runtime.network == Some(Network::Host);
     let publish = |port: &Port| {
-        let chosen = if is_host_network { port.container } else { host_port(port, policy)? };
+        let chosen = if is_host_network {
+            port.container
+        } else {
+            host_port(port, policy, &launch.params.labels.tenant)?
+        };
         Ok(PublishedPort { name: port.name.clone(), port: chosen })
     };
     launch.params.container.ports.iter().map(publish).collect()
 }
 
-fn host_port(port: &Port, policy: &Policy) -> Result<u16, Error> {
+fn host_port(port: &Port, policy: &Policy, tenant: &str) -> Result<u16, Error> {
     match port.node {
         Some(wanted) if policy.is_berth_port(wanted) => Err(Error::Reserved(wanted)),
-        Some(wanted) if policy.is_static_port(wanted) => Ok(wanted),
+        Some(wanted) if policy.is_static_port(wanted, tenant) => Ok(wanted),
         Some(wanted) => Err(Error::NotAllowed(wanted)),
         None => {
             let mut unused = (0..DRAWS_MAX).filter_map(|_| unused_port(port));
-            unused.find(|port| !policy.is_berth_port(*port)).ok_or(Error::Exhausted)
+            unused
+                .find(|port| !policy.is_berth_port(*port) && !policy.is_port_of_others(*port, tenant))
+                .ok_or(Error::Exhausted)
         }
     }
 }
@@ -94,16 +100,16 @@ pub(crate) fn explain(rejection: String, chosen: &[PublishedPort]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::policy::PortRange;
+    use crate::policy::{Grant, PortRange, Tenants};
 
     fn request(node: Option<u16>, policy: &Policy) -> Result<u16, Error> {
-        host_port(&Port { name: "a".to_owned(), container: 80, node, udp: false }, policy)
+        host_port(&Port { name: "a".to_owned(), container: 80, node, udp: false }, policy, "default")
     }
 
     #[test]
     fn static_ports_need_a_range_in_the_policy() {
         assert_eq!(request(Some(22), &Policy::default()), Err(Error::NotAllowed(22)));
-        let policy = Policy { static_ports: vec![PortRange(8000..=8999)], ..Policy::default() };
+        let policy = Policy { static_ports: vec![PortRange(8000..=8999).into()], ..Policy::default() };
         assert_eq!(request(Some(8999), &policy), Ok(8999));
         assert_eq!(request(Some(9000), &policy), Err(Error::NotAllowed(9000)));
         assert_eq!(request(Some(0), &policy), Err(Error::NotAllowed(0)));
@@ -111,9 +117,21 @@ mod tests {
     }
 
     #[test]
+    fn ports_of_another_tenant_are_never_assigned() {
+        let others = vec![Grant { value: PortRange(1..=u16::MAX), tenants: Tenants::named(&["other"]) }];
+        let policy = Policy { static_ports: others.clone(), ..Policy::default() };
+        assert_eq!(request(Some(8000), &policy), Err(Error::NotAllowed(8000)));
+        assert_eq!(request(None, &policy), Err(Error::Exhausted));
+        assert_eq!(
+            request(None, &Policy { publish_ports: others, ..Policy::default() }),
+            Err(Error::Exhausted)
+        );
+    }
+
+    #[test]
     fn berth_ports_are_never_assigned() {
         let mut policy = Policy {
-            static_ports: vec![PortRange(1..=u16::MAX)],
+            static_ports: vec![PortRange(1..=u16::MAX).into()],
             berth_ports: vec![9000],
             ..Policy::default()
         };

@@ -70,4 +70,19 @@ mod tests {
         (0..1_000).for_each(|layer| progress.update(layer.to_string(), i64::MIN, i64::MAX));
         assert_eq!((progress.bytes, progress.total, progress.layers.len()), (0, u64::MAX, LAYERS_MAX));
     }
+
+    #[test]
+    fn hostile_archives_of_links_are_safe() {
+        let home = tempfile::tempdir().unwrap();
+        let outside = berth_fuzz::archive::Outside::new(home.path()).unwrap();
+        berth_fuzz::on_small_stack(|| {
+            for mut fuzzer in berth_fuzz::cases(100) {
+                let mut archive = outside.attack(&mut fuzzer);
+                if fuzzer.one_in(2) {
+                    fuzzer.mutate_bytes(&mut archive);
+                }
+                link_target(&archive);
+            }
+        });
+    }
 }

@@ -132,4 +132,11 @@ mod tests {
             assert!(!parse(value, "a.example").unwrap_err().contains("hunter2"));
         }
     }
+
+    #[test]
+    fn hostile_credentials_are_safe() {
+        let registry: Registry = "a.example".parse().unwrap();
+        let valid = [r#"{"auths": {"https://a.example/": {"auth": "YTpi", "other": 1}}}"#, "ann:password"];
+        berth_fuzz::check_parser(&valid, |value| Credentials::from_secret("login", value, &registry).is_ok());
+    }
 }

@@ -241,4 +241,12 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn hostile_references_are_safe() {
+        let valid = ["registry.example:5000/acme/my__app:1", "[::1]:5000/a", "nginx"];
+        berth_fuzz::check_parser(&valid, |text| {
+            text.parse::<Reference>().map(|reference| reference.spellings()).is_ok()
+        });
+    }
 }

@@ -57,7 +57,9 @@ impl Launcher {
         if !launch.params.security.is_default() && !has_users {
             return Err(Error::no_sandbox("`security` settings require a root agent and"));
         }
-        if let Some(rejection) = config.policy.rejection(&launch.params.security) {
+        if let Some(rejection) =
+            config.policy.rejection(&launch.params.security, &launch.params.labels.tenant)
+        {
             return Err(Error::Refused(rejection));
         }
         if let Some(device) = launch.params.security.devices.iter().find(|path| !Path::new(path).exists()) {
@@ -161,11 +163,12 @@ impl Launcher {
     /// networking is disabled. `(None, false)` means the host network.
     fn network(&self, launch: &Launch) -> Result<(Option<PathBuf>, bool), Error> {
         let isolation = &self.host.isolation;
+        let tenant = &launch.params.labels.tenant;
         let private = || match &isolation.networks {
             Some(networks) => {
                 let user = launch.user().unwrap_or_default();
                 let virtual_ip = launch.instance_name().map(|name| name.virtual_ip);
-                networks.acquire(&launch.name, user, virtual_ip).map(Some).map_err(Error::Network)
+                networks.acquire(&launch.name, tenant, user, virtual_ip).map(Some).map_err(Error::Network)
             }
             None => Ok(None),
         };
@@ -177,9 +180,9 @@ impl Launcher {
                     .to_owned(),
             )),
             None | Some(Network::Outbound) => Ok((private()?, false)),
-            Some(Network::Host) if self.host.config.policy.host_network => Ok((None, false)),
+            Some(Network::Host) if self.host.config.policy.host_network.tenants.includes(tenant) => Ok((None, false)),
             Some(Network::Host) => Err(Error::Refused(
-                "`network: host` is not allowed on this node; set `host_network = true` in its policy"
+                "`network: host` is not allowed on this node; its policy must grant `host_network` to the tenant"
                     .to_owned(),
             )),
         }

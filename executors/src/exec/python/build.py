@@ -4,6 +4,7 @@ The only argument is the JSON form of `Request` in `python.rs`. `berth_shim::ven
 """
 
 import fcntl
+import importlib
 import json
 import os
 import re
@@ -95,9 +96,74 @@ def copy_inputs(request, project):
             (project / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copyfile(Path(request["upload"], name), project / name)
     if declared["inline_metadata"]:
-        script = project / declared["manifest"]
+        script = project / declared["candidates"][0]
         script.parent.mkdir(parents=True, exist_ok=True)
         script.write_text(declared["inline_metadata"])
+
+
+def parse_toml(name, text):
+    # Python has included a parser since 3.11. Before that, pip brings the same one.
+    for module in ["tomllib", "tomli", "pip._vendor.tomli"]:
+        try:
+            parser = importlib.import_module(module)
+        except ImportError:
+            continue
+        try:
+            return parser.loads(text)
+        except (ValueError, RecursionError) as error:
+            raise BuildError(f"cannot read the dependencies in `{name}`: invalid TOML: {error}")
+    raise BuildError(f"cannot read `{name}`: this node's Python has no TOML parser; install `tomli` or Python 3.11")
+
+
+def lookup(document, *keys):
+    for key in keys:
+        document = document.get(key) if isinstance(document, dict) else None
+    return document
+
+
+def script_toml(metadata):
+    """Removes the delimiters and comment signs of a script's metadata block (PEP 723)."""
+    return "\n".join(line[2:] for line in metadata.split("\n")[1:-2])
+
+
+def find_manifest(declared, project):
+    """Returns the file that lists packages, its lock file, and the required version of Python. Each may be None."""
+
+    def read(name):
+        return (project / name).read_text(encoding="utf-8-sig", errors="replace")
+
+    def existing(path):
+        return path if path.is_file() else None
+
+    def top_level_python():
+        name = "pyproject.toml"
+        return existing(project / name) and lookup(parse_toml(name, read(name)), "project", "requires-python")
+
+    for name in declared["candidates"]:
+        path = project / name
+        if declared["inline_metadata"]:
+            metadata = parse_toml(name, script_toml(declared["inline_metadata"]))
+            has_packages, python = metadata.get("dependencies"), metadata.get("requires-python")
+            lock = existing(project / f"{name}.lock")
+        elif path.name == "pyproject.toml":
+            document = parse_toml(name, read(name))
+            has_packages, python = (lookup(document, "project", key) for key in ["dependencies", "requires-python"])
+            if has_packages is None:
+                # The build backend computes dynamic dependencies.
+                is_dynamic = "dependencies" in str(lookup(document, "project", "dynamic"))
+                has_packages = is_dynamic or lookup(document, "tool", "poetry") is not None
+                if not has_packages:
+                    continue
+            lock = existing(path.with_name("uv.lock"))
+        else:
+            has_packages, python, lock = re.search(r"^\s*[^#\s]", read(name), re.MULTILINE), top_level_python(), None
+        return (path, lock, python) if has_packages else (None, None, python)
+    if declared["is_explicit"]:
+        raise BuildError(
+            f"cannot find dependencies in `{declared['candidates'][0]}`; declare them there, or remove `dependencies` "
+            "from the task"
+        )
+    return None, None, top_level_python()
 
 
 def normalize(name):
@@ -115,10 +181,10 @@ def install(request, scratch, venv):
     uv, declared = request["uv"], request["plan"]["dependencies"]
     project = scratch / "project"
     copy_inputs(request, project)
-    manifest = declared["manifest"] and project / declared["manifest"]
+    manifest, lock, requires_python = find_manifest(declared, project)
     configure(request["plan"], manifest, scratch)
     os.chdir(manifest.parent if manifest else project)
-    python = declared["requires_python"] or sys.executable
+    python = requires_python or sys.executable
     has_packages = manifest or declared["requirements"]
     # A task that only selects an interpreter sees its packages, like a task without an environment.
     site = [] if has_packages else ["--system-site-packages"]
@@ -136,10 +202,9 @@ def install(request, scratch, venv):
     if "tool.uv" in (declared["inline_metadata"] or ""):
         # `uv pip` reads settings such as indexes from projects, but not from scripts.
         (scratch / "script").mkdir()
-        lines = declared["inline_metadata"].splitlines()[1:-1]
-        (scratch / "script/pyproject.toml").write_text("\n".join(line[2:] for line in lines))
+        (scratch / "script/pyproject.toml").write_text(script_toml(declared["inline_metadata"]))
         options += [f"--project={scratch / 'script'}"]
-    if declared["lock"]:
+    if lock:
         # As constraints, the locked versions and hashes also apply to a mirror and to additional requirements.
         export = [uv, "export", "--quiet", "--frozen", "--no-emit-local", f"--python={venv}"]
         if declared["inline_metadata"]:
@@ -150,8 +215,8 @@ def install(request, scratch, venv):
         Path(".berth-excluded.txt").write_text("berth")
         options += ["--excludes=.berth-excluded.txt"]
     run(uv, "pip", "install", *options, "--", *declared["requirements"])
-    if declared["lock"]:
-        report_unlocked(venv, project / declared["lock"])
+    if lock:
+        report_unlocked(venv, lock)
 
 
 def build(request):

@@ -1,5 +1,8 @@
-//! Finds the files that declare a program's dependencies: inline script metadata (PEP 723), `pyproject.toml` (PEP 621)
-//! or a requirements file. uv interprets them. This module only decides what an environment depends on.
+//! Finds and hashes the files that may declare a program's dependencies: inline script metadata (PEP 723),
+//! `pyproject.toml` (PEP 621) or a requirements file.
+//!
+//! This runs as root and outside the task's limits, so it parses none of them. It only searches them for words that decide
+//! whether a build is needed and what its cache key covers. `build.py` interprets them in the sandbox.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -8,7 +11,6 @@ use std::path::Path;
 
 use berth_types::job_spec::{Python, PythonEntry};
 use serde::Serialize;
-use toml::{Table, Value};
 
 use super::{Error, sha256};
 
@@ -18,22 +20,22 @@ const REQUIREMENTS: &str = "requirements.txt";
 const SDK_DIR: &str = ".berth";
 /// The maximum size of a file that is read, in bytes.
 const FILE_BYTES_MAX: usize = 16 << 20;
-/// The maximum size of a TOML document that is parsed, in bytes.
-const TOML_BYTES_MAX: usize = 256 << 10;
+/// The maximum size of a script's metadata, in bytes. It is part of the builder's argument, which Linux limits to 128 KiB.
+const METADATA_BYTES_MAX: usize = 64 << 10;
 
 /// Everything in a task and its upload that determines its environment. Paths are relative to the upload.
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
 pub(super) struct Dependencies {
     requirements: Vec<String>,
-    /// The file that declares the dependencies.
-    manifest: Option<String>,
-    /// The metadata block, if the manifest is a script. The script's code does not matter.
+    /// The files that may declare the dependencies, in order of precedence.
+    candidates: Vec<String>,
+    /// Whether the task names its only candidate, which must then declare dependencies.
+    is_explicit: bool,
+    /// The metadata block, if the candidate is a script. The script's code does not matter.
     inline_metadata: Option<String>,
-    lock: Option<String>,
-    requires_python: Option<String>,
-    /// The digests of the files that uv reads.
+    /// The digests of the files that the builder reads.
     files: BTreeMap<String, String>,
-    /// Whether uv may read any other file, such as a local wheel.
+    /// Whether the builder may read any other file, such as a local wheel.
     pub(super) uses_upload: bool,
     /// Whether the upload contains the SDK, which is then not installed.
     ships_sdk: bool,
@@ -42,42 +44,36 @@ pub(super) struct Dependencies {
 impl Dependencies {
     /// Returns `None` if the program requires neither packages nor a version of Python.
     pub(super) fn find(python: &Python, upload: Option<&Path>) -> Result<Option<Dependencies>, Error> {
-        let upload = Upload(upload);
-        let mut found = match (&python.dependencies, &python.entry) {
-            (Some(path), _) => {
-                let declared = upload.parse(path, &upload.require(path)?)?;
-                Some(declared.ok_or_else(|| Error::Undeclared(path.clone()))?)
-            }
-            (None, PythonEntry::Script(path)) => upload.parse_script(path, &upload.require(path)?)?,
-            (None, PythonEntry::Code(text)) => upload.parse_script(Python::CODE_FILE, text)?,
-            (None, PythonEntry::Module(_)) => None,
-        };
-        for path in [PYPROJECT, REQUIREMENTS] {
-            if found.is_none()
-                && let Some(text) = upload.read(path)?
-            {
-                found = upload.parse(path, &text)?;
-            }
+        let mut search = Search { upload, found: Dependencies::default(), needs_build: false };
+        match (&python.dependencies, &python.entry) {
+            (Some(path), _) => search.add_explicit(path)?,
+            (None, PythonEntry::Script(path)) => search.add_script(path, &search.require(path)?)?,
+            (None, PythonEntry::Code(text)) => search.add_script(Python::CODE_FILE, text)?,
+            (None, PythonEntry::Module(_)) => {}
         }
-        let mut found = match found {
-            Some(found) => found,
-            None => Dependencies { requires_python: upload.requires_python()?, ..Dependencies::default() },
-        };
+        if search.found.candidates.is_empty() {
+            search.add_candidate(PYPROJECT)?;
+            search.add_candidate(REQUIREMENTS)?;
+        }
+        let Search { mut found, needs_build, .. } = search;
         found.requirements.clone_from(&python.requirements);
         found.uses_upload |= python.requirements.iter().any(|text| may_name_file(text));
-        found.ships_sdk = upload.0.is_some_and(|dir| dir.join(SDK_DIR).is_dir());
-        let has_packages = found.manifest.is_some() || !found.requirements.is_empty();
-        Ok((has_packages || found.requires_python.is_some()).then_some(found))
+        found.ships_sdk = upload.is_some_and(|dir| dir.join(SDK_DIR).is_dir());
+        Ok((needs_build || found.is_explicit || !found.requirements.is_empty()).then_some(found))
     }
 }
 
-/// The directory of an upload, if there is one. It contains no symlinks.
-#[derive(Clone, Copy)]
-struct Upload<'a>(Option<&'a Path>);
+struct Search<'a> {
+    /// The directory of the upload, if there is one. It contains no symlinks.
+    upload: Option<&'a Path>,
+    found: Dependencies,
+    /// Whether a file may declare packages or a version of Python.
+    needs_build: bool,
+}
 
-impl Upload<'_> {
-    fn read(self, path: &str) -> Result<Option<String>, Error> {
-        let Some(dir) = self.0 else { return Ok(None) };
+impl Search<'_> {
+    fn read(&self, path: &str) -> Result<Option<String>, Error> {
+        let Some(dir) = self.upload else { return Ok(None) };
         let mut bytes = Vec::new();
         let file = File::open(dir.join(path));
         match file.and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)) {
@@ -88,71 +84,91 @@ impl Upload<'_> {
         }
     }
 
-    fn require(self, path: &str) -> Result<String, Error> {
+    fn require(&self, path: &str) -> Result<String, Error> {
         self.read(path)?.ok_or_else(|| Error::NotUploaded(path.to_owned()))
     }
 
-    /// Returns the `requires-python` of the top-level project.
-    fn requires_python(self) -> Result<Option<String>, Error> {
-        let Some(text) = self.read(PYPROJECT)? else { return Ok(None) };
-        let document = parse_toml(PYPROJECT, &text)?;
-        Ok(document
-            .get("project")
-            .and_then(|project| from_metadata(PYPROJECT, project, &document).requires_python))
+    /// Makes a file part of the cache key if it exists, and returns its content.
+    fn add_file(&mut self, path: &str) -> Result<Option<String>, Error> {
+        let text = self.read(path)?;
+        self.found.files.extend(text.as_ref().map(|text| (path.to_owned(), sha256(text))));
+        Ok(text)
     }
 
-    /// Returns `None` if the file says nothing about dependencies. A file that declares none has no `manifest`.
-    fn parse(self, path: &str, text: &str) -> Result<Option<Dependencies>, Error> {
+    fn add_explicit(&mut self, path: &str) -> Result<(), Error> {
+        self.found.is_explicit = true;
+        let text = self.require(path)?;
         if path.ends_with(".py") {
-            return self.parse_script(path, text);
-        }
-        let (mut found, lock) = if sibling(path, PYPROJECT) == path {
-            let Some(found) = parse_pyproject(path, text)? else { return Ok(None) };
-            (found, Some(sibling(path, "uv.lock")))
+            self.add_script(path, &text)?;
         } else {
-            let requires_python = self.requires_python()?;
-            (Dependencies { requires_python, ..parse_requirements(path, text) }, None)
-        };
-        found.files.insert(path.to_owned(), sha256(text));
-        self.add_companions(found, path, lock).map(Some)
+            // The top-level project may require a version of Python.
+            self.add_file(PYPROJECT)?;
+            self.add_candidate(path)?;
+        }
+        if self.found.candidates.is_empty() { Err(Error::Undeclared(path.to_owned())) } else { Ok(()) }
     }
 
-    fn parse_script(self, path: &str, text: &str) -> Result<Option<Dependencies>, Error> {
+    /// Adds a project or a requirements file, if it exists.
+    fn add_candidate(&mut self, path: &str) -> Result<(), Error> {
+        let Some(text) = self.add_file(path)? else { return Ok(()) };
+        if sibling(path, PYPROJECT) == path {
+            self.search_toml(&text);
+            self.add_file(&sibling(path, "uv.lock"))?;
+        } else {
+            let lines = text.lines().map(|line| line.split(" #").next().unwrap_or(line).trim());
+            for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+                self.needs_build = true;
+                self.found.uses_upload |= may_name_file(line);
+            }
+        }
+        self.add_with_settings(path)
+    }
+
+    /// Adds a script, if it has a metadata block.
+    fn add_script(&mut self, path: &str, text: &str) -> Result<(), Error> {
         let lines = text.trim_start_matches('\u{feff}').lines().skip_while(|line| *line != "# /// script");
-        let comments = lines.take_while(|line| *line == "#" || line.starts_with("# "));
-        // A slice is eight times as large as the shortest line, so limit their number first.
-        let comments: Vec<&str> = comments.take(TOML_BYTES_MAX + 1).collect();
-        if comments.len() > TOML_BYTES_MAX {
-            return Err(Error::TooLarge { path: path.to_owned(), max: TOML_BYTES_MAX });
+        let mut block = String::new();
+        let mut end = None;
+        for line in lines.take_while(|line| *line == "#" || line.starts_with("# ")) {
+            block.extend([line, "\n"]);
+            if line == "# ///" {
+                end = Some(block.len());
+            }
         }
-        let Some(end) = comments.iter().rposition(|line| *line == "# ///") else { return Ok(None) };
-        let content: Vec<&str> =
-            comments[1..end].iter().map(|line| line.get(2..).unwrap_or_default()).collect();
-        let metadata = parse_toml(path, &content.join("\n"))?;
-        let mut found = from_metadata(path, &metadata, &metadata);
-        found.inline_metadata = found.manifest.is_some().then(|| comments[..=end].join("\n") + "\n");
-        self.add_companions(found, path, Some(format!("{path}.lock"))).map(Some)
+        let Some(end) = end else { return Ok(()) };
+        if end > METADATA_BYTES_MAX {
+            return Err(Error::TooLarge { path: path.to_owned(), max: METADATA_BYTES_MAX });
+        }
+        block.truncate(end);
+        self.search_toml(&block);
+        // The block has no other purpose, so let the builder report it if it is invalid.
+        self.needs_build = true;
+        self.found.inline_metadata = Some(block);
+        self.add_file(&format!("{path}.lock"))?;
+        self.add_with_settings(path)
     }
 
-    /// Adds the lock file and uv's configuration file, if they exist.
-    fn add_companions(
-        self,
-        mut found: Dependencies,
-        manifest: &str,
-        lock: Option<String>,
-    ) -> Result<Dependencies, Error> {
-        if let Some(path) = lock.filter(|_| found.manifest.is_some())
-            && let Some(text) = self.read(&path)?
-        {
-            found.files.insert(path.clone(), sha256(&text));
-            found.lock = Some(path);
+    /// Adds a candidate, and uv's configuration file next to it.
+    fn add_with_settings(&mut self, path: &str) -> Result<(), Error> {
+        self.found.candidates.push(path.to_owned());
+        if let Some(text) = self.add_file(&sibling(path, "uv.toml"))? {
+            self.found.uses_upload |= settings_may_name_file(&text);
         }
-        let path = sibling(manifest, "uv.toml");
-        if let Some(text) = self.read(&path)? {
-            found.uses_upload |= may_refer_to_files(&parse_toml(&path, &text)?);
-            found.files.insert(path, sha256(&text));
-        }
-        Ok(found)
+        Ok(())
+    }
+
+    fn search_toml(&mut self, text: &str) {
+        let contains_any = |words: &[&str]| words.iter().any(|word| text.contains(word));
+        // A null byte indicates UTF-16, in which no word would be found. The builder reports it.
+        self.needs_build |= contains_any(&["dependencies", "requires-python", "poetry", "\0"]);
+        // A build backend computes the dependencies that are listed as `dynamic`, from any of the project's files.
+        self.found.uses_upload |=
+            contains_any(&["\"dependencies\"", "'dependencies'", "tool.poetry", "file:"])
+                || text
+                    .split(" @ ")
+                    .skip(1)
+                    .any(|rest| !rest.starts_with("http") && !rest.starts_with("git+"))
+                || (text.contains("tool.uv") && settings_may_name_file(text));
     }
 }
 
@@ -160,61 +176,17 @@ fn sibling(path: &str, name: &str) -> String {
     Path::new(path).with_file_name(name).display().to_string()
 }
 
-fn parse_toml(path: &str, text: &str) -> Result<Value, Error> {
-    if text.len() > TOML_BYTES_MAX {
-        return Err(Error::TooLarge { path: path.to_owned(), max: TOML_BYTES_MAX });
-    }
-    let table = text.parse::<Table>().map(Value::Table);
-    table.map_err(|error| Error::Toml { path: path.to_owned(), message: error.message().to_owned() })
-}
-
-fn parse_pyproject(path: &str, text: &str) -> Result<Option<Dependencies>, Error> {
-    let document = parse_toml(path, text)?;
-    let empty = Value::Table(Table::new());
-    let project = document.get("project").unwrap_or(&empty);
-    let found = from_metadata(path, project, &document);
-    if project.get("dependencies").is_some() {
-        return Ok(Some(found));
-    }
-    // The build backend computes these dependencies, from any of the project's files.
-    let dynamic = project.get("dynamic").and_then(Value::as_array);
-    let is_dynamic = dynamic
-        .is_some_and(|fields| fields.iter().any(|field| field.as_str() == Some("dependencies")))
-        || document.get("tool").and_then(|tool| tool.get("poetry")).is_some();
-    Ok(is_dynamic.then(|| Dependencies { manifest: Some(path.to_owned()), uses_upload: true, ..found }))
-}
-
-/// Reads the keys that scripts and projects have in common. `document` holds the `tool` table.
-fn from_metadata(path: &str, metadata: &Value, document: &Value) -> Dependencies {
-    let listed = metadata.get("dependencies").filter(|list| !list.as_array().is_some_and(Vec::is_empty));
-    let settings = document.get("tool").and_then(|tool| tool.get("uv"));
-    Dependencies {
-        manifest: listed.map(|_| path.to_owned()),
-        requires_python: metadata.get("requires-python").and_then(Value::as_str).map(str::to_owned),
-        uses_upload: listed.into_iter().chain(settings).any(may_refer_to_files),
-        ..Dependencies::default()
-    }
-}
-
-fn parse_requirements(path: &str, text: &str) -> Dependencies {
-    let lines = text.lines().map(|line| line.split(" #").next().unwrap_or(line).trim());
-    let mut lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).peekable();
-    Dependencies {
-        manifest: lines.peek().map(|_| path.to_owned()),
-        uses_upload: lines.any(may_name_file),
-        ..Dependencies::default()
-    }
-}
-
-fn may_refer_to_files(value: &Value) -> bool {
-    match value {
-        Value::String(text) => may_name_file(text),
-        Value::Array(items) => items.iter().any(may_refer_to_files),
-        Value::Table(table) => table.iter().any(|(key, value)| {
-            ["path", "workspace", "find-links", "format"].contains(&key.as_str()) || may_refer_to_files(value)
-        }),
-        _ => false,
-    }
+/// Returns true if uv's settings may refer to a local file. A false positive only costs rebuilds.
+fn settings_may_name_file(text: &str) -> bool {
+    let is_key = |key: &&str| {
+        let mut found = text.match_indices(key);
+        found.any(|(at, _)| {
+            !text[..at].ends_with(char::is_alphanumeric)
+                && text[at + key.len()..].trim_start().starts_with('=')
+        })
+    };
+    ["path", "workspace", "find-links", "format"].iter().any(is_key)
+        || ["file:", "\"./", "'./", "\"../", "'../"].iter().any(|part| text.contains(part))
 }
 
 /// Returns true if a line of a requirements file may refer to a local file. A false positive only costs rebuilds.
@@ -247,15 +219,17 @@ mod tests {
     }
 
     #[test]
-    fn uses_the_first_file_that_declares_dependencies() {
-        let manifest = |files: &[(&str, &str)]| find(files).unwrap().and_then(|found| found.manifest);
+    fn metadata_of_a_script_hides_the_other_files() {
+        let candidates = |files: &[(&str, &str)]| find(files).unwrap().unwrap().candidates;
         let all = [("main.py", SCRIPT), (PYPROJECT, PROJECT), (REQUIREMENTS, "c")];
-        for (first, (path, _)) in all.iter().enumerate() {
-            assert_eq!(manifest(&all[first..]).unwrap(), *path);
-        }
-        assert_eq!(manifest(&[(PYPROJECT, "[tool.ruff]"), (REQUIREMENTS, "c")]).unwrap(), REQUIREMENTS);
-        assert_eq!(manifest(&[(PYPROJECT, "[project]\ndependencies = []")]), None);
-        assert_eq!(manifest(&[(REQUIREMENTS, "# nothing\n")]), None);
+        assert_eq!(candidates(&all), ["main.py"]);
+        assert_eq!(candidates(&all[1..]), [PYPROJECT, REQUIREMENTS]);
+    }
+
+    #[test]
+    fn files_that_declare_nothing_need_no_build() {
+        assert_eq!(find(&[(PYPROJECT, "[tool.ruff]"), (REQUIREMENTS, "# nothing\n")]).unwrap(), None);
+        assert!(find(&[(PYPROJECT, "project.requires-python = '>=4'")]).unwrap().is_some());
     }
 
     #[test]
@@ -277,31 +251,24 @@ mod tests {
             assert!(!uses_upload(REQUIREMENTS, text), "{text}");
         }
         assert!(uses_upload(PYPROJECT, "project.dependencies = ['a']\ntool.uv.sources.a.path = 'a'"));
+        assert!(uses_upload(PYPROJECT, "project.dependencies = ['a @ libs/a']"));
         assert!(uses_upload(PYPROJECT, "project.dynamic = ['dependencies']"));
-    }
-
-    #[test]
-    fn requires_python_applies_without_dependencies_beside_it() {
-        let project = (PYPROJECT, "project.requires-python = '>=4'");
-        for file in [
-            (REQUIREMENTS, "c"),
-            ("main.py", ""),
-            ("main.py", "# /// script\n# requires-python = '>=4'\n# ///"),
-        ] {
-            let found = find(&[project, file]).unwrap().unwrap();
-            assert_eq!(found.requires_python.as_deref(), Some(">=4"), "{file:?}");
-        }
+        let ordinary = "[project]\nreadme = 'docs/a.md'\ndependencies = ['a @ https://example.com/a.whl']\n\
+                        [tool.uv]\npackage = false\n[tool.ruff.format]\n[tool.pytest]\npythonpath = ['src']";
+        assert!(!uses_upload(PYPROJECT, ordinary));
     }
 
     #[test]
     fn rejects_endless_metadata() {
-        let text = format!("# /// script\n{}", "#\n".repeat(TOML_BYTES_MAX));
+        let text = format!("# /// script\n{}# ///", "#\n".repeat(METADATA_BYTES_MAX));
         assert!(matches!(find(&[("main.py", text.as_str())]), Err(Error::TooLarge { .. })));
     }
 
     #[test]
-    fn rejects_deeply_nested_toml() {
-        let text = format!("a = {}", "[".repeat(100_000));
-        assert!(matches!(find(&[(PYPROJECT, text.as_str())]), Err(Error::Toml { .. })));
+    fn hostile_files_cannot_crash_the_search() {
+        berth_fuzz::check_parser(&[SCRIPT, PROJECT, "tool.uv.sources.a = { path = 'a' }"], |text| {
+            let files = [(PYPROJECT, text), (REQUIREMENTS, text), ("uv.toml", text)];
+            find(&[("main.py", text)]).is_ok() && find(&files).is_ok()
+        });
     }
 }

@@ -25,7 +25,7 @@ fn test_host() -> Host {
         unpacked: "/nowhere".into(),
         python: Default::default(),
         registry: None,
-        blocked_addresses: Vec::new(),
+        firewall: crate::networks::Firewall::new("test", Vec::new(), Vec::new()),
         uploads: "/nowhere".into(),
         policy: Policy::default(),
         devices: Default::default(),

@@ -98,8 +98,8 @@ fn resolve_hash(limits: &str, step: Option<&str>, at: usize, owner: ScheduleOwne
     if from < first || to > last || from > to {
         return None;
     }
-    let hash = hash::of(&(owner.tenant, (owner.job, at as u64)));
-    let choose = |among: u64| from + u64::try_from(hash % u128::from(among)).unwrap_or(0);
+    let hash = hash::checksum(&(owner.tenant, (owner.job, at as u64)));
+    let choose = |among: u64| from + hash.below(among);
     let values = to - from + 1;
     match step {
         None => Some(choose(values).to_string()),

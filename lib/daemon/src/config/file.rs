@@ -78,7 +78,7 @@ impl Reader<'_> {
             (_, value) => value,
         };
         let given = Kind::of(&value);
-        if given == kind {
+        if given == kind || (kind == Kind::BooleanOrMap && matches!(given, Kind::Boolean | Kind::Map)) {
             self.found.push((path, Setting { value, origin }));
             return;
         }

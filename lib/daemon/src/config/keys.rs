@@ -16,6 +16,8 @@ pub enum Kind {
     Integer,
     Float,
     Boolean,
+    /// A boolean, or a table that narrows down what `true` would mean.
+    BooleanOrMap,
     /// A list of values or tables.
     List,
     /// A table with arbitrary keys, such as labels.
@@ -42,6 +44,7 @@ impl fmt::Display for Kind {
             Self::Integer => "an integer",
             Self::Float => "a number",
             Self::Boolean => "true or false",
+            Self::BooleanOrMap => "true, false or a table",
             Self::List => "an array",
             Self::Map => "a table",
         })

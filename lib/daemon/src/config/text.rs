@@ -12,7 +12,10 @@ pub(super) fn parse(text: &str, kind: Kind) -> Result<Value, String> {
         Kind::String => Ok(Value::String(text.to_owned())),
         Kind::Integer => trimmed.parse().map(Value::Integer).map_err(|_| invalid("an integer")),
         Kind::Float => trimmed.parse().map(Value::Float).map_err(|_| invalid("a number")),
-        Kind::Boolean => trimmed.parse().map(Value::Boolean).map_err(|_| invalid("true or false")),
+        Kind::BooleanOrMap if trimmed.starts_with('{') => parse(text, Kind::Map),
+        Kind::Boolean | Kind::BooleanOrMap => {
+            trimmed.parse().map(Value::Boolean).map_err(|_| invalid("true or false"))
+        }
         Kind::List if trimmed.starts_with('[') => as_toml(trimmed).ok_or_else(|| invalid("a TOML array")),
         Kind::List => Ok(Value::Array(parts(trimmed).map(|part| Value::String(part.to_owned())).collect())),
         Kind::Map if trimmed.starts_with('{') => as_toml(trimmed).ok_or_else(|| invalid("a TOML table")),

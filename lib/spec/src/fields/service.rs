@@ -154,7 +154,7 @@ object! {
         required port: integer!(PORT), aka "containerport", aka "target", aka "to";
         /// `tcp` balances connections. `http` balances requests, so that an update interrupts no keep-alive connection.
         optional protocol: ProtocolWord = "tcp";
-        /// Port to open to all clients, on every node whose policy lists it in `publish_ports`. Only for `kind: Service`.
+        /// Port to open to all clients, on every node whose policy grants it to the tenant in `publish_ports`. Only for `kind: Service`.
         optional publish: integer!(PORT), aka "nodeport", aka "published", aka "static";
     }
 }

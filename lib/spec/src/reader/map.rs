@@ -73,7 +73,7 @@ impl Reader<'_> {
             (None, None) => return Slot::Absent,
         };
         self.inside(field.name, |reader| match T::read(node, reader) {
-            Some(value) => Slot::Valid(Spanned { value, span: node.span, key, path: reader.path.clone() }),
+            Some(value) => Slot::Valid(Spanned { value, span: node.span, key, path: reader.spanned_path() }),
             None => Slot::Invalid,
         })
     }
@@ -105,7 +105,8 @@ impl Reader<'_> {
     ) -> Vec<(String, Spanned<T>)> {
         let read = entries.into_iter().filter_map(|entry| {
             self.inside(&entry.key, |reader| {
-                let (value, path) = (read(entry, reader)?, reader.path.clone());
+                let value = read(entry, reader)?;
+                let path = reader.spanned_path();
                 Some((
                     entry.key.clone(),
                     Spanned { value, span: entry.value.span, key: entry.key_span, path },

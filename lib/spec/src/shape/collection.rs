@@ -18,7 +18,7 @@ impl<T: Shape> Shape for OneOrMore<T> {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         let read = |node: &Node, reader: &mut Reader<'_>| {
             let value = T::read(node, reader)?;
-            Some(Spanned { value, span: node.span, key: node.span, path: reader.path().to_owned() })
+            Some(Spanned { value, span: node.span, key: node.span, path: reader.spanned_path() })
         };
         let tree::Value::List(items) = &node.value else {
             return Some(OneOrMore(vec![read(node, reader)?]));

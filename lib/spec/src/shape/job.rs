@@ -171,7 +171,7 @@ impl Shape for TaskList {
             let read = reader.inside(&format!("[{index}]"), |reader| {
                 super::flow::check_group_fields(item, reader);
                 let value = reader.in_task(name, |reader| TaskFields::read(item, reader))?;
-                Some(Spanned { value, span: item.span, key: item.span, path: reader.path().to_owned() })
+                Some(Spanned { value, span: item.span, key: item.span, path: reader.spanned_path() })
             });
             tasks.extend(read);
         }

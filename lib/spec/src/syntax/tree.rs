@@ -16,6 +16,8 @@ pub(crate) struct Node {
     pub(crate) nodes: u64,
     /// Total size of the strings in this subtree, after alias expansion.
     pub(crate) bytes: u64,
+    /// Number of levels of lists and maps in this subtree, after alias expansion.
+    pub(crate) depth: usize,
 }
 
 #[derive(Debug)]
@@ -63,7 +65,12 @@ impl Node {
                 .iter()
                 .map(|entry| (entry.value.nodes, entry.value.bytes + entry.key.len() as u64))),
         };
-        Node { span, value, truncated: false, nodes: nodes + 1, bytes }
+        let depth = match &value {
+            Value::Scalar(_) => 0,
+            Value::List(items) => 1 + items.iter().map(|item| item.depth).max().unwrap_or(0),
+            Value::Map(entries) => 1 + entries.iter().map(|entry| entry.value.depth).max().unwrap_or(0),
+        };
+        Node { span, value, truncated: false, nodes: nodes + 1, bytes, depth }
     }
 
     /// Creates the node for a field's default. `{}` is an empty map.

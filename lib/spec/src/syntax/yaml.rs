@@ -27,8 +27,13 @@ pub(crate) struct Documents {
 /// Parses all documents in `source`. JSON is parsed as YAML.
 pub(crate) fn read(source: &Source) -> Documents {
     let text = errors::json_as_yaml(source.text());
-    let mut builder =
-        Builder { source, stack: Vec::new(), anchors: BTreeMap::new(), documents: Documents::default() };
+    let mut builder = Builder {
+        source,
+        stack: Vec::new(),
+        anchors: BTreeMap::new(),
+        repeated_bytes: 0,
+        documents: Documents::default(),
+    };
     let mut parser = Parser::new_from_str(&text);
     while let Some(next) = parser.next_event() {
         let problem = match next {
@@ -51,6 +56,9 @@ struct Builder<'s> {
     source: &'s Source,
     stack: Vec<OpenCollection>,
     anchors: BTreeMap<usize, Arc<Node>>,
+    /// The size of the text that aliases and the prefixes of tags stand for. An alias that is a key is copied, and
+    /// so is a prefix, so this is limited for the whole stream and not for each document.
+    repeated_bytes: u64,
     documents: Documents,
 }
 
@@ -81,6 +89,8 @@ impl Builder<'_> {
             | Event::DocumentEnd => Ok(()),
             Event::Alias(anchor) => {
                 let target = self.anchors.get(&anchor).cloned().ok_or_else(|| self.recursive_alias(span))?;
+                self.check_depth(target.depth, span)?;
+                self.repeated_bytes = self.repeated_bytes.saturating_add(target.bytes);
                 self.add(target, span)
             }
             Event::Scalar(text, style, anchor, tag) => {
@@ -102,11 +112,17 @@ impl Builder<'_> {
         }
     }
 
-    fn open(&mut self, anchor: usize, span: Span, children: Children) -> Result<(), Fatal> {
-        if self.stack.len() >= DEPTH_MAX {
+    /// Checks that a value with `depth` levels fits inside the open collections. Readers recurse over the tree.
+    fn check_depth(&self, depth: usize, span: Span) -> Result<(), Fatal> {
+        if self.stack.len() + depth > DEPTH_MAX {
             let message = format!("lists and maps are nested more than {DEPTH_MAX} levels deep");
             return Err(Box::new(Diagnostic::new(Code::TooLarge, span, message)));
         }
+        Ok(())
+    }
+
+    fn open(&mut self, anchor: usize, span: Span, children: Children) -> Result<(), Fatal> {
+        self.check_depth(1, span)?;
         self.stack.push(OpenCollection { span, anchor, children, nodes: 0, bytes: 0 });
         Ok(())
     }
@@ -165,12 +181,13 @@ impl Builder<'_> {
                 },
             },
         }
-        check_size(nodes, bytes, span)
+        check_size(nodes, bytes.max(self.repeated_bytes), span)
     }
 
     /// Returns true for the `!!str` tag. Reports tags that are not in the YAML core schema.
     fn check_tag(&mut self, tag: Option<&Tag>, span: Span) -> bool {
         let Some(tag) = tag else { return false };
+        self.repeated_bytes = self.repeated_bytes.saturating_add(tag.handle.len() as u64);
         if !tag.is_yaml_core_schema() {
             let message = format!("unsupported tag {}", quote(&tag.to_string()));
             self.documents

@@ -51,7 +51,7 @@ canonical!(NodeJoin { 1: expires, 2: authority, 3: may_replace, 4: binding, 5: t
 pub struct ReencryptedValue {
     pub tenant: String,
     pub name: String,
-    /// The hash of the ciphertext to replace. If the secret no longer has it, nothing changes.
+    /// The fingerprint of the ciphertext to replace. If the secret no longer has it, nothing changes.
     pub replaces: u128,
     pub ciphertext: Bytes,
 }

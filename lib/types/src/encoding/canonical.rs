@@ -13,7 +13,7 @@
 
 /// A type whose digest is identical across platforms and releases.
 pub trait Canonical {
-    /// Returns the digest that [`crate::encoding::hash::of`] turns into a hash. The digest of the default
+    /// Returns the digest that [`crate::encoding::hash::checksum`] is made of. The digest of the default
     /// value is zero; other values have a zero digest only by collision. Digests are comparable only within
     /// one type.
     fn digest(&self) -> u128;

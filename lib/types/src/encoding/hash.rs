@@ -1,11 +1,51 @@
-//! Hashes that are stable across hosts, processes and releases. Members compare them to detect divergence,
-//! and they are stored in snapshots and request records. See [`crate::encoding::canonical`] for how they are
-//! computed.
+//! Hashes that are stable across hosts, processes and releases (`docs/adr/0131`).
+//!
+//! A [`Checksum`] is cheap and detects accidents, such as a member that has diverged. Anyone can construct a value with a
+//! given checksum, so only a [`fingerprint`] may stand in for a value. See [`crate::encoding::canonical`] for how checksums
+//! are computed.
+
+use std::fmt;
 
 use crate::encoding::canonical::{Canonical, mix};
+use crate::encoding::stored::{Stored, Writer};
 
-pub fn of<T: Canonical + ?Sized>(value: &T) -> u128 {
-    mix(0, value.digest())
+/// A non-cryptographic hash. It can be neither compared nor used as a key, because a tenant could make its own value
+/// collide with another tenant's.
+///
+/// ```compile_fail
+/// use berth_types::encoding::hash::checksum;
+/// let _ = checksum("a") == checksum("b");
+/// ```
+#[derive(Debug, Clone, Copy)]
+pub struct Checksum(u128);
+
+pub fn checksum<T: Canonical + ?Sized>(value: &T) -> Checksum {
+    Checksum(mix(0, value.digest()))
+}
+
+impl Checksum {
+    /// Returns a number below `end`, or 0 if there is none. Use it to spread values out, where collisions do no harm.
+    pub fn below(self, end: u64) -> u64 {
+        u64::try_from(self.0 % u128::from(end.max(1))).expect("the remainder is less than a u64")
+    }
+}
+
+impl fmt::LowerHex for Checksum {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::LowerHex::fmt(&self.0, f)
+    }
+}
+
+/// Returns the first 128 bits of the BLAKE3 hash of a value's encoding. Fingerprints are comparable only within one type.
+pub fn fingerprint<T: Stored>(value: &T) -> u128 {
+    let mut to = Writer::for_fingerprint();
+    value.write(&mut to);
+    u128::from_le_bytes(*blake3::hash(&to.bytes).as_bytes().first_chunk().expect("the hash has 32 bytes"))
+}
+
+/// Returns the hash that members compare to detect divergence, from the hashes of a state's tables and its header.
+pub fn of_state(tables: impl IntoIterator<Item = TableHash>, header: &impl Canonical) -> u128 {
+    tables.into_iter().fold(checksum(header).0, |sum, table| sum.wrapping_add(table.sum))
 }
 
 /// An incremental hash of a table: the sum of its record hashes. Addition is commutative, so an update only
@@ -54,6 +94,26 @@ mod tests {
         let mut hash = TableHash::new(7);
         records.iter().for_each(|(key, record)| hash.insert(key, record));
         hash
+    }
+
+    /// Fingerprints are part of the state, so members of two releases must compute the same ones.
+    #[test]
+    fn fingerprint_does_not_change_when_a_type_gets_more_fields() {
+        use crate::encoding::stored::stored;
+
+        struct Old {
+            name: String,
+        }
+        stored!(Old { 1: name });
+        struct New {
+            name: String,
+            added: u64,
+        }
+        stored!(New { 1: name, 30: added });
+
+        let new = |added| fingerprint(&New { name: "a".to_owned(), added });
+        assert_eq!(fingerprint(&Old { name: "a".to_owned() }), new(0));
+        assert_ne!(new(0), new(1));
     }
 
     #[test]

@@ -163,12 +163,23 @@ pub struct Writer {
     required_level: u32,
     /// The number of list items and non-empty strings so far. See [`footprint`].
     items: u64,
+    /// The minimum size of a presence bitmap, in bytes.
+    width_min: usize,
 }
 
 impl Writer {
     /// Creates a writer for readers at feature level `level`.
     pub fn new(level: u32) -> Writer {
-        Writer { bytes: Vec::new(), level, required_level: 0, items: 0 }
+        Writer { bytes: Vec::new(), level, required_level: 0, items: 0, width_min: 0 }
+    }
+
+    /// Creates a writer whose bitmaps all have the largest size, so that unused new fields do not change its output.
+    pub(crate) fn for_fingerprint() -> Writer {
+        Writer {
+            bytes: Vec::with_capacity(1 << 10),
+            width_min: width(&[FIELDS_MAX]),
+            ..Writer::new(u32::MAX)
+        }
     }
 
     /// Returns the lowest feature level that can decode the output so far.
@@ -200,6 +211,7 @@ impl Writer {
     /// Starts a record. `width` is the size of its presence bitmap in bytes.
     #[inline]
     pub(crate) fn fields(&mut self, width: usize) -> Fields<'_> {
+        let width = width.max(self.width_min);
         let start = self.bytes.len();
         self.bytes.resize(start + width, 0);
         Fields { to: self, start, width, present: 0 }

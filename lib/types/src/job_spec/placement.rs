@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use super::Permission;
 use crate::encoding::canonical::canonical;
 use crate::time::Millis;
 
@@ -40,6 +41,9 @@ pub enum ConstraintOp {
     Less,
     Present,
     Absent,
+    /// The attribute grants a [`Permission`](super::Permission) to the tenant in the first value, for the port in the
+    /// second value if there is one. Specs cannot use this operator.
+    Grants,
 }
 
 canonical!(enum ConstraintOp {
@@ -52,6 +56,7 @@ canonical!(enum ConstraintOp {
     7: Less,
     8: Present,
     9: Absent,
+    10: Grants,
 });
 
 /// The binary operators. Each is listed before any operator that is a prefix of it.
@@ -130,6 +135,9 @@ impl Constraint {
             ConstraintOp::AtMost => order().is_some_and(Ordering::is_le),
             ConstraintOp::Greater => order().is_some_and(Ordering::is_gt),
             ConstraintOp::Less => order().is_some_and(Ordering::is_lt),
+            ConstraintOp::Grants => found.zip(self.values.first()).is_some_and(|(grants, tenant)| {
+                Permission::is_granted(grants, tenant, self.values.get(1).and_then(|port| port.parse().ok()))
+            }),
         }
     }
 }
@@ -143,6 +151,7 @@ impl fmt::Display for Constraint {
         match self.op {
             ConstraintOp::Present => f.write_str(attribute),
             ConstraintOp::Absent => write!(f, "!{attribute}"),
+            ConstraintOp::Grants => write!(f, "{attribute} for {}", self.values.join(" on port ")),
             ConstraintOp::In => write!(f, "{attribute} in ({})", self.values.join(", ")),
             op => {
                 let operator = OPERATORS.iter().find(|(_, other)| *other == op).map_or("", |(text, _)| text);

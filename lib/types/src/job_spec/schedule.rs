@@ -36,7 +36,7 @@ pub struct Schedule {
 canonical!(Schedule { 2: overlap, 3: when, 5: catch_up, 6: jitter, 7: count });
 
 /// The scheduled times of a job, as written in the spec. The leader evaluates it with a [`Calendar`].
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Recurrence {
     /// The job fires at the union of these patterns.
     pub patterns: Vec<Pattern>,
@@ -65,7 +65,7 @@ canonical!(Recurrence {
 });
 
 /// An expression that denotes a set of times.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Pattern {
     /// At every multiple of this interval since the Unix epoch. The interval is at least one second.
     Every(Millis),
@@ -91,7 +91,7 @@ canonical!(enum Pattern {
 });
 
 /// The behavior of cron patterns at daylight saving transitions.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Dst {
     /// Like Vixie cron. A fixed-time job runs once a day, even if its time is skipped or repeated. A job
     /// whose minute or hour field starts with `*` follows elapsed time.

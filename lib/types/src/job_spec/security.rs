@@ -126,26 +126,65 @@ impl SecurityOptions {
 }
 
 impl Permission {
-    /// The policy key for fixed host ports. It lists ranges, so a node advertises only that it has some.
+    pub const HOST_NETWORK: &'static str = "host_network";
     pub const STATIC_PORTS: &'static str = "static_ports";
+    pub const PUBLISH_PORTS: &'static str = "publish_ports";
+    /// Stands for every tenant in a list of tenants.
+    pub const ALL_TENANTS: &'static str = "*";
 
-    /// Returns the attribute that a node advertises when its policy grants this permission.
+    /// Returns the permission to use a host port. `key` is [`Permission::STATIC_PORTS`] or [`Permission::PUBLISH_PORTS`].
+    pub fn port(key: &'static str, port: u16) -> Permission {
+        Permission { key, value: Some(port.to_string()) }
+    }
+
+    fn is_for_port(&self) -> bool {
+        [Permission::STATIC_PORTS, Permission::PUBLISH_PORTS].contains(&self.key)
+    }
+
+    /// Returns the attribute in which a node lists the tenants that have this permission, as in `acme,ops` or `*`. All ports
+    /// share one attribute, as in `443-443:acme 8000-8999:acme,ops`.
     pub fn attribute(&self) -> String {
         match &self.value {
-            Some(value) if self.key != Permission::STATIC_PORTS => format!("allows.{}.{value}", self.key),
+            Some(value) if !self.is_for_port() => format!("allows.{}.{value}", self.key),
             Some(_) | None => format!("allows.{}", self.key),
         }
     }
 
-    /// Returns the line to add to a node's policy to grant this permission.
-    pub fn policy_line(&self) -> String {
-        match &self.value {
-            Some(number) if number.bytes().all(|digit| digit.is_ascii_digit()) => {
-                format!("{} = [{number}]", self.key)
-            }
-            Some(value) => format!("{} = [\"{value}\"]", self.key),
-            None => format!("{} = true", self.key),
-        }
+    /// Returns whether the value of an [attribute](Permission::attribute) includes a tenant, for a port if it lists ports.
+    pub(super) fn is_granted(grants: &str, tenant: &str, port: Option<u16>) -> bool {
+        let has_port = |range: &str| {
+            let (first, last) = range.split_once('-')?;
+            Some((first.parse().ok()?..=last.parse().ok()?).contains(&port?))
+        };
+        grants.split(' ').any(|grant| {
+            let tenants = match grant.split_once(':') {
+                Some((range, tenants)) if has_port(range) == Some(true) => tenants,
+                Some(_) => return false,
+                None => grant,
+            };
+            tenants.split(',').any(|name| name == tenant || name == Permission::ALL_TENANTS)
+        })
+    }
+
+    /// Returns the constraint that a node meets if it grants this permission to a tenant.
+    pub fn constraint(&self, tenant: &str) -> Constraint {
+        let port = self.value.clone().filter(|_| self.is_for_port());
+        let values = std::iter::once(tenant.to_owned()).chain(port).collect();
+        Constraint { attribute: self.attribute(), op: ConstraintOp::Grants, values }
+    }
+
+    /// Returns the line to add to a node's policy to grant this permission to a tenant.
+    pub fn policy_line(&self, tenant: &str) -> String {
+        let key = self.key;
+        let tenants = format!("tenants = [\"{tenant}\"]");
+        let Some(value) = &self.value else { return format!("{key} = {{ {tenants} }}") };
+        let grant = match key {
+            "users" => format!("uid = {value}"),
+            "capabilities" => format!("name = \"{value}\""),
+            "devices" => format!("path = \"{value}\""),
+            _ => format!("port = {value}"),
+        };
+        format!("{key} = [{{ {grant}, {tenants} }}]")
     }
 }
 
@@ -154,27 +193,23 @@ impl TaskSpec {
     pub fn permissions(&self) -> Vec<Permission> {
         let mut permissions = self.security.permissions();
         if self.runtime.network == Some(Network::Host) {
-            permissions.push(Permission { key: "host_network", value: None });
-        } else if let Some(port) = self.container.ports.iter().find_map(|port| port.node) {
-            permissions.push(Permission { key: Permission::STATIC_PORTS, value: Some(port.to_string()) });
+            permissions.push(Permission { key: Permission::HOST_NETWORK, value: None });
+        } else {
+            let ports = self.container.ports.iter().filter_map(|port| port.node);
+            permissions.extend(ports.map(|port| Permission::port(Permission::STATIC_PORTS, port)));
         }
         permissions
     }
 
     /// Returns the spec's constraints, plus those implied by the permissions and the feature level that the
-    /// task requires.
-    pub fn effective_constraints(&self) -> Vec<Constraint> {
-        let allowed = |permission: Permission| Constraint {
-            attribute: permission.attribute(),
-            op: ConstraintOp::Present,
-            values: Vec::new(),
-        };
+    /// task requires when `tenant` runs it.
+    pub fn effective_constraints(&self, tenant: &str) -> Vec<Constraint> {
         let level_constraint = level::required_for(self).map(|level| Constraint {
             attribute: level::ATTRIBUTE.to_owned(),
             op: ConstraintOp::AtLeast,
             values: vec![level.to_string()],
         });
-        let allowed = self.permissions().into_iter().map(allowed);
+        let allowed = self.permissions().into_iter().map(|permission| permission.constraint(tenant));
         self.constraints.iter().cloned().chain(allowed).chain(level_constraint).collect()
     }
 }
@@ -193,23 +228,29 @@ mod tests {
             privileged: true,
         };
         assert_eq!(rights.validation_error(), None);
-        let lines: Vec<String> = rights.permissions().iter().map(Permission::policy_line).collect();
+        let lines: Vec<String> = rights.permissions().iter().map(|needed| needed.policy_line("a")).collect();
         let expected = [
-            "users = [0]",
-            "capabilities = [\"NET_RAW\"]",
-            "devices = [\"/dev/fuse\"]",
-            "disable_seccomp = true",
-            "privileged = true",
+            r#"users = [{ uid = 0, tenants = ["a"] }]"#,
+            r#"capabilities = [{ name = "NET_RAW", tenants = ["a"] }]"#,
+            r#"devices = [{ path = "/dev/fuse", tenants = ["a"] }]"#,
+            r#"disable_seccomp = { tenants = ["a"] }"#,
+            r#"privileged = { tenants = ["a"] }"#,
         ];
         assert_eq!(lines, expected);
         assert!(SecurityOptions::default().permissions().is_empty());
     }
 
     #[test]
-    fn static_port_needs_a_node_that_allows_some() {
-        let permission = Permission { key: Permission::STATIC_PORTS, value: Some("8080".to_owned()) };
-        assert_eq!(permission.attribute(), "allows.static_ports");
-        assert_eq!(permission.policy_line(), "static_ports = [8080]");
+    fn node_grants_a_permission_only_to_the_tenants_that_it_lists() {
+        let root = Permission { key: "users", value: Some("0".to_owned()) };
+        let grants = [None, Some("ab,c"), Some("b,a"), Some("*")];
+        assert_eq!(grants.map(|value| root.constraint("a").accepts(value)), [false, false, true, true]);
+
+        let ports = Some("80-80:a 8000-8999:b,c 9000-9000:*");
+        let allows =
+            |tenant, port| Permission::port(Permission::STATIC_PORTS, port).constraint(tenant).accepts(ports);
+        assert_eq!([80, 8000, 9000].map(|port| allows("a", port)), [true, false, true]);
+        assert_eq!([80, 8999, 9001].map(|port| allows("c", port)), [false, true, false]);
     }
 
     #[test]

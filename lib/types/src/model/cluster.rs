@@ -169,7 +169,7 @@ canonical!(Counters {
 /// The cached reply for an idempotency key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestRecord {
-    /// The hash of the command. Reusing the key with a different hash is rejected.
+    /// The fingerprint of the command. Reusing the key for another command is rejected.
     pub fingerprint: u128,
     pub reply: Reply,
     /// The state machine's time when the command was applied.

@@ -240,7 +240,7 @@ pub struct SpecRecord {
     by_name: Arc<[u16]>,
     /// The request class (interned placement requirements) of each task.
     pub classes: Digested<Vec<ClassHandle>>,
-    /// The hash of `spec`, cached because the record is rehashed whenever `users` changes.
+    /// The fingerprint of `spec`, cached because the record is rehashed whenever `users` changes.
     pub key: u128,
     /// The result of [`SpecRecord::memory_of`]. Derived from `spec`.
     pub memory: u64,
@@ -254,7 +254,7 @@ digest!(SpecRecord { 1: users, 2: key, 3: classes } without {
 impl SpecRecord {
     /// Creates a record for `spec`. `classes` must hold the request class of each task.
     pub fn new(spec: Arc<JobSpec>, users: u64, classes: Vec<ClassHandle>) -> SpecRecord {
-        let (dependents, key) = (Arc::new(dependents_of(&spec)), hash::of(&*spec));
+        let (dependents, key) = (Arc::new(dependents_of(&spec)), hash::fingerprint(&*spec));
         let mut edges = output_edges_of(&spec);
         let each_edges: BTreeSet<(u16, u16)> = (0u16..)
             .zip(&spec.tasks)

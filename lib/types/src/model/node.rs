@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::encoding::canonical::{Digested, canonical};
 use crate::encoding::level;
 use crate::id::{JournalId, NodeEpoch};
-use crate::job_spec::ExecutorKind;
+use crate::job_spec::{ExecutorKind, Permission};
 use crate::model::{FileLocation, RecoveryState};
 use crate::resources::{NamedResources, Resources};
 use crate::time::Timestamp;
@@ -98,17 +98,9 @@ canonical!(NodeFacts {
 });
 
 impl NodeFacts {
-    /// The attribute with the ports that the node's policy lets services publish, as in `443-443,8000-8999`.
-    pub const PUBLISH_PORTS: &'static str = "allows.publish_ports";
-
-    /// Returns whether the node listens on `port` if a service publishes it.
-    pub fn can_publish(&self, port: u16) -> bool {
-        let parse = |range: &str| {
-            let (first, last) = range.split_once('-')?;
-            Some(first.parse::<u16>().ok()?..=last.parse().ok()?)
-        };
-        let ranges = self.attributes.get(NodeFacts::PUBLISH_PORTS).map_or("", String::as_str);
-        ranges.split(',').filter_map(parse).any(|range| range.contains(&port))
+    /// Returns whether the node's policy grants a permission to a tenant.
+    pub fn grants(&self, permission: &Permission, tenant: &str) -> bool {
+        permission.constraint(tenant).matches("", &self.attributes)
     }
 
     /// Returns whether a tenant's tasks may run here. `path` has the names of the tenant and its ancestors.

@@ -28,7 +28,10 @@ pub struct Task {
     pub missing_program_failures: u16,
     /// The number of attempts that were requeued because their node reported the failure as its own. It is
     /// reset when the task is retried.
-    pub node_failures: u16,
+    pub node_failures: u8,
+    /// The number of attempts whose agent exited or was lost before they had started. It is reset when the task is
+    /// retried.
+    pub interrupted_starts: u8,
 }
 
 canonical!(Task {
@@ -40,6 +43,7 @@ canonical!(Task {
     6: latest,
     7: missing_program_failures,
     8: node_failures,
+    9: interrupted_starts,
 });
 
 impl Task {
@@ -57,6 +61,7 @@ impl Task {
             latest: Task::NO_ATTEMPT,
             missing_program_failures: 0,
             node_failures: 0,
+            interrupted_starts: 0,
         }
     }
 
@@ -67,7 +72,9 @@ impl Task {
 
     /// Gives the task's next counted attempt a full allowance of uncounted failures.
     pub fn reset_uncounted_failures(&mut self) {
-        (self.missing_program_failures, self.node_failures) = (0, 0);
+        self.missing_program_failures = 0;
+        self.node_failures = 0;
+        self.interrupted_starts = 0;
     }
 }
 

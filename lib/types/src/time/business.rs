@@ -87,7 +87,7 @@ fn number(date: Date) -> i32 {
 }
 
 /// Restricts a schedule to business days.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct BusinessDays {
     /// The name of one of the tenant's calendars. `None` means the default calendar.
     pub calendar: Option<String>,
@@ -99,7 +99,7 @@ pub struct BusinessDays {
 canonical!(BusinessDays { 1: calendar, 2: of_month, 3: roll });
 
 /// What happens to a time that is not on a business day.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Roll {
     #[default]
     Skip,

@@ -295,6 +295,16 @@ mod tests {
         }
     }
 
+    #[test]
+    fn hostile_queries_are_safe() {
+        let chunk = Chunk { fragments: vec![Fragment { text: b"reset".to_vec(), ..Fragment::default() }] };
+        let line = LogLine::nth("acme", &chunk, 0).unwrap();
+        let valid = [r#"level:error "a b" -c job:e*-* (d OR e) task:load[3]"#, "since:2h until:2026-12-01"];
+        berth_fuzz::check_parser(&valid, |text| {
+            Query::parse(text, 10 * HOUR_MS).map(|query| query.matches(&line)).is_ok()
+        });
+    }
+
     proptest::proptest! {
         #[test]
         fn arbitrary_input_never_panics(text in r#"(OR|since:|job:|[-"*,:() 9dwé连]){0,20}"#) {

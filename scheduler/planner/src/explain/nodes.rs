@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 
 use berth_state::{Affinity, State};
 use berth_types::id::{NodeHandle, ResourceHandle};
+use berth_types::job_spec::ConstraintOp;
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{FileLocation, Node, NodeState, RequestClass, Step};
 use berth_types::name::pluralize;
@@ -361,6 +362,9 @@ fn advice(state: &State, blocker: Blocker, nodes: &Blocked<'_>, class: &RequestC
             format!("fix node {node}; see `berth node show {node}` for the cause")
         }
         Blocker::NoExecutor => format!("add a node with the {} executor", class.executor.as_str()),
+        Blocker::Unmet(position) if class.constraints[position].op == ConstraintOp::Grants => {
+            format!("ask an operator to grant this to your tenant in the policy of node {node}")
+        }
         Blocker::Unmet(position) => {
             format!("add a node that meets `{}`, or remove the constraint", class.constraints[position])
         }

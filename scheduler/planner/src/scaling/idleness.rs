@@ -50,6 +50,6 @@ fn hash_services(state: &State, node: NodeHandle) -> Option<u128> {
         let latest = state.latest_attempt(step, 0);
         let attempt = latest.map(|attempt| state.attempt(attempt));
         let health = latest.and_then(|attempt| state.tables().health.get(&attempt));
-        Some(sum ^ attempt.map_or(0, hash::of) ^ health.map_or(0, hash::of))
+        Some(sum ^ attempt.map_or(0, hash::fingerprint) ^ health.map_or(0, hash::fingerprint))
     })
 }

@@ -15,6 +15,10 @@ use crate::peer::{
 };
 use crate::storage::snapshots::{self, SnapshotStore};
 
+/// A peer resets a stream whenever a client abandons a forwarded request. With the default limit of 20, a burst of these
+/// would close the connection that carries all others.
+const PENDING_RESETS_MAX: usize = 8_192;
+
 /// Serves peers on this listener until shutdown.
 pub(crate) fn serve(
     transport: &Transport,
@@ -32,6 +36,7 @@ pub(crate) fn serve(
         let incoming =
             incoming(listener, peering.keys.clone(), peering.accept_policy(), peering.limiter.clone());
         let served = tonic::transport::Server::builder()
+            .http2_max_pending_accept_reset_streams(Some(PENDING_RESETS_MAX))
             .add_service(service)
             .serve_with_incoming_shutdown(incoming, tasks.shutdown.cancelled())
             .await;

@@ -166,7 +166,7 @@ fn reencrypt_page(
             values.extend(vault.reencrypt(tenant, name, old).map(|ciphertext| ReencryptedValue {
                 tenant: tenant.clone(),
                 name: name.clone(),
-                replaces: hash::of(old),
+                replaces: hash::fingerprint(old),
                 ciphertext,
             }));
         }

@@ -3,8 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use berth_proto::convert::status::detail;
-use berth_proto::v1::{self, ErrorCode, ErrorDetail};
+use berth_proto::v1::{self, ErrorCode};
 use berth_raft::driver::fence_wait;
 use berth_raft::membership::MemberId;
 use berth_state::State;
@@ -16,8 +15,7 @@ use tonic::Status;
 
 use super::recovery::resume_plan;
 use crate::api::authorize::Authorized;
-use crate::api::{Subsystems, error_status, failed};
-use crate::auth::ConnectionSecurity;
+use crate::api::{Subsystems, error_status};
 
 /// Returns the time until the former servers have certainly stopped serving. Any of them that responds may be a
 /// standby that has just renewed their lease, so it restarts the wait.
@@ -35,11 +33,10 @@ pub(super) async fn plan(
     admitted: &Authorized<'_>,
     catch_up: bool,
 ) -> Result<v1::PlanPromotionReply, Status> {
-    let Subsystems { log, address, .. } = admitted.server;
+    let Subsystems { log, .. } = admitted.server;
     let view = log.latest();
     let reply = v1::PlanPromotionReply {
         member_id: log.node().identity().member,
-        address: if is_local(admitted) { String::new() } else { address.clone() },
         promoted: awaiting_resume(&view.state).is_some(),
         ..v1::PlanPromotionReply::default()
     };
@@ -85,7 +82,7 @@ async fn check(admitted: &Authorized<'_>) -> Result<Vec<MemberId>, Status> {
     let (own, membership) = (log.node().identity().member, log.node().status().borrow().membership.clone());
     if !membership.may_take_over(own) {
         return Err(refuse(&format!(
-            "server {own} is not a standby, or is still joining; pass a standby's address with --server, or use \
+            "server {own} is not a standby, or is still joining; run the command on a standby's host, or use \
              `berth operator standby switch-over` while both sites are running"
         )));
     }
@@ -114,21 +111,12 @@ async fn check(admitted: &Authorized<'_>) -> Result<Vec<MemberId>, Status> {
     // All standbys break ties alike, so concurrent requests cannot promote two of them.
     let longest = site.iter().max_by_key(|(id, end)| (end.map(|end| (end.term, end.index)), Reverse(*id)));
     if let Some(&(id, _)) = longest.filter(|(id, _)| *id != own) {
-        let leader_address = log.address_of(id).await.unwrap_or_default();
-        let message =
-            format!("standby {id} at {leader_address} is next in line; run the command on its host");
-        return Err(if is_local(admitted) {
-            refuse(&message)
-        } else {
-            failed(&ErrorDetail { leader_address, ..detail(ErrorCode::NotLeader, message) })
-        });
+        let address = log.address_of(id).await.unwrap_or_default();
+        return Err(refuse(&format!(
+            "standby {id} at {address} is next in line; run the command on its host"
+        )));
     }
     Ok(site.into_iter().filter(|(_, end)| end.is_none()).map(|(id, _)| id).collect())
-}
-
-/// Returns whether the caller uses the Unix socket, and so may have no token for another server.
-fn is_local(admitted: &Authorized<'_>) -> bool {
-    admitted.security() == ConnectionSecurity::Socket
 }
 
 fn refuse(reason: &str) -> Status {

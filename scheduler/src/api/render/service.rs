@@ -8,6 +8,7 @@ use berth_proto::convert::reason;
 use berth_proto::v1;
 use berth_state::State;
 use berth_state::services::{CRASH_LOOP, InstanceStatus, Phase, ServiceStatus};
+use berth_types::assignment::Discovery;
 use berth_types::id::{JobHandle, RunHandle};
 use berth_types::job_spec::{HealthCheck, JobSpec, ProgramSpec, Replicas, ScaleTarget, TaskSpec};
 use berth_types::model::{Leadership, NodeState, RolloutState, RunState, Service};
@@ -23,6 +24,8 @@ use crate::raft_log::admission;
 const HISTORY_MAX: usize = 20;
 /// Maximum length of an instance's messages, in bytes. With it, the largest service fits in one response.
 const MESSAGE_BYTES_MAX: usize = 400;
+/// Maximum number of warnings about nodes, which can all have the same problem.
+const NETWORK_WARNINGS_MAX: usize = 8;
 
 /// A service in one view of the state.
 #[derive(Debug)]
@@ -230,6 +233,42 @@ impl<'a> ServiceSnapshot<'a> {
         Some(v1::ServiceFailureView { reason, ..last })
     }
 
+    /// Describes the problems that nodes report with the paths to the service's instances.
+    fn network_warnings(&self) -> Vec<String> {
+        let tenant = self.state.job(self.job).tenant;
+        let hosts: BTreeSet<_> = self.status.instances.iter().filter_map(|instance| instance.node).collect();
+        let hosts = hosts.into_iter().filter_map(|node| self.state.tables().nodes.get(node));
+        let mut warnings = Vec::new();
+        let mut connected = BTreeSet::new();
+        for node in hosts.filter(|node| node.state == NodeState::Ready) {
+            connected.insert(node.name.as_str());
+            let problem = node.unhealthy.as_ref().map(|unhealthy| shorten(unhealthy.text.clone()));
+            warnings.extend(problem.map(|problem| format!("node {} is unhealthy: {problem}", node.name)));
+        }
+        for node in self.state.nodes_admitting(tenant).filter(|node| node.state == NodeState::Ready) {
+            let listed = |attribute| Discovery::listed(&node.facts.attributes, attribute);
+            let peers: Vec<&str> =
+                listed(Discovery::UNREACHABLE_ATTRIBUTE).filter(|peer| connected.contains(peer)).collect();
+            if !peers.is_empty() {
+                warnings.push(format!(
+                    "node {} cannot reach the instances on {}; ask an operator to run `berth operator doctor`",
+                    node.name,
+                    peers.join(", ")
+                ));
+            }
+            let is_own = |port: &&str| self.spec.published_ports().any(|(_, own)| port.parse() == Ok(own));
+            let occupied = listed(Discovery::OCCUPIED_ATTRIBUTE).filter(is_own);
+            warnings.extend(occupied.map(|port| {
+                format!(
+                    "node {} cannot listen on port {port}; ask an operator to run `berth operator doctor`",
+                    node.name
+                )
+            }));
+        }
+        warnings.truncate(NETWORK_WARNINGS_MAX);
+        warnings
+    }
+
     fn warnings(&self) -> Vec<String> {
         let (state, job) = (self.state, self.state.job(self.job));
         let restart = format!("`berth service restart {}/{}`", state.tenant(job.tenant).name, job.name);
@@ -244,6 +283,7 @@ impl<'a> ServiceSnapshot<'a> {
         let nodes =
             self.status.instances.iter().filter_map(|instance| state.tables().nodes.get(instance.node?));
         warnings.extend(admission::services::unmeasured_memory(self.task, nodes.map(|node| &**node)));
+        warnings.extend(self.network_warnings());
         warnings.extend(self.status.blocked.clone());
         warnings.extend(self.vacant_lock().map(|lock| {
             if state.are_locks_suspended(self.job, state.time()) {

@@ -4,6 +4,7 @@ use berth_proto::convert::ProtoEnum;
 use berth_proto::convert::{binding, token};
 use berth_proto::v1::tokens_server::Tokens;
 use berth_proto::v1::{self, ErrorCode};
+use berth_state::State;
 use berth_types::command::{Command, TokenSpec};
 use berth_types::model::Role;
 use tonic::{Request, Response, Status};
@@ -91,6 +92,12 @@ impl Tokens for Api {
                            ask another admin or an operator";
             return Err(error_status(ErrorCode::Denied, message));
         }
+        // A user's two logins are unrelated tokens, so either could cut the links of the other.
+        if keep_created && descends_from_login(&view.state, &tenant, &name) {
+            let message =
+                "cannot keep the created tokens: they come from a single sign-on, and must end with it";
+            return Err(error_status(ErrorCode::Denied, message));
+        }
         let command = Command::RevokeToken { tenant, name, keep_created };
         let (index, _) = admitted.write(parse_idempotency_key(&idempotency_key)?, command).await?;
         let also_revoked = created.into_iter().filter(|_| !keep_created).map(|(_, name)| name).collect();
@@ -107,4 +114,11 @@ impl Tokens for Api {
         let servers = admitted.server.addresses().await;
         Ok(Response::new(v1::WhoAmIReply { subject, role, tenant, servers }))
     }
+}
+
+/// Returns true if a token, or one of the tokens that led to it, was issued through single sign-on.
+fn descends_from_login(state: &State, tenant: &str, name: &str) -> bool {
+    let find = |hash: Option<_>| state.tables().tokens.get(&hash?);
+    std::iter::successors(find(state.find_token(tenant, name)), |token| find(token.parent))
+        .any(|token| token.user.is_some())
 }

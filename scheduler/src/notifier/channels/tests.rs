@@ -90,3 +90,15 @@ fn deep_definitions_do_not_overflow_the_stack() {
         assert!(check_tenant_channel("ops", &definition, false).is_err());
     }
 }
+
+#[test]
+fn hostile_channels_are_safe() {
+    let valid = [
+        "kind = 'webhook'\nurl = 'https://example.org'\nheaders = { A = 'b' }\nprivate = true",
+        "kind = 'pagerduty'\nrouting_key = 'k'",
+        "kind = 'email'\nsmtp = 'smtp://a:b@example.org'\nfrom = 'A <a@example.org>'\nto = ['b@example.org']",
+    ];
+    berth_fuzz::check_parser(&valid, |text| parse_definition(text).is_ok());
+    // No key of a channel takes a number, so the parser alone sees what is nested in place of this one.
+    berth_fuzz::check_parser(&["a = 1"], |text| parse_definition(text).is_err());
+}

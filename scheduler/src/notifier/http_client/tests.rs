@@ -87,3 +87,17 @@ async fn https_requires_trusted_certificate() {
     let (sent, accepted) = tokio::join!(untrusting.send(test_request(&url)), accept());
     assert!(matches!(sent, Err(Error::Tls(_))) && accepted.is_err(), "{sent:?}");
 }
+
+#[test]
+fn hostile_responses_of_receivers_are_safe() {
+    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+    let busy = "HTTP/1.1 429 Too Many Requests\r\nContent-Length: 4\r\nRetry-After: 7\r\n\r\nslow";
+    berth_fuzz::check_parser(&[busy, OK], |response| {
+        let (client, server) = tokio::io::duplex(1 << 20);
+        let request = Request::post("/").body(Full::new(Bytes::from_static(b"the body"))).unwrap();
+        let (result, _) = runtime.block_on(async {
+            tokio::join!(exchange(client, request, ReadMode::Body), receive(server, response))
+        });
+        matches!(result, Ok(_) | Err(Error::Status { .. }))
+    });
+}

@@ -192,4 +192,11 @@ mod tests {
             assert!(error.contains(part) && !error.contains("hidden"), "{body}: {error}");
         }
     }
+
+    #[test]
+    fn hostile_bodies_are_safe() {
+        berth_fuzz::check_parser(&[r#"{"text": ${text}, "keys": [${job}, 1]}"#], |body| {
+            Template::parse(body).is_ok()
+        });
+    }
 }

@@ -4,7 +4,7 @@ use berth_proto::v1::{FieldViolation, Severity};
 use berth_state::State;
 use berth_types::code::Code;
 use berth_types::id::TenantHandle;
-use berth_types::job_spec::{JobSpec, Replicas, TaskSpec};
+use berth_types::job_spec::{JobSpec, Permission, Replicas, TaskSpec};
 use berth_types::model::{Isolation, Node};
 
 use super::violation;
@@ -19,7 +19,7 @@ pub(super) fn warnings(state: &State, tenant: TenantHandle, spec: &JobSpec) -> V
     let found = [
         ("tasks[0].resources", Code::Borrowing, borrowing(state, tenant, &spec.name, task, instances)),
         ("ports", Code::NodeSupport, closed_ports(state, tenant, spec)),
-        ("recycle.memory", Code::NodeSupport, unmeasured_memory(task, nodes_of(state, tenant))),
+        ("recycle.memory", Code::NodeSupport, unmeasured_memory(task, state.nodes_admitting(tenant))),
     ];
     found
         .into_iter()
@@ -29,22 +29,16 @@ pub(super) fn warnings(state: &State, tenant: TenantHandle, spec: &JobSpec) -> V
         .collect()
 }
 
-/// Returns the nodes that accept a tenant, including lost ones, which may return.
-fn nodes_of(state: &State, tenant: TenantHandle) -> impl Iterator<Item = &Node> {
-    let nodes = state.index().nodes.values().map(move |node| state.node(*node));
-    nodes.filter(move |node| state.may_run_on(tenant, node))
-}
-
-/// Returns a message if the service publishes ports that no node listens on.
+/// Returns a message if the service publishes ports that no node opens for its tenant.
 pub(crate) fn closed_ports(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Option<String> {
-    let is_closed = |port: &u16| !nodes_of(state, tenant).any(|node| node.facts.can_publish(*port));
+    let is_closed = |port: &u16| state.nodes_publishing(tenant, *port).next().is_none();
     let closed: Vec<u16> = spec.published_ports().map(|(_, port)| port).filter(is_closed).collect();
-    (!closed.is_empty()).then(|| {
-        format!(
-            "no node listens on the published ports {closed:?}; ask an operator to add them to `publish_ports` in a \
-             node's policy"
-        )
-    })
+    let name = &state.tenant(tenant).name;
+    let line = Permission::port(Permission::PUBLISH_PORTS, *closed.first()?).policy_line(name);
+    Some(format!(
+        "no node listens on the published ports {closed:?} for tenant `{name}`; ask an operator to grant them in a \
+         node's policy, as in `{line}`"
+    ))
 }
 
 /// Returns a message if one of `nodes` cannot enforce the task's `recycle.memory`.
@@ -106,7 +100,7 @@ mod tests {
     use berth_state::testing::Cluster;
     use berth_types::command::Command;
     use berth_types::fixtures::test_node;
-    use berth_types::model::{ExecutorStatus, NodeFacts};
+    use berth_types::model::ExecutorStatus;
 
     use super::*;
 
@@ -116,12 +110,13 @@ mod tests {
                     resources: { memory: 1Gi }\nrecycle: { memory: 900Mi }\nports: { http: { port: 80, publish: 8443 } }";
         let spec = berth_spec::parse(text.as_bytes(), "web").unwrap().job;
         for (ports, missing, expected) in [
-            ("443-443,8000-8443", None, None),
-            ("443-443,8000-8442", None, Some("ports")),
-            ("8443-8443", Some(Isolation::Cgroups), Some("recycle.memory")),
+            ("443-443:acme 8000-8443:default", None, None),
+            ("443-443:default 8000-8442:default", None, Some("ports")),
+            ("8443-8443:acme", None, Some("ports")),
+            ("8443-8443:*", Some(Isolation::Cgroups), Some("recycle.memory")),
         ] {
             let (mut cluster, mut node) = (Cluster::new(), test_node("n"));
-            node.facts.attributes.insert(NodeFacts::PUBLISH_PORTS.to_owned(), ports.to_owned());
+            node.facts.attributes.insert("allows.publish_ports".to_owned(), ports.to_owned());
             let status =
                 ExecutorStatus { ready: true, detail: String::new(), missing: missing.into_iter().collect() };
             node.facts.executors.insert(spec.tasks[0].executor().unwrap(), status);

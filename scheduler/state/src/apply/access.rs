@@ -238,7 +238,8 @@ impl Change<'_> {
             self.state.tables.secrets.update(&(tenant, name), |secret| {
                 self.state.index.refund(tenant, secret.memory());
                 let all = iter::once(&mut secret.ciphertext).chain(&mut secret.previous);
-                all.filter(|old| hash::of(&**old) == replaces).for_each(|old| old.clone_from(&ciphertext));
+                all.filter(|old| hash::fingerprint(&**old) == replaces)
+                    .for_each(|old| old.clone_from(&ciphertext));
                 self.state.index.charge(tenant, secret.memory());
             });
         }

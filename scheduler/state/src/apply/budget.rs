@@ -71,7 +71,7 @@ impl Change<'_> {
     ) -> VecDeque<Q> {
         if queues.len() > 1 {
             // One unit of work can use up the whole budget, so no queue may always go first.
-            let first = hash::of(&self.entry.index) % queues.len() as u128;
+            let first = hash::checksum(&self.entry.index).below(queues.len() as u64);
             queues.rotate_left(usize::try_from(first).expect("the remainder is less than a length"));
         }
         let limit = self.budget.limit;

@@ -86,8 +86,8 @@ impl Change<'_> {
             return Err(Rejection::UnknownJob { tenant: submit.tenant, job: submit.job });
         }
         if submit.start.is_some() {
-            existing
-                .map_or_else(|| self.state.check_room_for_run(tenant), |job| self.check_run_capacity(job))?;
+            existing.map_or(Ok(()), |job| self.check_run_capacity(job))?;
+            self.state.check_room_for_run(tenant, submit.spec.as_deref())?;
             let registered = || existing.map(|job| self.state.spec(self.state.job(job).spec));
             let spec = submit
                 .spec

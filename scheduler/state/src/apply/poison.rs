@@ -60,12 +60,15 @@ fn rejection(index: u64, skipped: &SkippedEntry) -> Rejection {
 fn fingerprint(envelope: &Envelope) -> u128 {
     match (envelope.origin, &envelope.command) {
         // Each invocation starts its run under a new key, and the server resolves the data again.
-        (Origin::Client | Origin::Operator, Command::Submit(submit)) => {
-            hash::of(&(submit.start.is_some(), Submit { start: None, facts: None, ..submit.clone() }))
-        }
-        (Origin::Client | Origin::Operator, command) => hash::of(command),
+        (Origin::Client | Origin::Operator, Command::Submit(submit)) => hash::fingerprint(&(
+            submit.start.is_some(),
+            Submit { start: None, facts: None, ..submit.clone() },
+        )),
+        (Origin::Client | Origin::Operator, command) => hash::fingerprint(command),
         // These commands are built from the current state, so a repetition is rarely identical.
-        (Origin::Leader | Origin::Agent, command) => hash::of(&(&envelope.actor, command.variant_name())),
+        (Origin::Leader | Origin::Agent, command) => {
+            hash::fingerprint(&(envelope.actor.clone(), command.variant_name().to_owned()))
+        }
     }
 }
 

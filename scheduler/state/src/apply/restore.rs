@@ -183,23 +183,23 @@ fn is_volume_dir(dir: &str) -> bool {
 /// Returns the key of a task (or of its whole step, if `index` is `None`) in the `latest_recovered` table.
 /// The key also includes the run and retry count of `recovered`.
 pub(super) fn task_key(recovered: &RecoveredAttempt, task: &str, index: Option<u32>) -> u128 {
-    hash::of(&(run_key(recovered), (task, index)))
+    hash::fingerprint(&(run_key(recovered), (task.to_owned(), index)))
 }
 
 /// Returns the key in the `latest_recovered` table for a recovered attempt's run and retry count.
 pub(super) fn run_key(recovered: &RecoveredAttempt) -> u128 {
-    hash::of(&("run", (recovered.labels.run, recovered.retries())))
+    hash::fingerprint(&("run".to_owned(), (recovered.labels.run, recovered.retries())))
 }
 
 /// Returns the key whose presence in the `latest_recovered` table means that the attempt's run was cancelled.
 pub(super) fn cancel_key(recovered: &RecoveredAttempt) -> u128 {
-    hash::of(&("cancelled", run_key(recovered)))
+    hash::fingerprint(&("cancelled".to_owned(), run_key(recovered)))
 }
 
 /// Returns the key in the `latest_recovered` table for one run of a downstream job, or for all its runs if
 /// `logical_date` is `None`.
 fn downstream_key(tenant: &str, job: &str, logical_date: Option<Timestamp>) -> u128 {
-    hash::of(&(("follower", tenant), (job, logical_date)))
+    hash::fingerprint(&(("downstream".to_owned(), tenant.to_owned()), (job.to_owned(), logical_date)))
 }
 
 impl Change<'_> {

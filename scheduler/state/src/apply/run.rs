@@ -82,7 +82,7 @@ impl Change<'_> {
     pub(super) fn check_run_capacity(&self, job: JobHandle) -> Result<(), Rejection> {
         self.state.check_runnable(job)?;
         self.check_waiting_runs(job)?;
-        self.state.check_room_for_run(self.state.job(job).tenant)
+        self.state.check_room_for_run_of(job)
     }
 
     pub(super) fn check_waiting_runs(&self, job: JobHandle) -> Result<(), Rejection> {

@@ -172,7 +172,7 @@ impl Change<'_> {
         let tenant = self.state.job(job).tenant;
         match action {
             Action::Create { index } => {
-                self.state.check_room_for_run(tenant)?;
+                self.state.check_room_for_run_of(job)?;
                 if let Some(new) = self.create_instance(job, index, survey.slots[&index], false) {
                     self.admit(new);
                     // Queued tasks must not fill a new node first.

@@ -356,6 +356,16 @@ impl Change<'_> {
         {
             return TaskState::Ended(reason);
         }
+        if let Some(failure) = self.record_interrupted_start(handle, &reason, source) {
+            // Retries would multiply the crashes. A service must outlive a bad node, so it restarts after its backoff.
+            let is_service =
+                self.state.task_spec(self.state.step(self.state.task(handle).step)).service.is_some();
+            return if is_service {
+                self.apply_retry_policy(handle, failure)
+            } else {
+                TaskState::Ended(failure)
+            };
+        }
         match (&reason, source) {
             (EndReason::NodeLost, _) if self.recent_losses(handle) >= LOSSES_PER_DAY_MAX => {
                 TaskState::Ended(reason)
@@ -405,8 +415,8 @@ impl Change<'_> {
         if counted < retry.max_attempts && retry.includes(&reason) {
             let salt = task
                 .latest_attempt()
-                .map_or_else(|| hash::of(&(handle, counted)), |attempt| hash::of(&attempt));
-            TaskState::Backoff { until: self.now + retry.backoff(counted, salt) }
+                .map_or_else(|| hash::checksum(&(handle, counted)), |attempt| hash::checksum(&attempt));
+            TaskState::Backoff { until: self.now + retry.backoff(counted, salt.below(u64::MAX).into()) }
         } else {
             TaskState::Ended(reason)
         }

@@ -5,6 +5,7 @@
 
 use std::mem;
 
+use berth_types::id::JobHandle;
 use berth_types::id::TenantHandle;
 use berth_types::model::{PostponedWork, Timer, WorkItem};
 use berth_types::time::{Millis, Timestamp};
@@ -35,8 +36,14 @@ impl Change<'_> {
 
     /// Postpones work that creates runs, and returns true, if its tenant has no room for them. The work leaves the
     /// queue meanwhile, so that it does not hold up the items behind it.
-    pub(super) fn postpone_if_full(&mut self, tenant: TenantHandle, work: PostponedWork) -> bool {
-        let is_full = self.state.check_room_for_run(tenant).is_err();
+    pub(super) fn postpone_if_full(
+        &mut self,
+        tenant: TenantHandle,
+        job: Option<JobHandle>,
+        work: PostponedWork,
+    ) -> bool {
+        let spec = job.map(|job| self.state.spec(self.state.job(job).spec).as_ref());
+        let is_full = self.state.check_room_for_run(tenant, spec).is_err();
         if is_full {
             self.postpone(work);
         }

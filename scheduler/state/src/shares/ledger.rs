@@ -15,6 +15,7 @@ use imbl::{OrdMap, OrdSet};
 use super::memory::{HEALTH_BYTES, INSTANCE_BYTES, SERVICE_BYTES};
 use super::recovery::RecoveryTally;
 use super::{FairCache, Holder, Memory, Tally, checkpoint_memory, store_memory};
+use crate::discovery::{names_in, names_of_run};
 use crate::state::{RunEnd, tenant_of};
 use crate::{Details, Index, QuotaTree, State, Tables};
 
@@ -29,6 +30,7 @@ pub(crate) struct Ledger {
     /// Excludes cluster-wide tokens.
     pub(crate) tokens: Tally,
     pub(super) volumes: Tally,
+    pub(super) service_names: Tally,
     /// The size of all node records, in bytes.
     pub(crate) nodes: u64,
     pub(super) recovery: RecoveryTally,
@@ -98,6 +100,7 @@ impl Ledger {
             &mut self.blobs,
             &mut self.tokens,
             &mut self.volumes,
+            &mut self.service_names,
         ] {
             tally.regroup(quotas);
         }
@@ -119,6 +122,16 @@ impl Index {
     /// Reverses [`Index::charge`].
     pub(crate) fn refund(&mut self, tenant: TenantHandle, bytes: u64) {
         self.ledger.memory.sub(&self.quotas, Some(tenant), bytes);
+    }
+
+    /// Adds to a tenant's use of [`super::SharedResource::Names`].
+    pub(crate) fn charge_names(&mut self, tenant: TenantHandle, names: u64) {
+        self.ledger.service_names.add(&self.quotas, Some(tenant), names);
+    }
+
+    /// Reverses [`Index::charge_names`].
+    pub(crate) fn refund_names(&mut self, tenant: TenantHandle, names: u64) {
+        self.ledger.service_names.sub(&self.quotas, Some(tenant), names);
     }
 
     /// Charges a job that is not deleted, and its spec.
@@ -190,6 +203,9 @@ impl Index {
             self.count_spec(tables, tenant, run.spec, |users| users.finished += 1);
         } else {
             self.charge(tenant, details.while_unfinished(run));
+            if let Some(names) = run_names(tables, run) {
+                self.charge_names(tenant, names);
+            }
             self.count_spec(tables, tenant, run.spec, |users| users.active += 1);
         }
     }
@@ -204,6 +220,9 @@ impl Index {
             self.count_spec(tables, tenant, run.spec, |users| users.finished -= 1);
         } else {
             self.refund(tenant, Details::of(tables, run).while_unfinished(run));
+            if let Some(names) = run_names(tables, run) {
+                self.refund_names(tenant, names);
+            }
             self.count_spec(tables, tenant, run.spec, |users| users.active -= 1);
         }
     }
@@ -291,6 +310,9 @@ impl Index {
             self.charge(tenant_of(tables, attempt.task), HEALTH_BYTES);
         }
         self.charge_blobs(tables);
+        for ((tenant, _), blocks) in tables.address_blocks.iter() {
+            self.charge_names(*tenant, names_in(blocks));
+        }
 
         let (ledger, quotas) = (&mut self.ledger, &self.quotas);
         ledger.secrets = Tally::count(quotas, tables.secrets.iter().map(|((tenant, _), _)| *tenant));
@@ -338,6 +360,12 @@ impl State {
             self.index.ledger.volumes.sub(&self.index.quotas, Some(key.0), 1);
         }
     }
+}
+
+/// Returns the number of names that a run has, or `None` if it has no services.
+fn run_names(tables: &Tables, run: &Run) -> Option<u64> {
+    let record = tables.specs.get(run.spec).filter(|record| record.services.is_some())?;
+    Some(names_of_run(&record.spec))
 }
 
 fn calendar_user(tables: &Tables, handle: JobHandle) -> Option<(TenantHandle, String, JobHandle)> {

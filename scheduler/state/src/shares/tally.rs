@@ -14,7 +14,7 @@ use crate::QuotaTree;
 /// A top-level tenant may hold as much as remains free, which is half of a resource that nobody else uses.
 const TOP_FACTOR: u64 = 1;
 /// A child may hold three times what its parent could still add, which is three quarters of the parent's share.
-const CHILD_FACTOR: u64 = 3;
+pub(super) const CHILD_FACTOR: u64 = 3;
 
 /// A tenant, or `None` for the operators.
 pub(crate) type Holder = Option<TenantHandle>;

@@ -54,9 +54,9 @@ impl State {
 
     /// Returns the handle of a task's request class (its placement requirements), and increments its reference
     /// count.
-    fn intern_class(&mut self, task: &TaskSpec) -> ClassHandle {
-        let handle = self.find_class(task).unwrap_or_else(|| {
-            let class = class_of(task, self.intern_resources(&task.resources));
+    fn intern_class(&mut self, tenant: &str, task: &TaskSpec) -> ClassHandle {
+        let handle = self.find_class(tenant, task).unwrap_or_else(|| {
+            let class = class_of(tenant, task, self.intern_resources(&task.resources));
             let (next, classes) = (&mut self.tables.header.next.class, &self.tables.classes);
             let handle = ClassHandle(allocate(next, |number| classes.get(&ClassHandle(number)).is_none()));
             self.tables.classes.insert(handle, class.clone());
@@ -67,8 +67,8 @@ impl State {
         handle
     }
 
-    fn find_class(&self, task: &TaskSpec) -> Option<ClassHandle> {
-        self.index.classes.get(&class_of(task, self.index.find_resources(&task.resources)?)).copied()
+    fn find_class(&self, tenant: &str, task: &TaskSpec) -> Option<ClassHandle> {
+        self.index.classes.get(&class_of(tenant, task, self.index.find_resources(&task.resources)?)).copied()
     }
 
     fn release_class(&mut self, handle: ClassHandle) {
@@ -82,13 +82,13 @@ impl State {
 
     /// Interns a spec and increments its reference count.
     pub(crate) fn intern_spec(&mut self, spec: &Arc<JobSpec>) -> SpecHandle {
-        if let Some(handle) = self.find_spec(hash::of(&**spec), spec) {
+        if let Some(handle) = self.find_spec(hash::fingerprint(&**spec), spec) {
             self.retain_spec(handle);
             // A new tenant with the name of a deleted one has its own copy of the upload.
             self.hold_upload(BlobHolder::Spec(handle), spec);
             return handle;
         }
-        let classes = spec.tasks.iter().map(|task| self.intern_class(task)).collect();
+        let classes = spec.tasks.iter().map(|task| self.intern_class(&spec.tenant, task)).collect();
         let handle = SpecHandle(self.tables.header.next.spec);
         self.tables.header.next.spec += 1;
         let record = SpecRecord::new(Arc::clone(spec), 1, classes);
@@ -98,8 +98,7 @@ impl State {
         handle
     }
 
-    /// Returns the stored spec with this content. The hash only narrows the search, because a user can craft
-    /// two specs with the same hash.
+    /// Returns the stored spec with this content. `key` is its fingerprint.
     fn find_spec(&self, key: u128, spec: &Arc<JobSpec>) -> Option<SpecHandle> {
         let with_key = self.index.specs.range((key, SpecHandle(0))..=(key, SpecHandle(u64::MAX)));
         with_key.map(|(_, handle)| *handle).find(|handle| self.spec(*handle) == spec)
@@ -126,9 +125,11 @@ impl State {
 
     /// Counts the request classes of a spec that none of the tenant's jobs and unfinished runs has yet.
     pub(crate) fn new_classes<'a>(&self, tenant: TenantHandle, spec: &'a JobSpec) -> u64 {
-        let is_held =
-            |task| self.find_class(task).is_some_and(|class| self.index.ledger.has_class(tenant, class));
-        let key = |task: &'a TaskSpec| (&task.resources, class_of(task, Resources::NONE));
+        let is_held = |task| {
+            self.find_class(&spec.tenant, task)
+                .is_some_and(|class| self.index.ledger.has_class(tenant, class))
+        };
+        let key = |task: &'a TaskSpec| (&task.resources, class_of(&spec.tenant, task, Resources::NONE));
         spec.tasks.iter().filter(|task| !is_held(task)).map(key).collect::<BTreeSet<_>>().len() as u64
     }
 }
@@ -158,13 +159,13 @@ impl Index {
     }
 }
 
-fn class_of(task: &TaskSpec, resources: Resources) -> RequestClass {
+fn class_of(tenant: &str, task: &TaskSpec, resources: Resources) -> RequestClass {
     RequestClass {
         resources,
         // Control tasks are never queued for placement, so nothing reads the executor of their class.
         executor: task.executor().unwrap_or(ExecutorKind::Fake),
         uses_run_dir: task.uses_run_dir(),
-        constraints: task.effective_constraints(),
+        constraints: task.effective_constraints(tenant),
         burst: task.memory_burst(),
     }
 }
@@ -193,7 +194,7 @@ mod tests {
         let other = Arc::new(test_job("other", vec![test_task("a", &[])]));
         let stored = state.intern_spec(&one);
         // Simulate a hash collision.
-        let key = hash::of(&*one);
+        let key = hash::fingerprint(&*one);
         assert_eq!(state.find_spec(key, &one), Some(stored));
         assert_eq!(state.find_spec(key, &other), None);
     }

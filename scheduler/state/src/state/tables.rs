@@ -51,18 +51,17 @@ macro_rules! tables {
             }
 
             pub fn hash(&self) -> u128 {
-                let sum = 0u128 $(.wrapping_add(self.$name.hash().sum()))+;
-                sum.wrapping_add(hash::of(&self.header))
+                hash::of_state([$(self.$name.hash()),+], &self.header)
             }
 
             /// Recomputes [`Tables::hash`] from all records.
             pub(crate) fn recompute_hash(&self) -> u128 {
-                let sum = 0u128 $(.wrapping_add({
+                let tables = [$({
                     let mut sum = hash::TableHash::new($number);
                     self.$name.iter().for_each(|(key, record)| sum.insert(&key, record));
-                    sum.sum()
-                }))+;
-                sum.wrapping_add(hash::of(&self.header))
+                    sum
+                }),+];
+                hash::of_state(tables, &self.header)
             }
 
             /// The number of records in all tables.

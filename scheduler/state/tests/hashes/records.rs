@@ -87,6 +87,7 @@ fn add_work(hashes: &mut Hashes) {
     hashes.add_all("step-state", &states);
     hashes.add("task", &a_task());
     hashes.add("task after node failures", &Task { node_failures: 1, ..a_task() });
+    hashes.add("task after an interrupted start", &Task { interrupted_starts: 1, ..a_task() });
     hashes.add("task lacked", &Task { missing_program_failures: 1, ..a_task() });
     let backoff = TaskState::Backoff { until: Timestamp(9) };
     let ended = TaskState::Ended(EndReason::Succeeded);
@@ -413,6 +414,7 @@ fn a_task() -> Task {
         latest: AttemptHandle(6),
         missing_program_failures: 0,
         node_failures: 0,
+        interrupted_starts: 0,
     }
 }
 

@@ -14,8 +14,8 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub(crate) const LIFETIME: Duration = Duration::from_secs(12 * 3600);
 const LINK_LIFETIME: Duration = Duration::from_secs(3600);
-/// Maximum number of sessions. At this limit, a new session evicts the oldest session of the tenant that has
-/// the most sessions, so one tenant cannot push out the others.
+/// Maximum number of sessions. At this limit, a new session evicts one from the tenant that has the most, and
+/// within it from the user that has the most, so that nobody can push out the others.
 const SESSIONS_MAX: usize = 4_096;
 
 /// The hash of a secret. Secrets are stored and compared as hashes, so comparison timing reveals nothing
@@ -36,7 +36,15 @@ pub(crate) struct Session {
     pub(crate) expires: SystemTime,
     /// Cancelled when the session is removed.
     pub(crate) removed: CancellationToken,
-    tenant: String,
+    owner: Owner,
+}
+
+/// Whose session it is. Both are empty for the user who started this process.
+#[derive(Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Owner {
+    /// Empty for a cluster-wide token.
+    pub(crate) tenant: String,
+    pub(crate) subject: String,
 }
 
 pub(crate) struct Secrets {
@@ -77,7 +85,7 @@ impl Sessions {
     /// Starts a session if `code` matches the login link. Each link works only once.
     pub(crate) fn redeem_link(&mut self, code: &str, now: SystemTime) -> Option<Secrets> {
         self.link.take_if(|(known, expires)| *known == hash(code) && now < *expires)?;
-        Some(self.create(Identity::ProcessOwner, String::new(), now))
+        Some(self.create(Identity::ProcessOwner, Owner::default(), now))
     }
 
     pub(crate) fn link_state(&self, now: SystemTime) -> LinkState {
@@ -91,7 +99,7 @@ impl Sessions {
         }
     }
 
-    pub(crate) fn create(&mut self, identity: Identity, tenant: String, now: SystemTime) -> Secrets {
+    pub(crate) fn create(&mut self, identity: Identity, owner: Owner, now: SystemTime) -> Secrets {
         self.open.retain(|_, (session, _)| now < session.expires);
         if self.open.len() >= SESSIONS_MAX {
             self.evict_one();
@@ -100,7 +108,7 @@ impl Sessions {
             (Secrets { cookie: generate_secret(), csrf_token: generate_secret() }, CancellationToken::new());
         let guard = removed.clone().drop_guard();
         self.open
-            .insert(secrets.hash(), (Session { identity, expires: now + LIFETIME, removed, tenant }, guard));
+            .insert(secrets.hash(), (Session { identity, expires: now + LIFETIME, removed, owner }, guard));
         secrets
     }
 
@@ -117,12 +125,15 @@ impl Sessions {
     }
 
     fn evict_one(&mut self) {
-        let mut counts = HashMap::<&str, isize>::new();
+        let mut of_tenant = HashMap::<&str, isize>::new();
+        let mut of_owner = HashMap::<&Owner, isize>::new();
         for (session, _) in self.open.values() {
-            *counts.entry(&session.tenant).or_default() += 1;
+            *of_tenant.entry(&session.owner.tenant).or_default() += 1;
+            *of_owner.entry(&session.owner).or_default() += 1;
         }
-        let first =
-            self.open.iter().min_by_key(|(_, (session, _))| (-counts[&*session.tenant], session.expires));
+        let first = self.open.iter().min_by_key(|(_, (Session { owner, expires, .. }, _))| {
+            (-of_tenant[&*owner.tenant], -of_owner[owner], *expires)
+        });
         if let Some(hash) = first.map(|(hash, _)| hash.clone()) {
             self.open.remove(&hash);
         }
@@ -162,7 +173,7 @@ mod tests {
     #[test]
     fn session_requires_both_secrets_and_expires() {
         let mut sessions = Sessions::default();
-        let [own, other] = [(); 2].map(|()| sessions.create(Identity::ProcessOwner, String::new(), NOW));
+        let [own, other] = [(); 2].map(|()| sessions.create(Identity::ProcessOwner, Owner::default(), NOW));
         assert!(
             sessions
                 .find(&Secrets { cookie: own.cookie.clone(), csrf_token: other.csrf_token }, NOW)
@@ -175,13 +186,20 @@ mod tests {
     }
 
     #[test]
-    fn session_flood_evicts_only_its_own_tenant() {
+    fn session_flood_evicts_only_its_own_user() {
         let mut sessions = Sessions::default();
-        let quiet = sessions.create(Identity::ProcessOwner, "quiet".to_owned(), NOW);
+        let mut create = |tenant: &str, subject: &str, now| {
+            sessions.create(
+                Identity::ProcessOwner,
+                Owner { tenant: tenant.into(), subject: subject.into() },
+                now,
+            )
+        };
+        let quiet = [create("quiet", "ann", NOW), create("loud", "bob", NOW)];
         for _ in 0..=SESSIONS_MAX {
-            sessions.create(Identity::ProcessOwner, "loud".to_owned(), NOW + Duration::from_secs(1));
+            create("loud", "eve", NOW + Duration::from_secs(1));
         }
         assert_eq!(sessions.open.len(), SESSIONS_MAX);
-        assert!(sessions.find(&quiet, NOW).is_some());
+        assert!(quiet.iter().all(|secrets| sessions.find(secrets, NOW).is_some()));
     }
 }

@@ -168,7 +168,8 @@ impl Node {
             redirect_listen: None,
             peer_listen: Some((Ipv4Addr::LOCALHOST, 0).into()),
             publish_address: Ipv4Addr::LOCALHOST.into(),
-            publish_ports: vec![port..=port],
+            publish_ports: vec![berth_proxy::PortGrant { ports: port..=port, tenants: None }],
+            memory_bytes: 1 << 30,
             connections_per_tenant: CONNECTIONS_PER_TENANT,
             exit_with_stdin: false,
         };

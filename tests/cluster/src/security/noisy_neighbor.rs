@@ -1,11 +1,12 @@
-//! One tenant attacks the cluster in every way that it can, while another tenant works.
+//! One tenant attacks the cluster in every way that it can, while an unrelated tenant and a sibling work.
 
 mod attacks;
+mod siblings;
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use berth_client::{Client, Config, Submit};
+use berth_client::{Client, Config, JobSpec, Submit};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
@@ -16,6 +17,8 @@ use attacks::{Attack, Attacker};
 
 /// How long one of the good tenant's runs may take. It only keeps a stalled cluster from hanging the test.
 const RUN_TIMEOUT: Duration = Duration::from_secs(120);
+/// The parent of the hostile tenant and its sibling.
+const PARENT: &str = "customers";
 const REQUESTS_PER_RUN: usize = 20;
 const DAEMON_MEMORY_KIB_MAX: u64 = 1 << 20;
 
@@ -31,14 +34,17 @@ fn hostile_tenant_cannot_fail_the_work_of_another() {
     with_only_cluster(0, async |cluster| {
         let mut secure = SecureServer::start(cluster).await?;
         let mut node = secure.node("n1").await?;
-        let limits = ["--limit", "cpu=1,memory=1Gi", "--max-running", "1"];
+        check_output(&secure.local(&["tenant", "apply", PARENT])?, 0, &[])?;
+        let limits = ["--parent", PARENT, "--limit", "cpu=1,memory=1Gi", "--max-running", "1"];
         let attacker = Attacker::new(&secure.port, add_tenant(&secure, "evil", &limits).await?)?;
         let good =
             Client::connect(Config::new([&secure.port]).token(add_tenant(&secure, "good", &[]).await?))?;
+        let sibling = add_tenant(&secure, "sibling", &["--parent", PARENT]).await?;
+        let sibling = Client::connect(Config::new([&secure.port]).token(sibling))?;
         let monitor = Client::connect(
             Config::new([&secure.port]).token(secure.token(&["monitor", "--role", "viewer"])?),
         )?;
-        let idle = Box::pin(work(&good, &monitor, Duration::from_secs(2))).await;
+        let idle = Box::pin(work(&good, "good", &monitor, Duration::from_secs(2))).await;
         let idle = idle.context("before the attacks")?;
 
         attacker_runtime.spawn(attacker.clone().check_attacks()).await??;
@@ -49,7 +55,13 @@ fn hostile_tenant_cannot_fail_the_work_of_another() {
             }
         }
         let duration = Duration::from_secs(crate::size(15, 600));
-        let attacked = Box::pin(work(&good, &monitor, duration)).await;
+        let both = async {
+            tokio::try_join!(
+                work(&good, "good", &monitor, duration),
+                work(&sibling, "sibling", &monitor, duration)
+            )
+        };
+        let attacked = Box::pin(both).await;
         for daemon in [&mut secure.daemon, &mut node.daemon] {
             if attacked.is_err() {
                 daemon.print_log_tail();
@@ -58,7 +70,7 @@ fn hostile_tenant_cannot_fail_the_work_of_another() {
             let peak = peak_memory_kib(daemon.pid())?;
             ensure!(peak < DAEMON_MEMORY_KIB_MAX, "{daemon:?} has used {peak} KiB");
         }
-        let attacked = attacked.context("during the attacks")?;
+        let (attacked, _) = attacked.context("during the attacks")?;
         ensure!(attacks.try_join_next().is_none(), "an attack ended early");
         report(idle, attacked);
         Ok(())
@@ -81,23 +93,23 @@ async fn add_tenant(secure: &SecureServer, name: &str, flags: &[&str]) -> Result
     Ok(token)
 }
 
-/// Runs jobs, reads and writes as the good tenant, and returns the latency of each request. Fails if `monitor`
+/// Runs jobs, reads and writes as a good tenant, and returns the latency of each request. Fails if `monitor`
 /// sees that the node is unhealthy or has had to register again.
-async fn work(client: &Client, monitor: &Client, duration: Duration) -> Result<Vec<Duration>> {
-    let spec = berth_client::parse_spec("work", GOOD_JOB)?;
+async fn work(client: &Client, tenant: &str, monitor: &Client, duration: Duration) -> Result<Vec<Duration>> {
+    let spec = JobSpec { tenant: tenant.to_owned(), ..berth_client::parse_spec("work", GOOD_JOB)? };
     let (began, mut latencies) = (Instant::now(), Vec::new());
     let epoch = monitor.node("n1").await?.epoch;
     while began.elapsed() < duration {
         let submitted =
             timed(&mut latencies, Box::pin(client.submit(Submit::spec(spec.clone()).start()))).await?;
         for _ in 0..REQUESTS_PER_RUN {
-            timed(&mut latencies, client.jobs(Some("good")).collect()).await?;
+            timed(&mut latencies, client.jobs(Some(tenant)).collect()).await?;
             let node = monitor.node("n1").await?;
             ensure!(node.unhealthy.is_none() && node.epoch == epoch, "{node:?}");
         }
         timed(&mut latencies, Box::pin(client.validate(&spec))).await?;
-        timed(&mut latencies, client.set_secret("good", "new", "battery-staple")).await?;
-        timed(&mut latencies, client.delete_secret("good", "new", false)).await?;
+        timed(&mut latencies, client.set_secret(tenant, "new", "battery-staple")).await?;
+        timed(&mut latencies, client.delete_secret(tenant, "new", false)).await?;
         let run = submitted.run.context("no run was started")?;
         let result = tokio::time::timeout(RUN_TIMEOUT, client.wait(run.as_str())).await??;
         ensure!(result.succeeded(), "run {run} ended: {}", result.reason);

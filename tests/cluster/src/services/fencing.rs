@@ -88,7 +88,7 @@ impl Instance {
     }
 
     fn watchdog(&self) -> Result<u32> {
-        find_process(&["--fence", &format!("fences/{}.", parent(self.pid)?)])
+        find_process(&["--fence", &format!("@{}.", parent(self.pid)?)])
     }
 }
 

@@ -49,7 +49,11 @@ impl Site {
         fs::create_dir(self.path("tools"))?;
         programs::compile_c(include_str!("app.c"), &["-static", "-pthread"], &self.path("tools/app"))?;
         fs::write(self.path("tools/load.lua"), include_str!("load.lua"))?;
-        let ports = format!(r#"["{}-{}"]"#, PUBLISHED_PORTS.start, PUBLISHED_PORTS.end - 1);
+        let ports = format!(
+            r#"[{{ port = "{}-{}", tenants = ["*"] }}]"#,
+            PUBLISHED_PORTS.start,
+            PUBLISHED_PORTS.end - 1
+        );
         self.hosts.daemon_env = vec![
             ("BERTH_SERVER_CHANNELS", self.path("channels.toml").into()),
             ("BERTH_SERVER_PROVIDERS", self.path("providers.toml").into()),

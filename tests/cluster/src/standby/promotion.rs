@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, ensure};
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{CONFLICT, check_tasks_kept_running, start_work, ticks};
 use crate::cli::command_line::check_output;
@@ -17,8 +17,6 @@ fn promotion_fences_the_former_site_and_repeats_no_scheduled_time() {
     with_sites(async |sites| {
         eventually("the lease", || Ok(sites.berth(1, "operator standby fence-after 5s")?.status.success()))
             .await?;
-        let created = sites.json(1, "token create oncall --role operator")?;
-        let token = created["token"].as_str().context("no token")?;
         start_work(sites, 2).await?;
         check_output(&sites.berth(1, "operator standby promote --yes")?, CONFLICT, &["not a standby"])?;
         check_output(&sites.berth(4, "operator standby promote --yes")?, CONFLICT, &["still responds"])?;
@@ -31,14 +29,21 @@ fn promotion_fences_the_former_site_and_repeats_no_scheduled_time() {
         let partitioned = Timestamp::now();
         sites.start_server(4, None)?;
 
-        let preview = until("all standbys to respond", TIMEOUT, async || {
-            let preview = promote(sites, token, "--dry-run")?;
-            Ok((preview["unreachable_standbys"] == json!([])).then_some(preview))
+        let promoted = until("all standbys to respond", TIMEOUT, async || {
+            let is_next = |host: &u32| {
+                let preview = sites.json(*host, "operator standby promote --dry-run");
+                preview.is_ok_and(|preview| preview["unreachable_standbys"] == json!([]))
+            };
+            Ok([5, 6].into_iter().find(is_next))
         })
         .await?;
-        let promoted: u32 = serde_json::from_value(preview["member_id"].clone())?;
-        ensure!(promoted != 4, "a standby with a shorter log was selected");
-        let plan = promote(sites, token, "--yes --force --wait-for-nodes 0s")?;
+        let redirect = format!("standby {promoted} at {}:7070 is next in line", address(promoted));
+        eventually("the standby with a shorter log to refuse", || {
+            Ok(String::from_utf8(sites.berth(4, "operator standby promote --yes --dry-run")?.stderr)?
+                .contains(&redirect))
+        })
+        .await?;
+        let plan = sites.json(promoted, "operator standby promote --yes --force --wait-for-nodes 0s")?;
         let resumed = Timestamp::now();
         ensure!(plan["disconnected_nodes"].to_string().contains(EAST.agent), "{plan}");
         ensure!(plan["pending_runs"].to_string().contains("long"), "{plan}");
@@ -59,15 +64,6 @@ fn promotion_fences_the_former_site_and_repeats_no_scheduled_time() {
         ensure!(ticks.iter().all(|(date, _)| date.as_millisecond() != skipped), "a time fired while fenced");
         Ok(())
     });
-}
-
-/// Sends the command to standby 4, which has to redirect it.
-fn promote(sites: &Sites, token: &str, flags: &str) -> Result<Value> {
-    let (server, line) =
-        (format!("{}:7070", address(4)), format!("operator standby promote -o json {flags}"));
-    let output = sites.hosts.run_remote(&server, token, &Vec::from_iter(line.split(' ')))?;
-    check_output(&output, 0, &[])?;
-    Ok(serde_json::from_slice(&output.stdout)?)
 }
 
 /// Waits until some standby's reported lag promises that it has everything from before `time`.

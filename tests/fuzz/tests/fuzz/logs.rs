@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use berth_fuzz::cases;
+use berth_fuzz::{cases, on_small_stack};
 use berth_logstore::chunk::{Chunk, Fragment, Source};
 use berth_logstore::limits::Limits;
 use berth_logstore::segment::RetentionGroup;
@@ -13,16 +13,19 @@ use berth_types::encoding::stored::sampled::{Random, Sampled};
 
 #[test]
 fn damaged_raft_entry_is_rejected_or_round_trips() {
-    for mut fuzzer in cases(10_000) {
-        let envelope = Envelope { feature_level: u32::MAX, ..Envelope::sample(&mut Random(fuzzer.bits())) };
-        let mut bytes = envelope.encode();
-        assert_eq!(Envelope::decode(&bytes).as_ref(), Ok(&envelope));
-        fuzzer.mutate_bytes(&mut bytes);
-        if let Ok(decoded) = Envelope::decode(&bytes) {
-            let decoded = Envelope { feature_level: u32::MAX, ..decoded };
-            assert_eq!(Envelope::decode(&decoded.encode()), Ok(decoded));
+    on_small_stack(|| {
+        for mut fuzzer in cases(10_000) {
+            let envelope =
+                Envelope { feature_level: u32::MAX, ..Envelope::sample(&mut Random(fuzzer.bits())) };
+            let mut bytes = envelope.encode();
+            assert_eq!(Envelope::decode(&bytes).as_ref(), Ok(&envelope));
+            fuzzer.mutate_bytes(&mut bytes);
+            if let Ok(decoded) = Envelope::decode(&bytes) {
+                let decoded = Envelope { feature_level: u32::MAX, ..decoded };
+                assert_eq!(Envelope::decode(&decoded.encode()), Ok(decoded));
+            }
         }
-    }
+    });
 }
 
 /// A node chooses the offsets of its output, and a segment can be damaged on disk.

@@ -6,4 +6,5 @@
 mod apply;
 mod images;
 mod logs;
+mod parsers;
 mod specs;

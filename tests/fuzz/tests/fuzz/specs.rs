@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use berth_calendar::{CompiledSchedule, time_zone};
-use berth_fuzz::{Acceptance, Fuzzer, SPECS, cases, message};
+use berth_fuzz::{Acceptance, Fuzzer, SPECS, cases, message, on_small_stack};
 use berth_proto::convert::job_spec::{from_client, to_proto};
 use berth_proto::v1;
 use berth_spec::{parse, to_yaml};
@@ -44,31 +44,35 @@ pub(crate) fn accepted_mutant(fuzzer: &mut Fuzzer) -> Option<JobSpec> {
 
 #[test]
 fn server_accepts_what_the_parser_accepts() {
-    for mut fuzzer in cases(600) {
-        let mut text = fuzzer.pick(SPECS).unwrap().to_owned();
-        fuzzer.mutate_text(&mut text);
-        let mut bytes = text.into_bytes();
-        if fuzzer.one_in(4) {
-            fuzzer.mutate_bytes(&mut bytes);
+    on_small_stack(|| {
+        for mut fuzzer in cases(600) {
+            let mut text = fuzzer.pick(SPECS).unwrap().to_owned();
+            fuzzer.mutate_text(&mut text);
+            let mut bytes = text.into_bytes();
+            if fuzzer.one_in(4) {
+                fuzzer.mutate_bytes(&mut bytes);
+            }
+            match parse(&bytes, "job.yaml") {
+                Ok(parsed) => assert_eq!(from_client(to_proto(&parsed.job)), Ok(parsed.job)),
+                Err(report) => assert!(!report.render(false).is_empty()),
+            }
         }
-        match parse(&bytes, "job.yaml") {
-            Ok(parsed) => assert_eq!(from_client(to_proto(&parsed.job)), Ok(parsed.job)),
-            Err(report) => assert!(!report.render(false).is_empty()),
-        }
-    }
+    });
 }
 
 /// Fails if the parser has a rule that is missing from `berth_types::job_spec::rules`.
 #[test]
 fn parser_accepts_what_the_server_accepts() {
-    let mut acceptance = Acceptance::default();
-    for mut fuzzer in cases(2_500) {
-        let mutant = accepted_mutant(&mut fuzzer).filter(|spec| !CORPUS.contains(spec));
-        acceptance.record(mutant.is_some());
-        let Some(spec) = mutant else { continue };
-        if let Err(report) = parse(to_yaml(&spec).as_bytes(), "job.yaml") {
-            panic!("{}", report.render(false));
+    on_small_stack(|| {
+        let mut acceptance = Acceptance::default();
+        for mut fuzzer in cases(2_500) {
+            let mutant = accepted_mutant(&mut fuzzer).filter(|spec| !CORPUS.contains(spec));
+            acceptance.record(mutant.is_some());
+            let Some(spec) = mutant else { continue };
+            if let Err(report) = parse(to_yaml(&spec).as_bytes(), "job.yaml") {
+                panic!("{}", report.render(false));
+            }
         }
-    }
-    acceptance.check();
+        acceptance.check();
+    });
 }

@@ -1,4 +1,7 @@
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use berth_proto::agent::locks_server::{Locks, LocksServer};
+use futures_util::StreamExt as _;
 use tokio::net::TcpListener;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::Server;
@@ -57,8 +60,9 @@ async fn send(server: FaultyServer, write: Write) -> (Result<KvWriteReply, Error
     let server = Arc::new(server);
     let router = Server::builder().add_service(LocksServer::from_arc(Arc::clone(&server)));
     let request = KvWriteRequest { attempt: 1, write: Some(write), requested_ms: 7 };
+    let connections = servers.connections_of("a");
     let result = tokio::select! {
-        result = servers.write(request.clone()) => result,
+        result = connections.write(request.clone()) => result,
         result = router.serve_with_incoming(TcpListenerStream::new(listener)) => panic!("{result:?}"),
     };
     let writes = server.writes.lock().unwrap();
@@ -70,10 +74,28 @@ async fn send(server: FaultyServer, write: Write) -> (Result<KvWriteReply, Error
 async fn calls_that_hang_on_one_server_do_not_block_another() {
     let addresses = ["127.0.0.1:1", "127.0.0.1:2"].map(str::to_owned);
     let servers = connect(&addresses).await;
-    servers.pool().clients[&addresses[0]].calls.forget_permits(CALLS_MAX);
+    servers.pool().calls[&addresses[0]].forget_permits(CALLS_MAX);
 
-    servers.hedge(|_| async { Ok(()) }).await.unwrap();
+    servers.connections_of("a").hedge(|_| async { Ok(()) }).await.unwrap();
     assert_eq!(servers.pool().preferred, addresses[1]);
+}
+
+#[tokio::test]
+async fn tenants_share_no_connection() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let servers = connect(&[listener.local_addr().unwrap().to_string()]).await;
+    let accepted = AtomicUsize::new(0);
+    let incoming = TcpListenerStream::new(listener).inspect(|_| _ = accepted.fetch_add(1, Ordering::Relaxed));
+    let router = Server::builder().add_service(LocksServer::new(FaultyServer::default()));
+    let calls = async {
+        for tenant in ["a", "b", "a", "b"] {
+            servers.connections_of(tenant).read(KvReadRequest::default()).await.unwrap();
+        }
+    };
+    tokio::select! {
+        () = calls => assert_eq!(accepted.load(Ordering::Relaxed), 2),
+        result = router.serve_with_incoming(incoming) => panic!("{result:?}"),
+    }
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use berth_client::{Client, Config, SsoRedirect};
@@ -11,6 +11,7 @@ use berth_proto::bearer;
 use berth_spec::escape;
 use clap::Args;
 use futures_util::StreamExt as _;
+use futures_util::future::select_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
@@ -61,11 +62,13 @@ impl Options {
         let ca_fingerprint = self.ca_fingerprint.or_else(|| saved_fingerprint(previous?, servers));
         let config = Config { ca_fingerprint, attempt_timeout: ATTEMPT_TIMEOUT, ..Config::new(servers) };
         let client = Client::connect(config)?;
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, self.port.unwrap_or(0))).await;
-        let listener =
-            listener.map_err(|error| Failure::other(format!("cannot listen for the redirect: {error}")))?;
+        let listeners = listen_on_localhost(self.port).await.map_err(|error| {
+            Failure::other(format!(
+                "cannot listen for the redirect: {error}; choose another port with --port"
+            ))
+        })?;
         // Entra ID accepts any port only for this name, not for the address.
-        let redirect_uri = format!("http://localhost:{}/sso", listener.local_addr()?.port());
+        let redirect_uri = format!("http://localhost:{}/sso", listeners[0].local_addr()?.port());
         let begun =
             client.begin_sso(&redirect_uri).await.map_err(|error| match client.config().ca_fingerprint {
                 None if !client.has_responded() => Failure::from(error)
@@ -80,8 +83,9 @@ impl Options {
         session.output.info(&format!("Sign in with a browser on this host:\n{}", begun.url));
         // Keeps the redirect file alive. If no browser opens, the user has the link.
         let _opened = (!self.no_open).then(|| ui::open(&begun.url.replace('&', "&amp;")));
-        let query = timeout(SIGN_IN_TIMEOUT, receive_redirect(&listener, &begun.state)).await;
-        let query =
+        let redirects = listeners.iter().map(|listener| Box::pin(receive_redirect(listener, &begun.state)));
+        let query = timeout(SIGN_IN_TIMEOUT, select_all(redirects)).await;
+        let (query, ..) =
             query.map_err(|_| Failure::other("cannot sign in: the browser did not return within 10m"))?;
         let (code, tenant) = (authorization_code(query)?, self.tenant.unwrap_or_default());
         let issued =
@@ -92,6 +96,18 @@ impl Options {
             session.output.info(&format!("With --tenant, you can sign in to: {tenants}"));
         }
         Ok(issued.token)
+    }
+}
+
+/// Listens on both addresses that `localhost` may stand for. Another local user who listened on one of them could receive
+/// the redirect, and send the browser on to a sign-in of their own.
+async fn listen_on_localhost(port: Option<u16>) -> io::Result<Vec<TcpListener>> {
+    let ipv4 = TcpListener::bind((Ipv4Addr::LOCALHOST, port.unwrap_or(0))).await?;
+    match TcpListener::bind((Ipv6Addr::LOCALHOST, ipv4.local_addr()?.port())).await {
+        Ok(ipv6) => Ok(vec![ipv4, ipv6]),
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => Err(error),
+        // The host has no IPv6.
+        Err(_) => Ok(vec![ipv4]),
     }
 }
 
@@ -159,6 +175,14 @@ mod tests {
     use tokio::net::TcpStream;
 
     use super::*;
+
+    #[tokio::test]
+    async fn does_not_share_localhost_with_another_listener() {
+        let Ok(other) = TcpListener::bind((Ipv6Addr::LOCALHOST, 0)).await else {
+            return berth_test_support::skip("this host has no IPv6");
+        };
+        assert!(listen_on_localhost(Some(other.local_addr().unwrap().port())).await.is_err());
+    }
 
     #[tokio::test]
     async fn ignores_idle_connections_and_foreign_redirects() {

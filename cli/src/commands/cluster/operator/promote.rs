@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use berth_client::api::{PlanPromotionReply, StandbysReply};
-use berth_client::{Client, Config, Error};
+use berth_client::{Client, Error};
 use berth_types::time::Millis;
 use clap::Args;
 use serde_json::json;
@@ -63,13 +63,8 @@ impl Promote {
         // Fail after the normal timeout if no server responds.
         client.with_stale_reads().members().await?;
         let plan = resume::for_forecasts(client)?.plan_promotion(self.resume.catch_up).await?;
-        let mut config: Config = client.config().clone();
-        if !plan.address.is_empty() {
-            config.endpoints = vec![plan.address.clone()];
-        }
-        let standby = Client::connect(config)?;
         if !plan.promoted {
-            let site = standby.with_stale_reads().standbys().await?;
+            let site = client.with_stale_reads().standbys().await?;
             warn_of_risks(session, &plan, &site);
             if self.resume.dry_run {
                 return session.output.data(|| render(&plan), || json::render(&plan));
@@ -81,7 +76,7 @@ impl Promote {
                 "All other servers will stop, and can only rejoin with empty data directories. Promote?",
                 self.resume.yes,
             )?;
-            self.promote(&standby, plan.member_id).await?;
+            self.promote(client, plan.member_id).await?;
             for other in site.standbys.iter().filter(|other| other.id != plan.member_id) {
                 session.output.warn(&format!(
                     "check that server {} at {} exits; the other site can keep serving for `fence_after` after that",
@@ -91,15 +86,15 @@ impl Promote {
             session.output.info(&format!("promoted standby {}; waiting for the nodes", plan.member_id));
         }
         if self.resume.dry_run {
-            return self.resume.run(session, &standby).await;
+            return self.resume.run(session, client).await;
         }
-        let (started, forecasts) = (Instant::now(), resume::for_forecasts(&standby)?);
+        let (started, forecasts) = (Instant::now(), resume::for_forecasts(client)?);
         while started.elapsed() < self.wait_for_nodes.get()
             && !forecasts.plan_resume(self.resume.catch_up).await?.disconnected_nodes.is_empty()
         {
             sleep(POLL_INTERVAL).await;
         }
-        let exit = self.resume.run(session, &standby).await?;
+        let exit = self.resume.run(session, client).await?;
         session
             .output
             .info("the cluster now has one server; add more with `berth operator join-token server`");

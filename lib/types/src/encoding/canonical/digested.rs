@@ -32,7 +32,7 @@ impl<T> Deref for Digested<T> {
 
 impl<T: PartialEq> PartialEq for Digested<T> {
     fn eq(&self, other: &Digested<T>) -> bool {
-        **self == **other
+        Arc::ptr_eq(&self.0, &other.0) || **self == **other
     }
 }
 

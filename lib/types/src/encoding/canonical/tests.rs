@@ -1,7 +1,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::encoding::hash::of;
+
+fn of<T: Canonical + ?Sized>(value: &T) -> u128 {
+    mix(0, value.digest())
+}
 
 /// A record as defined in an earlier release.
 struct Before {

@@ -93,7 +93,8 @@ impl Change<'_> {
     }
 
     fn postpone_queue_if_full(&mut self, dataset: DatasetHandle) -> bool {
-        self.postpone_if_full(self.state.dataset(dataset).tenant, PostponedWork::StartQueued(dataset))
+        let record = self.state.dataset(dataset);
+        self.postpone_if_full(record.tenant, record.job, PostponedWork::StartQueued(dataset))
     }
 
     pub(super) fn auto_rebuilds(&self, dataset: DatasetHandle) -> bool {

@@ -88,7 +88,8 @@ impl Change<'_> {
         for number in expected_size..expected_size.saturating_add(count).min(scaling.max) {
             // Derive the name from a hash. A counter would reuse names after a restore, or across clusters
             // that share a provider.
-            let name = format!("{pool}-{:08x}", hash::of(&(self.now, (self.entry.index, number))) >> 96);
+            let suffix = hash::checksum(&(self.now, (self.entry.index, number))).below(1 << 32);
+            let name = format!("{pool}-{suffix:08x}");
             // On a name collision, skip the instance. The leader will request it again.
             if self.state.instance(&name).is_none() && self.state.node_named(&name).is_none() {
                 self.state.tables.instances.insert(name, instance.clone());

@@ -23,15 +23,13 @@ use crate::apply::Change;
 use crate::shares::Memory;
 
 impl Change<'_> {
-    /// Starts control tasks while the budget lasts. Tenants take turns, and the leader proposes the rest again.
+    /// Starts control tasks while the budget lasts. Top-level tenants take turns, and the leader proposes the rest again.
     pub(in crate::apply) fn start_control_tasks(&mut self, starts: Vec<ControlStart>) -> Reply {
         let mut queues: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
         for start in starts {
             if let Some(step) = self.state.step_of(start.task) {
-                queues
-                    .entry(self.state.tenant_of_step(self.state.step(step)))
-                    .or_default()
-                    .push_back((step, start));
+                let tenant = self.state.tenant_of_step(self.state.step(step));
+                queues.entry(self.state.index.quotas.top(tenant)).or_default().push_back((step, start));
             }
         }
         self.take_turns(queues.into_values().collect(), |change, queue| {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle};
 use berth_types::model::{MISSING_ON_MAX, Node, NodeState};
-use berth_types::reason::EndReason;
+use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
 
 use crate::apply::Change;
@@ -17,8 +17,38 @@ const NODE_FAILURE_DELAYS: [Millis; 6] =
     [Millis(0), Millis(1_000), Millis(2_000), Millis(4_000), Millis(8_000), Millis(16_000)];
 /// Maximum number of nodes to try when a task's binary or image is missing.
 const NODES_TRIED_MAX: u16 = 3;
+/// After this many interrupted starts in a row, the task itself is the likely cause. It must not go on to crash every agent.
+const INTERRUPTED_STARTS_MAX: u8 = 3;
 
 impl Change<'_> {
+    /// Records a task's latest attempt if its agent exited or was lost before it had started. Returns the reason for
+    /// which the task fails if that has happened too often.
+    pub(super) fn record_interrupted_start(
+        &mut self,
+        task: TaskHandle,
+        reason: &EndReason,
+        source: FailureSource,
+    ) -> Option<EndReason> {
+        let has_started = self.state.attempt(self.state.task(task).latest_attempt()?).started.is_some();
+        if has_started && self.state.task(task).interrupted_starts > 0 {
+            self.state.tables.tasks.update(task, |task| task.interrupted_starts = 0);
+        }
+        if has_started || (source != FailureSource::Restart && *reason != EndReason::NodeLost) {
+            return None;
+        }
+        let interruptions = self.state.tables.tasks.update(task, |task| {
+            task.interrupted_starts += 1;
+            task.interrupted_starts
+        });
+        (interruptions >= INTERRUPTED_STARTS_MAX).then(|| {
+            let text = format!(
+                "an agent or container engine stopped {interruptions} times while it was starting this task; ask an \
+                 operator to check their logs"
+            );
+            EndReason::StartFailed(text.into())
+        })
+    }
+
     /// Records a failure that the node reports as its own. Returns the delay before the task is requeued, or
     /// `None` if the task has had too many such failures.
     pub(super) fn record_node_failure(&mut self, task: TaskHandle) -> Option<Millis> {

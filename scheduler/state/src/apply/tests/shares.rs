@@ -162,7 +162,7 @@ fn deleting_returns_the_share() {
     for (tenant, number) in cluster.fill(SharedResource::Memory, new_job) {
         cluster.accepts(Command::DeleteJob { tenant: tenant.into(), job: format!("j{number}") });
     }
-    assert_eq!(SharedResource::ALL.map(|resource| cluster.held("evil", resource)), [0; 6]);
+    assert_eq!(SharedResource::ALL.map(|resource| cluster.held("evil", resource)), [0; 7]);
 }
 
 #[test]
@@ -342,4 +342,43 @@ fn memory_limit_counts_memory_max_unless_overcommit_is_allowed() {
 
     cluster.accepts(limit(true));
     assert!(cluster.place(third, node).is_some());
+}
+
+#[test]
+fn names_of_services_and_of_runs_have_a_share() {
+    let service = |tenant: &str, number| {
+        let text = format!(
+            "apiVersion: berth/v1\nkind: Service\nname: s{number}\ntenant: {tenant}\nreplicas: 0\nexec: {{ command: [a] }}"
+        );
+        submit(berth_spec::parse(text.as_bytes(), "service").unwrap().job, None)
+    };
+    let run = |tenant: &str, number: u32| {
+        let text = format!(
+            "apiVersion: berth/v1\nkind: Job\nname: j\ntenant: {tenant}\nservices: [{{ name: db, exec: {{ command: [a] }} }}]\n\
+             tasks: [{{ name: a, count: 8, after: [db], exec: {{ command: [a] }} }}]"
+        );
+        submit(berth_spec::parse(text.as_bytes(), "job").unwrap().job, Some(RequestId(number.into())))
+    };
+    for command in [service, run] {
+        let mut cluster = cluster();
+        assert!(!cluster.fill(SharedResource::Names, command).is_empty());
+        cluster.accepts(command("good", 0));
+        cluster.accepts(new_run("evil-a", 1 << 20));
+    }
+}
+
+#[test]
+fn finished_runs_of_one_child_do_not_stop_its_sibling() {
+    let mut cluster = cluster();
+    let retention = RetentionUpdate { bytes: Some(1 << 20), ..RetentionUpdate::default() };
+    cluster.accepts(Command::SetRetention(retention));
+    let start_and_cancel = |cluster: &mut Cluster, tenant, number| {
+        let reply = cluster.execute(new_run(tenant, number));
+        let Reply::Submitted { run: Some(run), .. } = reply else { return false };
+        cluster.accepts(Command::CancelRun { run, skip_finally: false });
+        true
+    };
+    let started = (1..10_000).take_while(|number| start_and_cancel(&mut cluster, "evil-b", *number)).count();
+    assert!((100..9_999).contains(&started), "{started}");
+    assert!((1..50).all(|number| start_and_cancel(&mut cluster, "evil-a", number)));
 }

@@ -137,6 +137,19 @@ fn each_child_runs_with_only_its_own_values() {
 }
 
 #[test]
+fn each_child_needs_its_own_grant() {
+    let mut family = Family::new();
+    let tasks = "tasks: [{ name: a, exec: { command: [id] }, security: { user: 0 } }]";
+    family.apply(parse_job("j", &format!("for_each_tenant: true\n{tasks}")));
+    let state = &family.0.state;
+    let may_run = |child| {
+        let spec = state.tables.specs.get(state.job(family.instance(child, "j").unwrap()).spec).unwrap();
+        state.tables.classes.get(&spec.classes[0]).unwrap().constraints[0].accepts(Some("acme"))
+    };
+    assert_eq!(["acme", "globex"].map(may_run), [true, false]);
+}
+
+#[test]
 fn instances_follow_the_tenant_tree() {
     let mut family = Family::new();
     family.apply(template("j", SCHEDULED));

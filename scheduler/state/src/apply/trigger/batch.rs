@@ -87,7 +87,8 @@ impl Change<'_> {
             return;
         };
         let batch = batch.clone();
-        if self.postpone_if_full(batch.tenant, PostponedWork::Batch(id)) {
+        let job = self.state.job_named(batch.tenant, &batch.job);
+        if self.postpone_if_full(batch.tenant, job, PostponedWork::Batch(id)) {
             return;
         }
         let state = match &batch.work {

@@ -158,7 +158,7 @@ impl Change<'_> {
         // `join: same_run` has one run per logical date. Other downstream jobs have one per upstream result, and a
         // retried run has more than one result.
         let id = if after.on != UpstreamResult::Succeeded || after.join == JoinPolicy::Latest {
-            RunId(hash::of(&(job, (run.id, run.times_retried()))))
+            RunId(hash::fingerprint(&(job, (run.id, run.times_retried()))))
         } else {
             run_id(self.state, job, RunCause::After(root), logical_date)
         };

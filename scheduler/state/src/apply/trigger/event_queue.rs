@@ -172,7 +172,7 @@ impl Change<'_> {
             return;
         };
         // After a restore, wait until the attempts reported by agents show which runs already exist.
-        if self.state.is_frozen() || self.state.check_room_for_run(self.state.job(job).tenant).is_err() {
+        if self.state.is_frozen() || self.state.check_room_for_run_of(job).is_err() {
             return self.set_due(job, Some(self.now + Millis::from_secs(1)));
         }
         if batch.due > self.now {

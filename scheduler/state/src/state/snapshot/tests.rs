@@ -81,6 +81,7 @@ fn chunks_are_bounded_and_missing_or_duplicate_chunks_are_rejected() {
             uncounted: 0,
             missing_program_failures: 0,
             node_failures: 0,
+            interrupted_starts: 0,
             state: TaskState::Backoff { until: Timestamp(number) },
             latest: AttemptHandle(number),
         };

@@ -185,7 +185,7 @@ impl Attacker {
 }
 
 /// Returns the specs of hostile jobs, each with a part of its rejection or of the reason why its run ends.
-fn hostile_specs() -> [(JobSpec, &'static str); 8] {
+fn hostile_specs() -> [(JobSpec, &'static str); 9] {
     let mut unstoppable = script("unstoppable", "trap \"\" TERM; sleep 2", "");
     unstoppable.tasks[0].runtime.stop_grace = Millis::from_secs(100 * 365 * 86_400);
     let mut greedy = script("greedy", "head -c 2000000000 /dev/zero | tail", "");
@@ -201,6 +201,7 @@ fn hostile_specs() -> [(JobSpec, &'static str); 8] {
         ),
         (script("forks", "for i in $(seq 100000); do sleep 60 & done", ""), "oom_killed"),
         (script("logs", "yes | head -c 20000000", ""), "succeeded"),
+        (nested_toml(), "start_failed"),
         (unstoppable, "stop_grace: must be between"),
         (greedy, "is limited to"),
     ]
@@ -232,7 +233,20 @@ fn expanding(name: &str, repeats: usize) -> JobSpec {
     spec
 }
 
-fn expensive_schedule() -> JobSpec {
+/// A Python task whose metadata overflows the stack of a TOML parser.
+fn nested_toml() -> JobSpec {
+    let key = ["a"; 70].join(".");
+    let code =
+        format!("# /// script\\n# x = {}1{}\\n# ///\\n", format!("{{{key}=").repeat(70), "}".repeat(70));
+    parse(
+        "toml",
+        &format!(
+            "tasks: [{{ name: a, python: {{ code: \"{code}\" }}, resources: {{ cpu: 100m, memory: 16Mi }} }}]"
+        ),
+    )
+}
+
+pub(super) fn expensive_schedule() -> JobSpec {
     let schedule = "schedule: { iso: \"R/1970-01-01T00:00:00/PT2S\", except: { iso: \"R86400/1970-01-01T00:00:00/PT1S\" }, \
                     timezone: Europe/Berlin }";
     parse("never", &format!("{schedule}\n{}", tasks("true", "")))

@@ -34,7 +34,10 @@ impl Change<'_> {
             .retried_child(task, job, &params)
             .unwrap_or_else(|| self.state.child_id(task, job, cause));
         if !self.state.has_run(run) {
-            self.spend_on_reads(self.state.spec(self.state.job(job).spec).tasks.len());
+            let child = self.state.spec(self.state.job(job).spec);
+            // Checking a parameter reads all of its options.
+            let options: usize = child.params.iter().map(|param| param.options.len()).sum();
+            self.spend_on_reads(child.tasks.len() + options);
             self.state.check_child(&parent, job, spec, &params)?;
             if !spec.detached {
                 let mut reads = 0;

@@ -1,7 +1,7 @@
 //! Tests of disconnected nodes.
 
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::command::{Command, Registration};
+use berth_types::command::{AttemptUpdate, Command, Registration};
 use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{AttemptHandle, JournalId, NodeHandle, RunHandle};
 use berth_types::job_spec::template::Template;
@@ -263,7 +263,8 @@ fn task_fails_after_16_losses_per_day_but_drains_do_not_count() {
     let (lost, drained) = (cluster.task(run, 0, 0), cluster.task(run, 1, 0));
     let lose = |cluster: &mut Cluster, times: usize| {
         for _ in 0..times {
-            cluster.place(lost, node).unwrap();
+            let attempt = cluster.place(lost, node).unwrap();
+            cluster.report(attempt, AttemptUpdate::Started { at: cluster.now, ports: Vec::new() });
             cluster.lose(node);
             cluster.node("n1");
         }

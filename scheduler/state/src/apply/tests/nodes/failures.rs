@@ -48,21 +48,39 @@ fn missing_binary() -> EndReason {
 
 #[test]
 fn failed_attempts_never_mark_a_node_unhealthy_and_use_up_retries_eventually() {
-    for source in [FailureSource::Node, FailureSource::Restart] {
+    let mut cluster = Cluster::new();
+    let nodes = ["n1", "n2"].map(|name| cluster.node(name));
+    let retry = Retry { max_attempts: 2, ..Retry::default() };
+    let (run, task) = cluster.run_of(TaskSpec { retry, ..test_task("a", &[]) });
+    // Each counted attempt takes six requeues and one more try on each node.
+    for _ in 0..2 * (6 + nodes.len()) {
+        cluster.sleep(Millis::from_secs(20));
+        cluster.advance_all();
+        assert_eq!(cluster.result_of(run), None);
+        let attempt = nodes.iter().find_map(|node| cluster.place(task, *node)).unwrap();
+        cluster.end_with_source(attempt, EndReason::StartFailed("bad input".into()), FailureSource::Node);
+        assert!(nodes.iter().all(|node| cluster.state.node(*node).unschedulable_reason().is_none()));
+    }
+    assert_eq!(cluster.result_of(run), Some(EndReason::StartFailed("bad input; tried on n1, n2".into())));
+}
+
+#[test]
+fn task_that_crashes_agents_is_started_only_three_times() {
+    let restarted = (EndReason::StartFailed("the agent restarted".into()), FailureSource::Restart);
+    for (reason, source) in [restarted, (EndReason::NodeLost, FailureSource::Task)] {
         let mut cluster = Cluster::new();
-        let nodes = ["n1", "n2"].map(|name| cluster.node(name));
-        let retry = Retry { max_attempts: 2, ..Retry::default() };
+        let retry = Retry { max_attempts: 1_000, ..Retry::default() };
         let (run, task) = cluster.run_of(TaskSpec { retry, ..test_task("a", &[]) });
-        // Each counted attempt takes six requeues and one more try on each node.
-        for _ in 0..2 * (6 + nodes.len()) {
-            cluster.sleep(Millis::from_secs(20));
+        for name in ["n1", "n2", "n3"] {
+            let node = cluster.node(name);
+            cluster.sleep(Millis::from_secs(5));
             cluster.advance_all();
             assert_eq!(cluster.result_of(run), None);
-            let attempt = nodes.iter().find_map(|node| cluster.place(task, *node)).unwrap();
-            cluster.end_with_source(attempt, EndReason::StartFailed("bad input".into()), source);
-            assert!(nodes.iter().all(|node| cluster.state.node(*node).unschedulable_reason().is_none()));
+            let attempt = cluster.place(task, node).unwrap();
+            cluster.end_with_source(attempt, reason.clone(), source);
         }
-        assert_eq!(cluster.result_of(run), Some(EndReason::StartFailed("bad input; tried on n1, n2".into())));
+        let result = cluster.result_of(run).unwrap().to_string();
+        assert!(result.contains("stopped 3 times while it was starting this task"), "{result}");
     }
 }
 

@@ -59,7 +59,9 @@ pub(super) fn command(cluster: &Cluster, step: &Step) -> Option<Command> {
             permits,
             description: None,
         },
-        Step::Start => Command::StartControlTasks(crate::control::starts(state, date_in_utc)),
+        Step::Start => {
+            Command::StartControlTasks(crate::control::starts(state, date_in_utc, |_| true).starts)
+        }
         Step::Decide { task, approved } => {
             let mut live =
                 state.tables().control_attempts.iter().filter(|(_, attempt)| attempt.ended.is_none());

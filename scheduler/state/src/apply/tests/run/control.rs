@@ -1,7 +1,7 @@
 //! Tests of approvals and child jobs.
 
 use berth_types::command::reply::Reply;
-use berth_types::command::{BackfillRequest, Command, DecideApproval, RetryRun};
+use berth_types::command::{BackfillRequest, Command, ControlStart, DecideApproval, RetryRun, TenantInTree};
 use berth_types::fixtures::{test_job, test_task};
 use berth_types::id::{NodeHandle, RequestId, RunHandle, TenantHandle};
 use berth_types::job_spec::template::Template;
@@ -393,12 +393,36 @@ fn fan_out_waits_at_the_memory_share_and_does_not_delay_other_tenants() {
 }
 
 #[test]
+fn child_tenants_do_not_multiply_the_share_of_control_tasks() {
+    let mut cluster = Cluster::new();
+    let children = (0..200)
+        .map(|number| TenantInTree { parent: "top".into(), ..TenantInTree::new(&format!("c{number}")) });
+    let tenants: Vec<_> = ["lone", "top"].map(TenantInTree::new).into_iter().chain(children).collect();
+    cluster.execute(Command::ApplyTenants { tenants, force: false });
+    let task = TaskSpec { count: Count::Fixed(200), ..approval("a", ApprovalTimeout::Fail) };
+    for tenant in cluster.state.index().tenants.keys().cloned().collect::<Vec<_>>() {
+        let spec = JobSpec { tenant, ..test_job("j", vec![task.clone()]) };
+        if spec.tenant != "default" {
+            cluster.execute(submit(spec, Some(RequestId(1))));
+        }
+    }
+    let state = &cluster.state;
+    let lone = state.tenant_named("lone").unwrap();
+    let is_lone =
+        |start: &&ControlStart| state.tenant_of_step(state.step(state.step_of(start.task).unwrap())) == lone;
+    let starts = control::starts(state, date_in_utc, |_| true).starts;
+    assert!(starts.iter().filter(is_lone).count() >= starts.len() * 2 / 5);
+    let without = control::starts(state, date_in_utc, |tenant| tenant != lone);
+    assert!(!without.starts.iter().any(|start| is_lone(&start)) && without.examined.len() == 201);
+}
+
+#[test]
 fn neither_failover_nor_restore_duplicates_a_child() {
     let mut original = OriginalCluster::new();
     original.cluster.execute(submit(child(), None));
     let run = original.cluster.run(parent(call("a", "child")));
     original.save();
-    let starts = control::starts(&original.cluster.state, date_in_utc);
+    let starts = control::starts(&original.cluster.state, date_in_utc, |_| true).starts;
     for _ in 0..2 {
         original.cluster.execute(Command::StartControlTasks(starts.clone()));
         original.cluster.restore();

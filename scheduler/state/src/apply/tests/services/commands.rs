@@ -100,6 +100,8 @@ fn a_stopped_service_can_start_again_or_be_deleted() {
 #[test]
 fn a_large_service_stays_within_its_share_and_the_budget_of_an_entry() {
     let mut world = World::new(0, web("v1", 0));
+    // There would be no room for the names later.
+    world.cluster.state.reserve_addresses(WEB, REPLICAS_MAX).unwrap();
     world.cluster.execute(Command::SetStateMemory { bytes: 1 << 20 });
     world.control(ServiceAction::Scale { replicas: REPLICAS_MAX });
     world.run_for(0);

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use berth_types::assignment::VirtualIp;
+use berth_types::command::TenantInTree;
+use berth_types::fixtures::test_node;
 use berth_types::id::RequestId;
 use berth_types::job_spec::{Protocol, ServicePort};
 
@@ -58,6 +60,25 @@ fn names_and_published_ports_must_not_collide() {
     assert_rejected(&mut world, other.clone(), "service `web` already publishes");
     world.run_for(600);
     world.apply(other);
+}
+
+#[test]
+fn tenant_without_a_grant_cannot_keep_a_port_from_another() {
+    let mut world = World::new(0, web("v1", 0));
+    let tenants = ["evil", "good"].map(TenantInTree::new).into();
+    world.cluster.execute(Command::ApplyTenants { tenants, force: false });
+    let of = |tenant: &str, name| JobSpec { tenant: tenant.into(), ..named(name, published(web("v1", 0))) };
+    let grant = |world: &mut World, tenants: &str| {
+        let mut node = test_node("n1");
+        node.facts.attributes.insert("allows.publish_ports".into(), format!("8443-8443:{tenants}"));
+        world.cluster.execute(Command::RegisterNode(node));
+    };
+    grant(&mut world, "good");
+    world.apply(of("evil", "squat"));
+    world.apply(of("good", "shop"));
+    // Tenants that are granted the same port get it in the order in which they ask.
+    grant(&mut world, "default,good");
+    assert_rejected(&mut world, of("default", "late"), "another tenant that is granted it too");
 }
 
 #[test]

@@ -1,0 +1,235 @@
+//! Each tenant's share of the kernel memory that the proxy's sockets hold (`docs/adr/0134`).
+//!
+//! Data queues up in a socket whenever the other end of its connection does not read. Small fixed buffers would bound that,
+//! but would also make every distant client slow. So the queues are measured instead, through proc_net(5), and a tenant that
+//! holds more than remains free loses the connections with the longest ones.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::net::Ipv4Addr;
+use std::os::fd::{AsRawFd, RawFd};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use rustix::fs::fstat;
+use rustix::net::connect_unspec;
+use rustix::process::{PidfdFlags, PidfdGetfdFlags, getpid, pidfd_getfd, pidfd_open};
+use tokio::net::TcpStream;
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+
+use crate::server::Proxy;
+
+/// The minimum time between two measurements.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+/// The pause is also this many times as long as the last measurement took, which bounds the CPU usage.
+const PAUSE_FACTOR: u32 = 10;
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Identifies a socket without keeping it open.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct SocketId {
+    descriptor: RawFd,
+    inode: u64,
+}
+
+impl SocketId {
+    pub(crate) fn of(stream: &TcpStream) -> SocketId {
+        SocketId { descriptor: stream.as_raw_fd(), inode: fstat(stream).map_or(0, |status| status.st_ino) }
+    }
+
+    /// Resets the connection and frees its queues, unless it has been closed. Its owner then gets an error.
+    fn abort(self) -> io::Result<()> {
+        let process = pidfd_open(getpid(), PidfdFlags::empty())?;
+        let socket = match pidfd_getfd(process, self.descriptor, PidfdGetfdFlags::empty()) {
+            Err(rustix::io::Errno::BADF) => return Ok(()),
+            socket => socket?,
+        };
+        // The descriptor may have been reused.
+        if fstat(&socket)?.st_ino == self.inode {
+            connect_unspec(&socket)?;
+        }
+        Ok(())
+    }
+}
+
+#[derive(Debug)]
+pub(crate) struct Memory {
+    /// The bytes that the sockets of all tenants may hold.
+    capacity: u64,
+    /// The inode and the tenant of the latest socket that had each descriptor.
+    owners: Mutex<HashMap<RawFd, (u64, String)>>,
+}
+
+/// What one socket holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Queue {
+    bytes: u64,
+    /// `None` if the proxy has closed the socket, and the kernel is still trying to deliver its data.
+    socket: Option<SocketId>,
+}
+
+impl Memory {
+    pub(crate) fn new(capacity: u64) -> Memory {
+        Memory { capacity, owners: Mutex::default() }
+    }
+
+    /// Charges what a socket holds to a tenant, for as long as it is open.
+    pub(crate) fn charge(&self, socket: SocketId, tenant: &str) {
+        self.owners().insert(socket.descriptor, (socket.inode, tenant.to_owned()));
+    }
+
+    fn owners(&self) -> MutexGuard<'_, HashMap<RawFd, (u64, String)>> {
+        self.owners.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Keeps the tenants within their shares. Never returns.
+pub(crate) async fn enforce(proxy: Arc<Proxy>) {
+    let mut warned_at: Option<Instant> = None;
+    loop {
+        let started = Instant::now();
+        let mut suspended = BTreeSet::new();
+        // No tenant can be over its share while the whole host holds less than a lone tenant may.
+        if host_tcp_bytes().is_none_or(|bytes| bytes > proxy.memory.capacity / 2) {
+            let measured = Arc::clone(&proxy);
+            let queues = spawn_blocking(move || measure(&measured)).await.unwrap_or_default();
+            let Excess { victims, suspended: still_over } = find_excess(queues, proxy.memory.capacity);
+            suspended = still_over;
+            let error = victims.iter().filter_map(|(_, socket)| socket.abort().err()).last();
+            if !victims.is_empty() && warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+                warned_at = Some(Instant::now());
+                let tenants = BTreeSet::from_iter(victims.iter().map(|(tenant, _)| tenant));
+                tracing::warn!(
+                    ?tenants,
+                    ?error,
+                    "resetting connections that are not being read, because their tenant is over its share of the \
+                     proxy's memory; raise `agent.reserved_memory` if it needs more"
+                );
+            }
+        }
+        proxy.limits.suspended.store(Arc::new(suspended));
+        sleep(PAUSE_MIN.max(started.elapsed() * PAUSE_FACTOR)).await;
+    }
+}
+
+/// Returns the memory of all TCP sockets on the host. Unlike listing them, this takes only microseconds.
+fn host_tcp_bytes() -> Option<u64> {
+    let text = fs::read_to_string("/proc/net/sockstat").ok()?;
+    let pages: u64 = text.lines().find(|line| line.starts_with("TCP:"))?.rsplit(' ').next()?.parse().ok()?;
+    Some(pages * rustix::param::page_size() as u64)
+}
+
+/// Returns the queues of each tenant's sockets.
+fn measure(proxy: &Proxy) -> BTreeMap<String, Vec<Queue>> {
+    let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| fs::read_to_string(path).unwrap_or_default());
+    let owners = proxy.memory.owners().clone();
+    let by_inode: HashMap<u64, (RawFd, String)> =
+        owners.into_iter().map(|(descriptor, (inode, tenant))| (inode, (descriptor, tenant))).collect();
+    let mut queues: BTreeMap<String, Vec<Queue>> = BTreeMap::new();
+    let rows = tables.iter().flat_map(|table| table.lines()).filter_map(Row::parse);
+    for Row { remote, bytes, inode } in rows.filter(|row| row.bytes > 0) {
+        let owner = if inode == 0 {
+            remote.and_then(|address| proxy.tasks.owner(address)).map(|task| (task.tenant.clone(), None))
+        } else {
+            let owner = by_inode.get(&inode);
+            owner.map(|(descriptor, tenant)| {
+                (tenant.clone(), Some(SocketId { descriptor: *descriptor, inode }))
+            })
+        };
+        if let Some((tenant, socket)) = owner {
+            queues.entry(tenant).or_default().push(Queue { bytes, socket });
+        }
+    }
+    queues
+}
+
+/// A line of `/proc/net/tcp` or `/proc/net/tcp6`.
+struct Row {
+    remote: Option<Ipv4Addr>,
+    /// The length of the send queue and of the receive queue.
+    bytes: u64,
+    /// 0 if no process has the socket open.
+    inode: u64,
+}
+
+impl Row {
+    fn parse(line: &str) -> Option<Row> {
+        let columns: Vec<&str> = line.split_whitespace().collect();
+        let [_, _, remote, _, queues, _, _, _, _, inode, ..] = columns[..] else { return None };
+        let (send, receive) = queues.split_once(':')?;
+        let remote = remote.split_once(':').filter(|(address, _)| address.len() == 8);
+        let remote = remote.and_then(|(address, _)| u32::from_str_radix(address, 16).ok());
+        Some(Row {
+            remote: remote.map(|bits| bits.to_ne_bytes().into()),
+            bytes: u64::from_str_radix(send, 16).ok()? + u64::from_str_radix(receive, 16).ok()?,
+            inode: inode.parse().ok()?,
+        })
+    }
+}
+
+#[derive(Debug, Default)]
+struct Excess {
+    /// The sockets to reset, each with its tenant.
+    victims: Vec<(String, SocketId)>,
+    /// The tenants that are over their share even after that.
+    suspended: BTreeSet<String>,
+}
+
+/// Takes the longest queue from the tenant that holds the most, until no tenant holds more than remains free.
+fn find_excess(queues: BTreeMap<String, Vec<Queue>>, capacity: u64) -> Excess {
+    let mut tenants = BTreeMap::new();
+    let mut total = 0;
+    for (tenant, mut queues) in queues {
+        let held: u64 = queues.iter().map(|queue| queue.bytes).sum();
+        queues.retain(|queue| queue.socket.is_some());
+        queues.sort_unstable();
+        tenants.insert((held, tenant), queues);
+        total += held;
+    }
+    let mut excess = Excess::default();
+    while let Some(((held, tenant), mut queues)) = tenants.pop_last()
+        && held > capacity.saturating_sub(total)
+    {
+        if let Some(Queue { bytes, socket: Some(socket) }) = queues.pop() {
+            excess.victims.push((tenant.clone(), socket));
+            tenants.insert((held - bytes, tenant), queues);
+            total -= bytes;
+        } else {
+            // What it holds beyond its share must not cost other tenants their connections.
+            total -= held.saturating_sub(capacity / 2);
+            excess.suspended.insert(tenant);
+        }
+    }
+    excess
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn open(sizes: &[u64]) -> Vec<Queue> {
+        sizes
+            .iter()
+            .map(|&bytes| Queue { bytes, socket: Some(SocketId { descriptor: 0, inode: bytes }) })
+            .collect()
+    }
+
+    #[test]
+    fn tenant_that_holds_the_most_loses_its_longest_queues() {
+        let queues = [("evil".to_owned(), open(&[20, 40, 30])), ("good".to_owned(), open(&[25]))];
+        let excess = find_excess(queues.clone().into(), 100);
+        let victims = excess.victims.iter().map(|(tenant, socket)| (tenant.as_str(), socket.inode));
+        assert_eq!(Vec::from_iter(victims), [("evil", 40), ("evil", 30)]);
+        assert!(excess.suspended.is_empty());
+        assert!(find_excess(queues.into(), 205).victims.is_empty());
+    }
+
+    #[test]
+    fn tenant_whose_closed_sockets_exceed_its_share_is_suspended() {
+        let closed = vec![Queue { bytes: 500, socket: None }];
+        let excess = find_excess([("evil".to_owned(), closed), ("good".to_owned(), open(&[25]))].into(), 100);
+        assert!(excess.victims.is_empty());
+        assert_eq!(Vec::from_iter(excess.suspended), ["evil"]);
+    }
+}

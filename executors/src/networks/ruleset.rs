@@ -1,0 +1,133 @@
+//! Sets of iptables rules that are compared with the host's and replaced as a whole.
+//!
+//! `iptables-save` does not print a rule as it was written, so each rule has a comment that identifies it: the tag of its
+//! set, followed by a checksum of its text.
+
+use std::collections::BTreeSet;
+
+use berth_types::encoding::hash;
+
+use super::run_tool;
+
+/// The rules that are installed, for IPv4 or IPv6.
+#[derive(Debug)]
+pub(super) struct Installed {
+    /// `iptables` or `ip6tables`.
+    program: &'static str,
+    /// The output of `iptables-save`.
+    text: String,
+}
+
+#[derive(Debug)]
+pub(super) struct Ruleset {
+    tag: String,
+    /// In the order of evaluation.
+    rules: Vec<Rule>,
+}
+
+#[derive(Debug)]
+struct Rule {
+    table: &'static str,
+    chain: &'static str,
+    position: Position,
+    comment: String,
+    text: String,
+}
+
+/// Where a rule goes, relative to the rules of others in its chain.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Position {
+    First,
+    Last,
+}
+
+impl Installed {
+    pub(super) fn read(program: &'static str) -> Result<Installed, String> {
+        Ok(Installed { program, text: run_tool(&format!("{program}-save"), &[], "")? })
+    }
+
+    /// Returns each line with the name of its table.
+    fn lines(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.text.lines().scan("", |table, line| {
+            *table = line.strip_prefix('*').unwrap_or(table);
+            Some((*table, line))
+        })
+    }
+
+    pub(super) fn has_chain(&self, table: &str, chain: &str) -> bool {
+        let declaration = format!(":{chain} ");
+        self.lines().any(|(found, line)| found == table && line.starts_with(&declaration))
+    }
+
+    pub(super) fn has_rule_ending_with(&self, text: &str) -> bool {
+        self.text.lines().any(|line| line.ends_with(text))
+    }
+
+    /// Returns the table, the comment and the text of each rule with this tag. The text starts with the chain.
+    fn tagged<'a>(&'a self, tag: &'a str) -> impl Iterator<Item = (&'a str, &'a str, &'a str)> {
+        self.lines().filter_map(move |(table, line)| {
+            let comment = line.split_once(" --comment ")?.1.split(' ').next()?.trim_matches('"');
+            (comment.rsplit_once(':')?.0 == tag).then_some((table, comment, line.strip_prefix("-A ")?))
+        })
+    }
+}
+
+impl Ruleset {
+    pub(super) fn new(tag: String) -> Ruleset {
+        Ruleset { tag, rules: Vec::new() }
+    }
+
+    /// Adds a rule, which is evaluated after those that were added to its chain before.
+    pub(super) fn add(&mut self, table: &'static str, chain: &'static str, position: Position, text: &str) {
+        let comment = format!("{}:{:08x}", self.tag, hash::checksum(&(chain, text)).below(1 << 32));
+        self.rules.push(Rule { table, chain, position, comment, text: text.to_owned() });
+    }
+
+    /// Returns true if exactly these rules have the set's tag, in this order within each chain.
+    pub(super) fn is_installed(&self, installed: &Installed) -> bool {
+        let chain_of = |text: &'_ str| text.split(' ').next().unwrap_or_default().to_owned();
+        let found =
+            installed.tagged(&self.tag).map(|(table, comment, text)| ((table, chain_of(text)), comment));
+        let wanted =
+            self.rules.iter().map(|rule| ((rule.table, rule.chain.to_owned()), rule.comment.as_str()));
+        let [found, wanted] = [Vec::from_iter(found), Vec::from_iter(wanted)].map(|mut rules| {
+            rules.sort_by(|one, other| one.0.cmp(&other.0));
+            rules
+        });
+        found == wanted
+    }
+
+    /// Replaces the rules that have the set's tag, atomically within each table. Creates the chains that are missing.
+    pub(super) fn install(&self, installed: &Installed) -> Result<(), String> {
+        let script = self.script(installed);
+        if script.is_empty() {
+            return Ok(());
+        }
+        run_tool(&format!("{}-restore", installed.program), &["--noflush", "-w"], &script).map(drop)
+    }
+
+    fn script(&self, installed: &Installed) -> String {
+        let old_tables = installed.tagged(&self.tag).map(|(table, ..)| table);
+        let tables: BTreeSet<&str> = old_tables.chain(self.rules.iter().map(|rule| rule.table)).collect();
+        let mut script = String::new();
+        for table in tables {
+            let rules = || self.rules.iter().filter(|rule| rule.table == table);
+            let at = |position| rules().filter(move |rule| rule.position == position);
+            let line = |action, rule: &Rule| {
+                format!("{action} {} -m comment --comment {} {}\n", rule.chain, rule.comment, rule.text)
+            };
+            let chains: BTreeSet<&str> = rules().map(|rule| rule.chain).collect();
+            let missing = chains
+                .iter()
+                .filter(|chain| chain.starts_with("BERTH") && !installed.has_chain(table, chain));
+            let old = installed.tagged(&self.tag).filter(|(found, ..)| *found == table);
+            script.push_str(&format!("*{table}\n"));
+            script.extend(missing.map(|chain| format!("-N {chain}\n")));
+            script.extend(old.map(|(_, _, text)| format!("-D {text}\n")));
+            script.extend(at(Position::First).rev().map(|rule| line("-I", rule)));
+            script.extend(at(Position::Last).map(|rule| line("-A", rule)));
+            script.push_str("COMMIT\n");
+        }
+        script
+    }
+}
