@@ -29,8 +29,7 @@ pub struct Task {
     /// The number of attempts that were requeued because their node reported the failure as its own. It is
     /// reset when the task is retried.
     pub node_failures: u8,
-    /// The number of attempts whose agent exited or was lost before they had started. It is reset when the task is
-    /// retried.
+    /// The number of attempts whose agent exited or was lost before they had started, since one last started.
     pub interrupted_starts: u8,
 }
 
@@ -74,7 +73,6 @@ impl Task {
     pub fn reset_uncounted_failures(&mut self) {
         self.missing_program_failures = 0;
         self.node_failures = 0;
-        self.interrupted_starts = 0;
     }
 }
 

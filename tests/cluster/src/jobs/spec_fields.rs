@@ -38,7 +38,10 @@ fn distinct_array_tasks_run_on_separate_nodes_with_their_files() {
         fs::write(&path, privileged)?;
         let rejected = cluster.berth(&["job", "run", &path.display().to_string()])?;
         let text = String::from_utf8_lossy(&rejected.stderr).into_owned();
-        ensure!(rejected.status.code() == Some(6) && text.contains("capabilities = [\"NET_RAW\"]"), "{text}");
+        ensure!(
+            rejected.status.code() == Some(6) && text.contains("capabilities = [{ name = \"NET_RAW\""),
+            "{text}"
+        );
         Ok(())
     });
 }

@@ -1,6 +1,7 @@
 //! Handles attempts that may have failed because of their node: requeues the task a few times, then tries
 //! other nodes. A failed attempt never affects its node's health (`docs/adr/0085`).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle};
@@ -17,8 +18,10 @@ const NODE_FAILURE_DELAYS: [Millis; 6] =
     [Millis(0), Millis(1_000), Millis(2_000), Millis(4_000), Millis(8_000), Millis(16_000)];
 /// Maximum number of nodes to try when a task's binary or image is missing.
 const NODES_TRIED_MAX: u16 = 3;
-/// After this many interrupted starts in a row, the task itself is the likely cause. It must not go on to crash every agent.
-const INTERRUPTED_STARTS_MAX: u8 = 3;
+/// After interrupted starts on this many nodes, the task itself is the likely cause. It must not go on to crash every agent.
+const INTERRUPTED_NODES_MAX: usize = 3;
+/// The limit on fewer nodes is higher, because an agent that keeps restarting also interrupts harmless tasks.
+const INTERRUPTED_STARTS_MAX: u8 = 8;
 
 impl Change<'_> {
     /// Records a task's latest attempt if its agent exited or was lost before it had started. Returns the reason for
@@ -40,7 +43,13 @@ impl Change<'_> {
             task.interrupted_starts += 1;
             task.interrupted_starts
         });
-        (interruptions >= INTERRUPTED_STARTS_MAX).then(|| {
+        let attempts = &self.state.tables.attempts;
+        let newest_first = std::iter::successors(attempts.get(self.state.task(task).latest), |attempt| {
+            attempts.get(attempt.previous.get()?)
+        });
+        let nodes = BTreeSet::from_iter(newest_first.take(interruptions.into()).map(|attempt| attempt.node));
+        (nodes.len() >= INTERRUPTED_NODES_MAX || interruptions >= INTERRUPTED_STARTS_MAX).then(|| {
+            self.state.tables.tasks.update(task, |task| task.interrupted_starts = 0);
             let text = format!(
                 "an agent or container engine stopped {interruptions} times while it was starting this task; ask an \
                  operator to check their logs"

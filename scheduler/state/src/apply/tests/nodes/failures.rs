@@ -65,7 +65,22 @@ fn failed_attempts_never_mark_a_node_unhealthy_and_use_up_retries_eventually() {
 }
 
 #[test]
-fn task_that_crashes_agents_is_started_only_three_times() {
+fn task_that_keeps_crashing_one_agent_fails_despite_its_retries() {
+    let mut cluster = Cluster::new();
+    let node = cluster.node("n1");
+    let retry = Retry { max_attempts: 1_000, ..Retry::default() };
+    let (run, task) = cluster.run_of(TaskSpec { retry, ..test_task("a", &[]) });
+    for _ in 0..8 {
+        cluster.sleep(Millis::from_secs(60));
+        cluster.advance_all();
+        let attempt = cluster.place(task, node).unwrap();
+        cluster.end_with_source(attempt, EndReason::StartFailed("restarted".into()), FailureSource::Restart);
+    }
+    assert!(cluster.result_of(run).unwrap().to_string().contains("stopped 8 times"));
+}
+
+#[test]
+fn task_that_crashes_agents_reaches_only_three_nodes() {
     let restarted = (EndReason::StartFailed("the agent restarted".into()), FailureSource::Restart);
     for (reason, source) in [restarted, (EndReason::NodeLost, FailureSource::Task)] {
         let mut cluster = Cluster::new();
