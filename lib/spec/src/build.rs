@@ -66,7 +66,7 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
         },
         priority: u8::try_from(fields.priority.value()?.0).ok()?,
         schedule: match fields.schedule.valid() {
-            Some(at) => Some(schedule(&at.value, data.is_some())?),
+            Some(at) => Some(schedule(&at.value, data.is_some() || fields.depends_on_past.value()?.0)?),
             None => None,
         },
         tasks: expand(conditionals),
@@ -107,11 +107,11 @@ fn param(name: &str, fields: &ParamFields) -> Option<Param> {
     })
 }
 
-fn schedule(fields: &ScheduleFields, has_windows: bool) -> Option<Schedule> {
+fn schedule(fields: &ScheduleFields, needs_every_date: bool) -> Option<Schedule> {
     let catch_up = fields.catch_up.valid()?;
-    // Equal key and value spans mean that the field was not set. Jobs with time windows then catch up on
-    // every missed window, because downstream jobs may depend on any of them.
-    let catch_up = if has_windows && catch_up.span == catch_up.key {
+    // Equal key and value spans mean that the field was not set. Jobs with time windows or `depends_on_past` then
+    // catch up on every missed date, because later runs may depend on any of them.
+    let catch_up = if needs_every_date && catch_up.span == catch_up.key {
         CatchUp { missed: Missed::All, ..catch_up.value.0 }
     } else {
         catch_up.value.0

@@ -93,7 +93,8 @@ object! {
         /// Upstream jobs in the same tenant. This job starts automatically when they succeed. Either a list
         /// of `JOB` or `JOB.TASK`, or a map that also specifies how their runs are matched.
         optional after: AfterShape, aka "depends_on", aka "parents", aka "follows", aka "needs";
-        /// Holds each run until the run for the previous logical date has succeeded, also in backfills.
+        /// Holds each run until the run for the previous logical date has succeeded, also in backfills. The schedule
+        /// then defaults to `catch_up: all`, so that no date is skipped.
         optional depends_on_past: Flag = "false", aka "after_previous", aka "wait_for_downstream";
         /// Starts the job when files or other events arrive. The run receives its events in
         /// `${params.events}`, one per line.

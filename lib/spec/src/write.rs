@@ -45,8 +45,8 @@ pub fn to_yaml(job: &JobSpec) -> String {
     line(0, &format!("priority: {}", job.priority));
     if let Some(schedule) = &job.schedule {
         let mut fields = schedule_fields(schedule);
-        // Jobs with time windows have a different default for `catch_up`, so write the value explicitly.
-        if job.data.is_some() && schedule.catch_up == CatchUp::default() {
+        // These jobs have a different default for `catch_up`, so write the value explicitly.
+        if (job.data.is_some() || job.depends_on_past) && schedule.catch_up == CatchUp::default() {
             fields.push(("catch_up", schedule.catch_up.missed.as_str().to_owned()));
         }
         line(0, &format!("schedule: {}", schedule::flow_map(&fields)));

@@ -500,11 +500,12 @@ pub struct PauseRequest {
 
 canonical!(PauseRequest { 1: note, 2: until });
 
-/// A request to retry the failed tasks of a finished run, keeping those that succeeded.
+/// A request to retry the failed tasks of a run, keeping those that succeeded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RetryRun {
     pub run: RunId,
-    /// Tasks to rerun, along with everything downstream of them, even if they succeeded.
+    /// Tasks to rerun, along with everything downstream of them, even if they succeeded. If an entry selects one item, as in
+    /// `load[3]`, other failed tasks are not retried.
     pub from: Vec<String>,
     /// Use the job's latest version instead of the version that the run started with.
     pub current: bool,
@@ -517,10 +518,17 @@ pub struct RetryRun {
 
 canonical!(RetryRun { 1: run, 2: from, 3: current, 4: downstream, 40: repair });
 
-/// A manual override of a task's result in a finished run. Downstream tasks resume accordingly.
+/// Splits `load[3]` into a task's name and an index. Any other text is returned as a name.
+pub fn split_item(task: &str) -> (&str, Option<u32>) {
+    let item = task.strip_suffix(']').and_then(|rest| rest.split_once('['));
+    item.and_then(|(name, index)| Some((name, Some(index.parse().ok()?)))).unwrap_or((task, None))
+}
+
+/// A manual override of a finished task's result. Downstream tasks resume accordingly.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MarkTask {
     pub run: RunId,
+    /// A task's name, or one item as in `load[3]`.
     pub task: String,
     /// Whether to mark the task as succeeded or as failed.
     pub succeeded: bool,

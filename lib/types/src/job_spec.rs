@@ -26,6 +26,7 @@ pub mod template;
 mod tenancy;
 pub mod upload;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::encoding::canonical::canonical;
@@ -387,6 +388,29 @@ impl JobSpec {
     /// Returns the name of the business calendar that the schedule uses. A template uses none, but its instances do.
     pub fn calendar(&self) -> Option<&str> {
         self.schedule.as_ref().filter(|_| !self.is_template())?.when.calendar()
+    }
+
+    /// Returns this version of a job with the semaphores of `latest`, or `None` if it already has them.
+    pub fn with_semaphores_of(&self, latest: &JobSpec) -> Option<JobSpec> {
+        self.all_semaphores().chain(latest.all_semaphores()).next()?;
+        let by_name =
+            BTreeMap::from_iter(latest.tasks.iter().map(|task| (&task.name, &task.placement.semaphores)));
+        let differs = |task: &TaskSpec| {
+            by_name.get(&task.name).is_some_and(|permits| **permits != task.placement.semaphores)
+        };
+        if self.semaphores == latest.semaphores && !self.tasks.iter().any(differs) {
+            return None;
+        }
+        let mut spec = JobSpec { semaphores: latest.semaphores.clone(), ..self.clone() };
+        for task in &mut spec.tasks {
+            // A control task holds no permits, and the name may have belonged to another kind of task.
+            if let Some(permits) = by_name.get(&task.name).filter(|_| task.control().is_none()) {
+                task.placement.semaphores.clone_from(permits);
+            }
+            // The task would wait forever for a permit that its own run holds.
+            task.placement.semaphores.retain(|name, _| !latest.semaphores.contains_key(name));
+        }
+        (spec != *self).then_some(spec)
     }
 
     /// Returns the semaphore names and permits of the job and of each of its tasks.

@@ -41,7 +41,7 @@ pub enum EndReason {
     /// The process exited with code 0, but the postcondition named in the detail failed. Every task has the
     /// implicit postcondition that its output file is valid.
     PostconditionFailed(Detail),
-    /// The user named in the detail rejected an approval.
+    /// The user named in the detail rejected an approval, which may be one of the task's child run.
     Rejected(Detail),
     /// The child run named in the detail did not succeed.
     ChildFailed(Detail),
@@ -96,6 +96,8 @@ pub enum SkipReason {
     NoItems,
     /// A standby was promoted, and the scheduled time may have fired at the lost site.
     Promotion,
+    /// An approval upstream of the task was not granted.
+    NotApproved,
 }
 
 canonical!(enum SkipReason {
@@ -110,6 +112,7 @@ canonical!(enum SkipReason {
     131: ExitCode,
     132: Timeout,
     133: NoItems,
+    134: NotApproved,
     350: Promotion,
 });
 
@@ -129,6 +132,7 @@ impl SkipReason {
             SkipReason::Timeout => "timeout",
             SkipReason::NoItems => "no_items",
             SkipReason::Promotion => "promotion",
+            SkipReason::NotApproved => "not_approved",
         }
     }
 }
@@ -159,9 +163,16 @@ impl EndReason {
     pub fn result(&self) -> StepResult {
         match self {
             EndReason::Succeeded => StepResult::Succeeded,
+            EndReason::Rejected(_) | EndReason::Skipped(SkipReason::NotApproved) => StepResult::Rejected,
             EndReason::Skipped(_) => StepResult::Skipped,
+            EndReason::UpstreamFailed => StepResult::NotRun,
             _ => StepResult::Failed,
         }
+    }
+
+    /// Returns true if a task that ended for this reason fails its run, unless that is tolerated.
+    pub fn is_failure(&self) -> bool {
+        !matches!(self, EndReason::Succeeded | EndReason::Skipped(_))
     }
 
     /// Returns the detail text, or an empty string.

@@ -120,4 +120,4 @@ choice!(Overlap: Skip, AllowAll, BufferOne, BufferAll, CancelOther);
 choice!(ParamKind: Text, Integer, Bool, Date, Float, List, Choice, Timestamp);
 choice!(Role: Viewer, Submitter, Admin, Operator, Node, Server);
 choice!(SkipReason: Overlap, CatchUp, Full, Superseded, Upstream, Paused, AlreadySucceeded,
-    Condition, ExitCode, Timeout, NoItems, Promotion);
+    Condition, ExitCode, Timeout, NoItems, Promotion, NotApproved);

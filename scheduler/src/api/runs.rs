@@ -8,7 +8,7 @@ use berth_proto::convert::job_spec;
 use berth_proto::v1::runs_server::Runs;
 use berth_proto::v1::{self, ErrorCode, RunStatus};
 use berth_state::State;
-use berth_types::command::{Command, MarkTask, RetryRun};
+use berth_types::command::{Command, MarkTask, RetryRun, split_item};
 use berth_types::id::{RequestId, RunHandle, RunId, StepHandle, TaskHandle};
 use berth_types::job_spec::Count;
 use berth_types::model::TaskState;
@@ -109,7 +109,7 @@ impl Runs for Api {
         let run = resolve_run(&view.state, &request.run, &admitted, key)?;
         if let Some(handle) = view.state.run_with_id(run) {
             for name in &request.from {
-                find_steps(&view.state, handle, name)?;
+                find_steps(&view.state, handle, split_item(name).0)?;
             }
         }
         let has_window = view.state.run_with_id(run).is_some_and(|run| view.state.run(run).target.is_some());
@@ -139,7 +139,7 @@ impl Runs for Api {
         let view = admitted.read(false).await?;
         let run = resolve_run(&view.state, &request.run, &admitted, key)?;
         if let Some(handle) = view.state.run_with_id(run) {
-            approval::check_may_decide(&view.state, &admitted, handle, &request.task)?;
+            approval::check_may_decide(&view.state, &admitted, handle, split_item(&request.task).0)?;
         }
         let v1::MarkTaskRequest { task, succeeded, note, .. } = request;
         let (index, _) =

@@ -208,9 +208,11 @@ fn describe_skip(reason: SkipReason) -> &'static str {
         SkipReason::Superseded => "the schedule was changed",
         SkipReason::Paused => "the job was paused",
         SkipReason::AlreadySucceeded => "another run had already succeeded",
-        SkipReason::Condition | SkipReason::ExitCode | SkipReason::Timeout | SkipReason::NoItems => {
-            reason.as_str()
-        }
+        SkipReason::Condition
+        | SkipReason::ExitCode
+        | SkipReason::Timeout
+        | SkipReason::NoItems
+        | SkipReason::NotApproved => reason.as_str(),
     }
 }
 

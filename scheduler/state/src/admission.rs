@@ -128,7 +128,7 @@ impl State {
             RunCause::After(_) => self.joins_on_date(run) && succeeded(),
             RunCause::Backfill { id, .. } => {
                 let backfill = self.tables.batches.get(&id).and_then(|batch| batch.backfill());
-                backfill.is_some_and(|backfill| !backfill.rerun) && self.is_done(run.job, run.logical_date)
+                backfill.is_some_and(|backfill| !backfill.rerun) && self.is_current(run.job, run.logical_date)
             }
             // Requests for data windows check staleness instead, and the others are always new work.
             RunCause::Inputs { .. }

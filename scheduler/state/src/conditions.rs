@@ -189,11 +189,12 @@ impl Evaluation<'_> {
         let item = record.reads_own_item(self.step.position, position).then_some(self.index);
         Ok(match field {
             TaskField::Is(expected) => {
-                let result = item.map_or(source.result(), |index| self.state.item_result(source, index));
+                let result_of = |step: &Step| step.result(self.state.task_spec(step));
+                let result = item.map_or(result_of(source), |index| self.state.item_result(source, index));
                 // A task has not succeeded unless its postconditions hold.
                 let result = match (result, item, self.state.deciding_step(self.run, name)) {
                     (Some(StepResult::Succeeded), None, Some(check)) => {
-                        self.state.step(self.run.step(check)).result()
+                        result_of(self.state.step(self.run.step(check)))
                     }
                     _ => result,
                 };

@@ -286,8 +286,9 @@ fn steps_can_progress(state: &State) -> Check {
             (StepState::Open, RunState::Active) => in_progress(step) || step.ready() + step.blocked > 0,
             (StepState::Open, RunState::Cancelling { .. }) => in_progress(step) || sweeps(),
             (StepState::Waiting, RunState::Active) => {
-                let has_items = !state.task_spec(step).flow.after_each.is_empty() && state.is_triggered(step);
-                (step.waits_for > 0 && !has_items && step.pending_result().is_none())
+                let has_items =
+                    !state.task_spec(step).flow.after_each.is_empty() && state.decide(step).is_some();
+                (step.waits_for > 0 && !has_items)
                     || step.awaits_condition
                     || state.unfinished_sources(step).next().is_some()
                     || opens()

@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunId};
-use berth_types::job_spec::TaskRole;
+use berth_types::job_spec::{JoinPolicy, TaskRole, UpstreamResult};
 use berth_types::model::{OutcomeKind, Run, RunState, StepState, Window};
 use berth_types::time::Timestamp;
 
 use crate::State;
 
-/// Maximum number of jobs to visit in search of an upstream schedule.
-const ANCESTORS_MAX: usize = 1_000;
+/// Maximum number of jobs to visit when following dependencies between jobs.
+const VISITED_JOBS_MAX: usize = 1_000;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DateStatus {
@@ -64,6 +64,38 @@ impl State {
     pub fn is_done(&self, job: JobHandle, date: Timestamp) -> bool {
         self.date_status(job, date) == DateStatus::Succeeded
             || self.window_of(job, date).is_some_and(|window| self.window_blocker(window).is_none())
+    }
+
+    /// Returns true if a date is done, and no upstream job has been rerun for it since.
+    pub(crate) fn is_current(&self, job: JobHandle, date: Timestamp) -> bool {
+        self.is_done(job, date) && self.tables.outcomes.get(&(job, date)).is_none_or(|outcome| !outcome.stale)
+    }
+
+    /// Returns true if a backfill has nothing to do for a date. If only the job's downstream jobs lack a run, the backfill
+    /// still requests one, which admission skips and which then triggers them.
+    pub fn is_backfilled(&self, job: JobHandle, date: Timestamp, no_downstream: bool) -> bool {
+        let lacks_run = |downstream: JobHandle| {
+            let record = self.job(downstream);
+            let after = self.spec(record.spec).after.as_ref();
+            after.is_some_and(|after| {
+                after.join == JoinPolicy::SameRun && after.on == UpstreamResult::Succeeded
+            }) && Some(date) > record.evicted_until
+                && self.date_status(downstream, date) == DateStatus::Missing
+        };
+        let has_triggered =
+            self.tables.outcomes.get(&(job, date)).is_none_or(|outcome| !outcome.no_downstream);
+        self.is_current(job, date)
+            && (no_downstream || has_triggered || !self.downstream_of(job).any(lacks_run))
+    }
+
+    /// Returns a job's direct and indirect downstream jobs, up to a limit.
+    pub(crate) fn descendants(&self, job: JobHandle) -> BTreeSet<JobHandle> {
+        let mut found = BTreeSet::new();
+        let mut pending = vec![job];
+        while let Some(job) = pending.pop().filter(|_| found.len() < VISITED_JOBS_MAX) {
+            pending.extend(self.downstream_of(job).filter(|downstream| found.insert(*downstream)));
+        }
+        found
     }
 
     /// Returns true if these tasks of a job have succeeded for a date, whatever became of the rest of their run.
@@ -158,7 +190,7 @@ impl State {
             }
             Some(handle)
         });
-        ancestors.take(ANCESTORS_MAX)
+        ancestors.take(VISITED_JOBS_MAX)
     }
 
     /// Returns the time zone of a new run of a job, or `None` for UTC. Adds the number of dependencies that it

@@ -251,7 +251,9 @@ impl<'a> StepOutput<'a> {
         let values = outputs.and_then(|outputs| Segment::of(outputs, self.key));
         values.ok_or_else(|| {
             let (task, key) = (self.task_name(index), self.key.to_owned());
-            if self.state.item_result(self.step, index) == Some(StepResult::Failed) {
+            if let Some(StepResult::Failed | StepResult::NotRun | StepResult::Rejected) =
+                self.state.item_result(self.step, index)
+            {
                 Error::NotSucceeded { task, key }
             } else {
                 Error::NotWritten { task, key }

@@ -1,26 +1,64 @@
-//! How the results of steps and tasks count towards the trigger rules downstream of them (`docs/adr/0100`).
+//! The evaluator: decides from the results of its upstream tasks whether a step or an item starts (`docs/adr/0135`).
+//!
+//! First runs, retries and marks all use [`State::decide`] and [`State::decide_item`].
 
-use berth_types::job_spec::{AllowFailure, ResultCounts, StepResult, TaskRole, TaskSpec, TriggerDecision};
-use berth_types::model::{Step, StepState, TaskState};
+use berth_types::job_spec::{
+    AllowFailure, ResultCounts, StepResult, TaskRole, TaskSpec, Trigger, TriggerDecision,
+};
+use berth_types::model::{Run, Step, StepState, TaskState};
 use berth_types::reason::EndReason;
 
 use crate::State;
 
 impl State {
-    /// Returns true if the upstream steps of a waiting step allow it to open.
-    pub(crate) fn is_triggered(&self, step: &Step) -> bool {
+    /// Applies the trigger rule of a step that has not opened. Returns `None` while unfinished tasks can change the decision.
+    pub(crate) fn decide(&self, step: &Step) -> Option<TriggerDecision> {
         let spec = self.task_spec(step);
-        if step.waits_for == 0 {
-            true
-        } else if spec.flow.after_each.is_empty() {
-            spec.trigger.decide_early(self.upstream_results(step)) == Some(TriggerDecision::Start)
-        } else {
-            // The trigger rule is applied to each item later.
-            self.upstream_steps(step).all(|upstream| {
-                upstream.is_settled_for(spec)
+        let is_settled = |upstream: &Step| upstream.is_settled_for(spec);
+        if !spec.flow.after_each.is_empty() {
+            let has_opened = |upstream: &Step| {
+                is_settled(upstream)
                     || (upstream.state == StepState::Open && spec.flow.follows_items_of(upstream.position))
-            })
+            };
+            if step.waits_for > 0 && !self.upstream_steps(step).all(has_opened) {
+                return None;
+            }
+            // The rule is then applied to each item.
+            if self.item_upstream_steps(step).any(|upstream| upstream.size > 0) {
+                return Some(TriggerDecision::Start);
+            }
+        } else if step.waits_for > 0 && !self.is_skipped_without_services(step) {
+            // A failure in an unfinished array may yet be tolerated.
+            let known = self
+                .upstream_steps(step)
+                .filter(|upstream| is_settled(upstream) || !spec.trigger.forbids_failure());
+            return spec.trigger.decide_early(known.map(|upstream| self.results_for(spec, upstream)).sum());
         }
+        Some(spec.trigger.decide(self.upstream_results(step)))
+    }
+
+    /// Returns true if a step waits only for services, but a skipped task already keeps it from starting. Waiting would
+    /// start the services for nothing.
+    fn is_skipped_without_services(&self, step: &Step) -> bool {
+        let spec = self.task_spec(step);
+        let is_pending =
+            |upstream: &Step| !upstream.is_settled_for(spec) && self.task_spec(upstream).service.is_none();
+        spec.trigger == Trigger::AllSuccess
+            && self.run_services(self.run(step.run)).is_some()
+            && !self.upstream_steps(step).any(is_pending)
+            && spec.trigger.decide(self.upstream_results(step)) != TriggerDecision::Start
+    }
+
+    /// Returns what [`State::decide`] would decide for a finished step if it were waiting again.
+    pub(crate) fn decide_again(&self, step: &Step) -> Option<TriggerDecision> {
+        let spec = self.task_spec(step);
+        let is_waiting = self.upstream_steps(step).any(|upstream| !upstream.is_settled_for(spec));
+        self.decide(&Step::new(step.run, step.position, is_waiting.into()))
+    }
+
+    /// Returns true if a user has rejected an approval of this run or of one of its child runs.
+    pub(crate) fn has_rejection(&self, run: &Run) -> bool {
+        run.step_handles().map(|step| self.step(step)).any(|step| step.rejected > 0 && step.mark.is_none())
     }
 
     pub(crate) fn upstream_steps<'a>(&'a self, step: &Step) -> impl Iterator<Item = &'a Step> + use<'a> {
@@ -55,19 +93,21 @@ impl State {
             // Postconditions that hold do not turn a failure into a success.
             return ResultCounts { skipped: 0, ..self.results_for(reader, checked) };
         }
-        let counts = match step.result() {
-            Some(result) if has_one_result(step) => ResultCounts::one(result),
-            _ => ResultCounts {
-                succeeded: step.succeeded as usize,
-                failed: step.failed as usize,
-                skipped: step.skipped as usize,
-            },
-        };
         let spec = self.task_spec(step);
-        let may_be_tolerated = step.tolerated || (!step.is_ended() && spec.flow.allow_failure.is_some());
-        if may_be_tolerated && reader.role == TaskRole::OnFailure && spec.role == TaskRole::Main {
-            // A failure handler responds only to what fails the run.
-            ResultCounts { failed: 0, skipped: counts.skipped + counts.failed, ..counts }
+        let counts = step.results(spec);
+        if reader.role == TaskRole::OnFailure && spec.role == TaskRole::Main && spec.service.is_none() {
+            // A failure handler responds to exactly what fails the run, which includes a rejection.
+            let may_be_tolerated = step.tolerated || (!step.is_ended() && spec.flow.allow_failure.is_some());
+            let ResultCounts { succeeded, failed, not_run, rejected, skipped } = counts;
+            if may_be_tolerated || step.first_failure.is_none() {
+                ResultCounts {
+                    succeeded,
+                    skipped: skipped + failed + not_run + rejected,
+                    ..ResultCounts::default()
+                }
+            } else {
+                ResultCounts { failed: failed + rejected, rejected: 0, ..counts }
+            }
         } else if spec.service.is_some() && reader.role != TaskRole::Main {
             // The release of a service says nothing about the run's work.
             ResultCounts { succeeded: 0, ..counts }
@@ -110,7 +150,7 @@ impl State {
         for member in members {
             for (index, has_failed) in (0..member.opened).zip(&mut failed) {
                 *reads += 1;
-                *has_failed |= self.item_result(member, index) == Some(StepResult::Failed);
+                *has_failed |= self.item_end_reason(member, index).is_some_and(EndReason::is_failure);
             }
         }
         covers(step.size - recorded + failed.into_iter().map(u32::from).sum::<u32>())
@@ -118,15 +158,30 @@ impl State {
 
     /// Returns the result of one task of a step, or `None` if it has none yet.
     pub fn item_result(&self, step: &Step, index: u32) -> Option<StepResult> {
-        if has_one_result(step) || index >= step.opened {
-            return step.result();
+        let spec = self.task_spec(step);
+        // Marking an array as succeeded does not make up for the items that it has skipped.
+        let is_skipped = || {
+            index < step.opened && matches!(self.item_end_reason(step, index), Some(EndReason::Skipped(_)))
+        };
+        if step.has_one_result() && !is_skipped() {
+            return step.result(spec);
         }
+        if index >= step.opened {
+            // Only a step that was stopped ends without a record for each task.
+            return step.is_ended().then_some(StepResult::NotRun);
+        }
+        let reason = self.item_end_reason(step, index)?;
+        Some(spec.classify(ResultCounts::one(reason.result())).overall())
+    }
+
+    /// Returns why the task with an index below `step.opened` ended, or `None` if it has not, or is about to be retried.
+    fn item_end_reason(&self, step: &Step, index: u32) -> Option<&EndReason> {
         // Only successful tasks are compacted.
-        let Some(task) = self.tables.tasks.get(step.task(index)) else { return Some(StepResult::Succeeded) };
+        let Some(task) = self.tables.tasks.get(step.task(index)) else { return Some(&EndReason::Succeeded) };
         let TaskState::Ended(reason) = &task.state else { return None };
         let is_before_retry =
             step.retries.as_ref().is_some_and(|retries| retries.remaining > 0 && index >= retries.from);
-        Some(reason.result()).filter(|result| !(is_before_retry && *result == StepResult::Failed))
+        Some(reason).filter(|reason| !(is_before_retry && reason.is_failure()))
     }
 
     /// Applies an open step's trigger rule to one item. Returns `None` until all of its upstream tasks have finished.
@@ -149,16 +204,11 @@ impl State {
     /// Returns true if `allow_failure: true` lets an item continue after failing in this step. An item that an earlier
     /// step has stopped stays stopped.
     fn item_continues(&self, step: &Step, index: u32) -> bool {
-        if has_one_result(step) || index >= step.opened {
+        if step.has_one_result() || index >= step.opened {
             return step.tolerated;
         }
         let stopped = TaskState::Ended(EndReason::UpstreamFailed);
         self.task_spec(step).flow.allow_failure == Some(AllowFailure::Always)
             && self.tables.tasks.get(step.task(index)).is_some_and(|task| task.state != stopped)
     }
-}
-
-/// Returns true if a step counts as one task, because it has none or because a user has overridden its result.
-fn has_one_result(step: &Step) -> bool {
-    step.size == 0 || step.mark.is_some()
 }

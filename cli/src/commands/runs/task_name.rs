@@ -30,6 +30,14 @@ pub(super) async fn resolve(
     Ok((Some(name.to_owned()), index))
 }
 
+/// Returns a task argument as the servers accept it for retries and marks: `load`, or `clean[1]` for `clean[de]`.
+pub(super) async fn with_index(client: &Client, run: &str, task: &str) -> Result<String, Failure> {
+    Ok(match resolve(client, run, Some(task), None).await? {
+        (Some(name), Some(index)) => format!("{name}[{index}]"),
+        (name, _) => name.unwrap_or_default(),
+    })
+}
+
 /// Finds the task that is printed as `name[item]`. A number that is no task's value is an index.
 async fn find_index(client: &Client, run: &str, name: &str, item: &str) -> Result<u32, Failure> {
     let tasks =

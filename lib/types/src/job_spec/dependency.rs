@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::encoding::canonical::canonical;
-use crate::reason::EndReason;
+use crate::reason::{EndReason, SkipReason};
 
 /// A trigger rule: the upstream results required for a task to start. The names are the same as in Airflow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -43,12 +43,16 @@ canonical!(enum Trigger {
     11: AllDoneMinOneFailed,
 });
 
-/// The result of an upstream step.
+/// The result of a task, as trigger rules and conditions see it (`docs/adr/0135`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StepResult {
     Succeeded,
-    /// The step failed, or could not start because of an upstream failure.
+    /// The task itself failed.
     Failed,
+    /// The task never started, because an upstream task failed or the run was stopped.
+    NotRun,
+    /// The task is an approval that was not granted, or did not run because of one.
+    Rejected,
     Skipped,
 }
 
@@ -57,6 +61,8 @@ pub enum StepResult {
 pub struct ResultCounts {
     pub succeeded: usize,
     pub failed: usize,
+    pub not_run: usize,
+    pub rejected: usize,
     pub skipped: usize,
 }
 
@@ -66,8 +72,29 @@ impl ResultCounts {
         ResultCounts {
             succeeded: count(StepResult::Succeeded),
             failed: count(StepResult::Failed),
+            not_run: count(StepResult::NotRun),
+            rejected: count(StepResult::Rejected),
             skipped: count(StepResult::Skipped),
         }
+    }
+
+    /// Returns true if one of the tasks has failed, or one further upstream.
+    pub fn has_failure(self) -> bool {
+        self.failed + self.not_run > 0
+    }
+
+    /// Returns the result that stands for all of the tasks, which is the worst one. Only a skip is outweighed by a success.
+    pub fn overall(self) -> StepResult {
+        let worst_first = [
+            (self.failed, StepResult::Failed),
+            (self.not_run, StepResult::NotRun),
+            (self.rejected, StepResult::Rejected),
+            (self.succeeded, StepResult::Succeeded),
+        ];
+        worst_first
+            .into_iter()
+            .find(|(count, _)| *count > 0)
+            .map_or(StepResult::Skipped, |(_, result)| result)
     }
 }
 
@@ -76,6 +103,8 @@ impl std::iter::Sum for ResultCounts {
         counts.fold(ResultCounts::default(), |a, b| ResultCounts {
             succeeded: a.succeeded + b.succeeded,
             failed: a.failed + b.failed,
+            not_run: a.not_run + b.not_run,
+            rejected: a.rejected + b.rejected,
             skipped: a.skipped + b.skipped,
         })
     }
@@ -88,6 +117,20 @@ pub enum TriggerDecision {
     Skip,
     /// The task cannot start because an upstream task failed.
     Fail,
+    /// The task cannot start because an approval was not granted.
+    Reject,
+}
+
+impl TriggerDecision {
+    /// Returns the reason with which the task ends, or `None` if it starts.
+    pub fn end_reason(self) -> Option<EndReason> {
+        match self {
+            TriggerDecision::Start => None,
+            TriggerDecision::Skip => Some(EndReason::Skipped(SkipReason::Upstream)),
+            TriggerDecision::Fail => Some(EndReason::UpstreamFailed),
+            TriggerDecision::Reject => Some(EndReason::Skipped(SkipReason::NotApproved)),
+        }
+    }
 }
 
 impl Trigger {
@@ -126,65 +169,55 @@ impl Trigger {
 
     /// Returns true if a single upstream failure fails the task.
     pub fn forbids_failure(self) -> bool {
-        self.decided_by(StepResult::Failed) == Some(TriggerDecision::Fail)
+        matches!(self, Trigger::AllSuccess | Trigger::NoneFailed | Trigger::NoneFailedMinOneSuccess)
     }
 
     /// Returns how the rule counts results whose failures are tolerated. A rule that forbids failures ignores them.
-    /// The others still see them, so that a fallback runs.
+    /// The others still see them, so that a fallback runs. No rule ignores a rejection.
     pub fn tolerate(self, counts: ResultCounts) -> ResultCounts {
-        if self.forbids_failure() { ResultCounts { failed: 0, ..counts } } else { counts }
+        if self.forbids_failure() { ResultCounts { failed: 0, not_run: 0, ..counts } } else { counts }
     }
 
-    /// Evaluates the rule for some of the upstream tasks. Returns `None` if the decision depends on the others.
+    /// Evaluates the rule for some of the upstream tasks. Returns a decision only if the others cannot change it, so that
+    /// no result depends on the order in which tasks finish.
     pub fn decide_early(self, counts: ResultCounts) -> Option<TriggerDecision> {
-        let kinds = [
-            (counts.failed, StepResult::Failed),
-            (counts.succeeded, StepResult::Succeeded),
-            (counts.skipped, StepResult::Skipped),
-        ];
-        kinds.into_iter().filter(|(count, _)| *count > 0).find_map(|(_, result)| self.decided_by(result))
-    }
-
-    /// Returns the decision that a single upstream result forces, if any.
-    fn decided_by(self, result: StepResult) -> Option<TriggerDecision> {
-        match (self, result) {
-            (Trigger::OneSuccess | Trigger::OneDone, StepResult::Succeeded)
-            | (Trigger::OneFailed | Trigger::OneDone, StepResult::Failed) => Some(TriggerDecision::Start),
-            (
-                Trigger::AllSuccess | Trigger::NoneFailed | Trigger::NoneFailedMinOneSuccess,
-                StepResult::Failed,
-            ) => Some(TriggerDecision::Fail),
-            (Trigger::AllFailed, StepResult::Succeeded | StepResult::Skipped)
-            | (Trigger::AllSuccess | Trigger::NoneSkipped, StepResult::Skipped)
-            | (Trigger::AllSkipped, StepResult::Succeeded | StepResult::Failed) => {
-                Some(TriggerDecision::Skip)
-            }
-            _ => None,
-        }
+        let decision = self.decide(counts);
+        let is_final = match self {
+            Trigger::OneSuccess | Trigger::OneFailed | Trigger::OneDone => decision == TriggerDecision::Start,
+            _ => self.forbids_failure() && decision == TriggerDecision::Fail,
+        };
+        is_final.then_some(decision)
     }
 
     /// Evaluates the rule once all upstream tasks have finished.
     pub fn decide(self, counts: ResultCounts) -> TriggerDecision {
-        let ResultCounts { succeeded, failed, .. } = counts;
-        if let Some(decision) = self.decide_early(counts) {
-            return decision;
-        }
-        let starts = match self {
-            Trigger::AllSuccess
-            | Trigger::AllDone
-            | Trigger::AllFailed
-            | Trigger::NoneFailed
-            | Trigger::NoneSkipped
-            | Trigger::AllSkipped => true,
-            Trigger::OneSuccess | Trigger::OneFailed | Trigger::OneDone => false,
-            Trigger::NoneFailedMinOneSuccess | Trigger::AllDoneMinOneSuccess => succeeded > 0,
-            Trigger::AllDoneMinOneFailed => failed > 0,
+        let ResultCounts { succeeded, failed, not_run, rejected, skipped } = counts;
+        let is_met = match self {
+            Trigger::AllSuccess => failed + not_run + rejected + skipped == 0,
+            Trigger::AllDone => true,
+            Trigger::AllFailed => succeeded + not_run + rejected + skipped == 0,
+            Trigger::OneSuccess | Trigger::AllDoneMinOneSuccess => succeeded > 0,
+            Trigger::OneFailed | Trigger::AllDoneMinOneFailed => counts.has_failure(),
+            Trigger::OneDone => succeeded + failed > 0,
+            Trigger::NoneFailed => failed + not_run + rejected == 0,
+            Trigger::NoneFailedMinOneSuccess => failed + not_run + rejected == 0 && succeeded > 0,
+            Trigger::NoneSkipped => rejected + skipped == 0,
+            Trigger::AllSkipped => succeeded + failed + not_run + rejected == 0,
         };
-        let needs_success = matches!(self, Trigger::OneSuccess | Trigger::AllDoneMinOneSuccess);
-        match starts {
-            true => TriggerDecision::Start,
-            false if needs_success && failed > 0 => TriggerDecision::Fail,
-            false => TriggerDecision::Skip,
+        // Whether the rule might have been met without a failure.
+        let is_failure_to_blame = match self {
+            Trigger::AllFailed => not_run > 0 && succeeded + skipped == 0,
+            Trigger::NoneSkipped | Trigger::AllSkipped => false,
+            _ => counts.has_failure(),
+        };
+        if is_met {
+            TriggerDecision::Start
+        } else if is_failure_to_blame {
+            TriggerDecision::Fail
+        } else if rejected > 0 {
+            TriggerDecision::Reject
+        } else {
+            TriggerDecision::Skip
         }
     }
 }
@@ -320,39 +353,60 @@ impl fmt::Display for UpstreamJobs {
 mod tests {
     use super::*;
 
-    /// In the table, upstream results are `s` (succeeded), `f` (failed) or `k` (skipped). Decisions are `S`
-    /// (start), `K` (skip) or `F` (fail).
+    /// Parses results: `s` (succeeded), `f` (failed), `n` (not run), `r` (rejected) and `k` (skipped).
+    fn counts(results: &str) -> ResultCounts {
+        let count = |kind| results.matches(kind).count();
+        ResultCounts {
+            succeeded: count('s'),
+            failed: count('f'),
+            not_run: count('n'),
+            rejected: count('r'),
+            skipped: count('k'),
+        }
+    }
+
+    /// The decisions are `S` (start), `K` (skip), `F` (fail) and `R` (reject).
     #[test]
     fn trigger_rules_match_truth_table() {
+        let results = ["s", "f", "n", "r", "k", "sf", "sk", "sr", "fk", "fn", "fr"];
         let table = [
-            ("all_success", [("ss", 'S'), ("sf", 'F'), ("sk", 'K'), ("kk", 'K'), ("fk", 'F')]),
-            ("all_done", [("ss", 'S'), ("sf", 'S'), ("sk", 'S'), ("kk", 'S'), ("fk", 'S')]),
-            ("all_failed", [("ss", 'K'), ("sf", 'K'), ("ff", 'S'), ("kk", 'K'), ("fk", 'K')]),
-            ("one_success", [("ss", 'S'), ("sf", 'S'), ("ff", 'F'), ("kk", 'K'), ("fk", 'F')]),
-            ("one_failed", [("ss", 'K'), ("sf", 'S'), ("ff", 'S'), ("kk", 'K'), ("fk", 'S')]),
-            ("one_done", [("ss", 'S'), ("sf", 'S'), ("ff", 'S'), ("kk", 'K'), ("fk", 'S')]),
-            ("none_failed", [("ss", 'S'), ("sf", 'F'), ("sk", 'S'), ("kk", 'S'), ("fk", 'F')]),
-            (
-                "none_failed_min_one_success",
-                [("ss", 'S'), ("sf", 'F'), ("sk", 'S'), ("kk", 'K'), ("fk", 'F')],
-            ),
-            ("none_skipped", [("ss", 'S'), ("sf", 'S'), ("sk", 'K'), ("kk", 'K'), ("fk", 'K')]),
-            ("all_skipped", [("ss", 'K'), ("sf", 'K'), ("sk", 'K'), ("kk", 'S'), ("fk", 'K')]),
-            ("all_done_min_one_success", [("ss", 'S'), ("sf", 'S'), ("ff", 'F'), ("kk", 'K'), ("sk", 'S')]),
-            ("all_done_min_one_failed", [("ss", 'K'), ("sf", 'S'), ("ff", 'S'), ("kk", 'K'), ("fk", 'S')]),
+            ("all_success", "SFFRKFKRFFF"),
+            ("all_done", "SSSSSSSSSSS"),
+            ("all_failed", "KSFRKKKRKFR"),
+            ("one_success", "SFFRKSSSFFF"),
+            ("one_failed", "KSSRKSKRSSS"),
+            ("one_done", "SSFRKSSSSSS"),
+            ("none_failed", "SFFRSFSRFFF"),
+            ("none_failed_min_one_success", "SFFRKFSRFFF"),
+            ("none_skipped", "SSSRKSKRKSR"),
+            ("all_skipped", "KKKRSKKRKKR"),
+            ("all_done_min_one_success", "SFFRKSSSFFF"),
+            ("all_done_min_one_failed", "KSSRKSKRSSS"),
         ];
-        assert_eq!(table.len(), Trigger::ALL.len());
-        for (trigger, (as_str, cases)) in Trigger::ALL.into_iter().zip(table) {
-            assert_eq!(trigger.as_str(), as_str);
-            for (results, decision) in cases {
-                let count = |kind| results.chars().filter(|end| *end == kind).count();
-                let counts = ResultCounts { succeeded: count('s'), failed: count('f'), skipped: count('k') };
-                let letter = match trigger.decide(counts) {
-                    TriggerDecision::Start => 'S',
-                    TriggerDecision::Skip => 'K',
-                    TriggerDecision::Fail => 'F',
-                };
-                assert_eq!(letter, decision, "{as_str} after {results}");
+        let decisions = |trigger: Trigger| {
+            let letters = results.map(|results| match trigger.decide(counts(results)) {
+                TriggerDecision::Start => 'S',
+                TriggerDecision::Skip => 'K',
+                TriggerDecision::Fail => 'F',
+                TriggerDecision::Reject => 'R',
+            });
+            (trigger.as_str(), String::from_iter(letters))
+        };
+        assert_eq!(Trigger::ALL.map(decisions), table.map(|(name, letters)| (name, letters.to_owned())));
+    }
+
+    #[test]
+    fn later_results_never_change_an_early_decision() {
+        let subset = |bits: u8| {
+            String::from_iter(
+                "sfnrk".chars().zip(0..).filter(|(_, bit)| bits >> bit & 1 == 1).map(|(kind, _)| kind),
+            )
+        };
+        for trigger in Trigger::ALL {
+            for (first, later) in (0..32).flat_map(|first| (0..32).map(move |later| (first, later))) {
+                let early = trigger.decide_early(counts(&subset(first)));
+                let last = trigger.decide(counts(&subset(first | later)));
+                assert!(early.is_none_or(|early| early == last), "{trigger:?} after {}", subset(first));
             }
         }
     }

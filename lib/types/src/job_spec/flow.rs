@@ -5,7 +5,7 @@ use std::fmt;
 
 use berth_expression::{Expression, Path};
 
-use super::{ProgramSpec, StepResult, TaskSpec};
+use super::{ProgramSpec, ResultCounts, StepResult, TaskSpec};
 use crate::encoding::canonical::canonical;
 use crate::reason::{EndReason, SkipReason};
 
@@ -52,6 +52,15 @@ impl ControlFlow {
 }
 
 impl TaskSpec {
+    /// Corrects the results of this task. However an approval fails, it was not granted.
+    pub fn classify(&self, counts: ResultCounts) -> ResultCounts {
+        if self.approval().is_some() {
+            ResultCounts { failed: 0, rejected: counts.rejected + counts.failed, ..counts }
+        } else {
+            counts
+        }
+    }
+
     /// Returns why the task counts as skipped if an attempt ends with `reason`, or `None` if it does not.
     pub fn skip_reason(&self, reason: &EndReason) -> Option<SkipReason> {
         match (&self.program, reason) {
@@ -151,7 +160,12 @@ impl Predicate {
         self.sources.iter().map(String::as_str)
     }
 
-    /// Returns true if the expression tests whether a task succeeded, failed or was skipped.
+    /// Returns true if the expression may read a parameter. Finding out for certain would require parsing it.
+    pub fn may_read_param(&self, name: &str) -> bool {
+        self.text.contains("params") && self.text.contains(name)
+    }
+
+    /// Returns true if the expression tests the result of a task.
     pub fn reads_results(&self) -> bool {
         self.reads_results
     }
@@ -212,6 +226,7 @@ impl Operand<'_> {
             ["params", name] => Operand::Param(name),
             ["tasks", name, "succeeded"] => Operand::Task(name, TaskField::Is(StepResult::Succeeded)),
             ["tasks", name, "failed"] => Operand::Task(name, TaskField::Is(StepResult::Failed)),
+            ["tasks", name, "rejected"] => Operand::Task(name, TaskField::Is(StepResult::Rejected)),
             ["tasks", name, "skipped"] => Operand::Task(name, TaskField::Is(StepResult::Skipped)),
             ["tasks", name, "outputs", key] => Operand::Task(name, TaskField::Output(key)),
             ["tasks", name, "values", key] => Operand::Task(name, TaskField::Values(key)),
@@ -224,7 +239,7 @@ impl Operand<'_> {
             ["run", "weekday"] => Operand::Date(DateField::Weekday),
             ["tasks", ..] => {
                 return unknown(
-                    "a task has `succeeded`, `failed`, `skipped`, `outputs.KEY` and `values.KEY`, and a name \
+                    "a task has `succeeded`, `failed`, `rejected`, `skipped`, `outputs.KEY` and `values.KEY`, and a name \
                      with a hyphen is written `tasks['a-b']`",
                 );
             }

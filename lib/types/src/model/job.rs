@@ -195,14 +195,34 @@ pub struct Outcome {
     /// The run's values that a downstream job inherits once its other upstream jobs have succeeded, which can be after
     /// the run is compacted.
     pub params: Option<Arc<Values>>,
+    /// Whether an upstream job has replaced the run's input since.
+    pub stale: bool,
+    /// Whether the run triggers no downstream jobs, for example because it is a child run.
+    pub no_downstream: bool,
 }
 
-canonical!(Outcome { 1: kind, 2: count, 3: succeeded, 4: succeeded_tasks, 5: params });
+canonical!(Outcome {
+    1: kind,
+    2: count,
+    3: succeeded,
+    4: succeeded_tasks,
+    5: params,
+    6: stale,
+    7: no_downstream
+});
 
 impl Outcome {
     /// Creates the outcome of a single scheduled time that was just fired or skipped.
     pub fn new(kind: OutcomeKind) -> Outcome {
-        Outcome { kind, count: 1, succeeded: false, succeeded_tasks: None, params: None }
+        Outcome {
+            kind,
+            count: 1,
+            succeeded: false,
+            succeeded_tasks: None,
+            params: None,
+            stale: false,
+            no_downstream: false,
+        }
     }
 }
 

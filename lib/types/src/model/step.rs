@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::encoding::canonical::canonical;
 use crate::id::{NodeHandle, RunHandle, TaskHandle};
-use crate::job_spec::{StepResult, TaskRole, TaskSpec};
+use crate::job_spec::{ResultCounts, StepResult, TaskRole, TaskSpec};
 use crate::model::{Mark, PreviousTasks, StepRetries};
 use crate::reason::{EndReason, SkipReason};
 use crate::time::{Millis, Timestamp};
@@ -43,6 +43,12 @@ pub struct Step {
     pub failed: u32,
     /// The number of tasks that were skipped.
     pub skipped: u32,
+    /// The number of the `failed` tasks that never started, because an upstream task failed.
+    pub not_run: u32,
+    /// The number of the `failed` tasks that a user rejected.
+    pub rejected: u32,
+    /// The number of the `skipped` tasks that lacked an approval.
+    pub not_approved: u32,
     /// The number of tasks that wait for their upstream items or their condition, with or without a record.
     pub blocked: u32,
     /// Set while the step waits only for the leader to evaluate its condition.
@@ -101,6 +107,9 @@ canonical!(Step {
     35: cleanup_until,
     36: was_ready,
     37: released,
+    38: not_run,
+    39: rejected,
+    40: not_approved,
     56: times,
 });
 
@@ -189,6 +198,9 @@ impl Step {
             succeeded: 0,
             failed: 0,
             skipped: 0,
+            not_run: 0,
+            rejected: 0,
+            not_approved: 0,
             blocked: 0,
             awaits_condition: false,
             tolerated: false,
@@ -201,6 +213,22 @@ impl Step {
             retries: None,
             mark: None,
             cleanup_until: None,
+        }
+    }
+
+    /// Returns this step without its results, waiting for `waits_for` upstream steps. It keeps the history of its tasks.
+    #[must_use]
+    pub fn reset(&self, waits_for: u16) -> Step {
+        let mut retries = self.retries.clone();
+        if self.opened > 0 {
+            let earlier = PreviousTasks { first: self.first_task, opened: self.opened };
+            Arc::make_mut(retries.get_or_insert_default()).previous.push(earlier);
+        }
+        Step {
+            retries,
+            attempts: self.attempts,
+            done: self.done,
+            ..Step::new(self.run, self.position, waits_for)
         }
     }
 
@@ -271,17 +299,72 @@ impl Step {
         }
     }
 
-    /// Returns the state in which a waiting step is about to end, because its trigger rule can no longer be met.
-    pub fn pending_result(&self) -> Option<StepState> {
-        match (self.state, &self.first_failure, self.skip_reason) {
-            (StepState::Waiting, Some(_), _) => Some(StepState::Failed),
-            (StepState::Waiting, None, Some(_)) => Some(StepState::Skipped),
-            _ => None,
+    pub fn is_ended(&self) -> bool {
+        !matches!(self.state, StepState::Waiting | StepState::Open)
+    }
+
+    /// Returns true if the step counts as one task, because it has none or because a user has overridden its result.
+    pub fn has_one_result(&self) -> bool {
+        self.size == 0 || self.mark.is_some()
+    }
+
+    /// Counts tasks that have ended.
+    pub fn add_results(&mut self, reason: &EndReason, tasks: u32) {
+        self.update_counters(reason, |counter| *counter += tasks);
+        match reason {
+            EndReason::Succeeded => {}
+            EndReason::Skipped(skip) => self.skip_reason = self.skip_reason.or(Some(*skip)),
+            // A step's own failure says more than one that an item inherited.
+            _ if matches!(self.first_failure, None | Some(EndReason::UpstreamFailed)) => {
+                self.first_failure = Some(reason.clone());
+            }
+            _ => {}
         }
     }
 
-    pub fn is_ended(&self) -> bool {
-        self.result().is_some()
+    /// Reverses [`Step::add_results`] for one task.
+    pub fn remove_result(&mut self, reason: &EndReason) {
+        self.update_counters(reason, |counter| *counter -= 1);
+        self.skip_reason = self.skip_reason.filter(|_| self.skipped > 0);
+        if reason.is_failure() && self.failed == self.not_run {
+            self.first_failure = (self.failed > 0).then_some(EndReason::UpstreamFailed);
+        }
+    }
+
+    fn update_counters(&mut self, reason: &EndReason, update: impl Fn(&mut u32)) {
+        let (total, part) = match reason {
+            EndReason::Succeeded => (&mut self.succeeded, None),
+            EndReason::Skipped(SkipReason::NotApproved) => (&mut self.skipped, Some(&mut self.not_approved)),
+            EndReason::Skipped(_) => (&mut self.skipped, None),
+            EndReason::UpstreamFailed => (&mut self.failed, Some(&mut self.not_run)),
+            EndReason::Rejected(_) => (&mut self.failed, Some(&mut self.rejected)),
+            _ => (&mut self.failed, None),
+        };
+        std::iter::once(total).chain(part).for_each(update);
+    }
+
+    /// Returns the state in which the step ends, once all of its tasks have finished.
+    pub fn final_state(&self) -> StepState {
+        if self.failed > 0 {
+            StepState::Failed
+        } else if self.skipped > 0 && self.succeeded == 0 {
+            StepState::Skipped
+        } else {
+            StepState::Succeeded
+        }
+    }
+
+    /// Records why a step without tasks does not start, and returns the state in which it ends.
+    pub fn set_end_reason(&mut self, reason: EndReason) -> StepState {
+        if let EndReason::Skipped(skip) = reason {
+            self.first_failure = None;
+            self.skip_reason = Some(skip);
+            StepState::Skipped
+        } else {
+            self.first_failure = Some(reason);
+            self.skip_reason = None;
+            StepState::Failed
+        }
     }
 
     /// Returns true if a downstream task no longer waits for this step: it has finished, or it is a service that has
@@ -290,14 +373,31 @@ impl Step {
         self.is_ended() || (self.was_ready && downstream.role == TaskRole::Main)
     }
 
-    /// Returns the step's result, or `None` if it has not finished.
-    pub fn result(&self) -> Option<StepResult> {
-        match self.state {
-            StepState::Succeeded => Some(StepResult::Succeeded),
-            StepState::Failed => Some(StepResult::Failed),
-            StepState::Skipped => Some(StepResult::Skipped),
-            StepState::Waiting | StepState::Open => None,
-        }
+    /// Tallies the results of the finished tasks. `spec` is the step's own.
+    pub fn results(&self, spec: &TaskSpec) -> ResultCounts {
+        let counts = match (self.state, &self.first_failure) {
+            _ if !(self.is_ended() && self.has_one_result()) => ResultCounts {
+                succeeded: self.succeeded as usize,
+                failed: (self.failed - self.not_run - self.rejected) as usize,
+                not_run: self.not_run as usize,
+                rejected: (self.rejected + self.not_approved) as usize,
+                skipped: (self.skipped - self.not_approved) as usize,
+            },
+            (StepState::Succeeded, _) => ResultCounts::one(StepResult::Succeeded),
+            (_, Some(EndReason::Cancelled(_) | EndReason::TimedOut | EndReason::Skipped(_))) => {
+                ResultCounts::one(StepResult::NotRun)
+            }
+            (_, Some(failure)) => ResultCounts::one(failure.result()),
+            (_, None) => ResultCounts::one(
+                EndReason::Skipped(self.skip_reason.unwrap_or(SkipReason::Upstream)).result(),
+            ),
+        };
+        spec.classify(counts)
+    }
+
+    /// Returns the step's overall result, or `None` if it has not finished. `spec` is the step's own.
+    pub fn result(&self, spec: &TaskSpec) -> Option<StepResult> {
+        self.is_ended().then(|| self.results(spec).overall())
     }
 
     pub fn task(&self, index: u32) -> TaskHandle {

@@ -61,9 +61,10 @@ pub(super) fn select(state: &State, job: JobHandle, request: &BackfillRequest) -
     for date in candidates {
         match (mode, state.date_status(job, date)) {
             (BackfillMode::All, _) => selection.dates.push(date),
-            _ if state.is_done(job, date) => {}
-            (_, DateStatus::Unfinished(_) | DateStatus::Succeeded) => {}
-            (_, DateStatus::Missing) | (BackfillMode::Failed, DateStatus::Failed(_)) => {
+            _ if state.is_backfilled(job, date, request.no_downstream) => {}
+            (_, DateStatus::Unfinished(_)) => {}
+            (_, DateStatus::Missing | DateStatus::Succeeded)
+            | (BackfillMode::Failed, DateStatus::Failed(_)) => {
                 selection.dates.push(date);
             }
             (BackfillMode::Missing | BackfillMode::Unspecified, DateStatus::Failed(_)) => {

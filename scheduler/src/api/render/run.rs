@@ -214,6 +214,7 @@ fn skip_cause(spec: &TaskSpec, reason: SkipReason) -> String {
         (SkipReason::Condition, Some(condition)) => format!("`{}` is false", condition.text()),
         (SkipReason::Upstream, _) => format!("`when: {}` is not met", spec.trigger.as_str()),
         (SkipReason::ExitCode, _) => "exited with one of its `skip_exit_codes`".to_owned(),
+        (SkipReason::NotApproved, _) => "an approval before it was not granted".to_owned(),
         (SkipReason::Timeout, _) => "timed out".to_owned(),
         (SkipReason::NoItems, _) => "the list in `count` is empty".to_owned(),
         _ => reason.as_str().to_owned(),

@@ -278,7 +278,11 @@ fn is_missed(kind: OutcomeKind) -> bool {
         ) => true,
         // Only tasks are skipped for these reasons.
         OutcomeKind::Skipped(
-            SkipReason::Condition | SkipReason::ExitCode | SkipReason::Timeout | SkipReason::NoItems,
+            SkipReason::Condition
+            | SkipReason::ExitCode
+            | SkipReason::Timeout
+            | SkipReason::NoItems
+            | SkipReason::NotApproved,
         ) => false,
         // These skips result from a user's action.
         OutcomeKind::Skipped(SkipReason::Paused | SkipReason::Superseded | SkipReason::AlreadySucceeded)

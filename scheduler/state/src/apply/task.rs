@@ -13,7 +13,7 @@ use std::sync::Arc;
 use berth_types::command::event::StateEvent;
 use berth_types::encoding::hash;
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle};
-use berth_types::job_spec::{ProgramSpec, StepResult};
+use berth_types::job_spec::ProgramSpec;
 use berth_types::model::transition::Phased;
 use berth_types::model::{
     Attempt, AttemptState, BlobHolder, BlockedOn, Outputs, RUN_OUTPUT_BYTES_MAX, Step, StepTimes, Task,
@@ -64,18 +64,7 @@ fn enter(step: &mut Step, state: &TaskState) {
         TaskState::Blocked(_) => step.blocked += 1,
         TaskState::Live => (step.live, step.attempts) = (step.live + 1, step.attempts + 1),
         TaskState::Backoff { .. } => step.backoff += 1,
-        TaskState::Ended(reason) if reason.is_success() => step.succeeded += 1,
-        TaskState::Ended(EndReason::Skipped(reason)) => {
-            step.skipped += 1;
-            step.skip_reason.get_or_insert(*reason);
-        }
-        TaskState::Ended(reason) => {
-            step.failed += 1;
-            // A step's own failure says more than one that an item inherited.
-            if step.first_failure.as_ref().is_none_or(|first| *first == EndReason::UpstreamFailed) {
-                step.first_failure = Some(reason.clone());
-            }
-        }
+        TaskState::Ended(reason) => step.add_results(reason, 1),
     }
 }
 
@@ -124,7 +113,7 @@ impl Change<'_> {
             }
             TaskState::Ended(reason) => {
                 self.emit(StateEvent::TaskEnded(handle));
-                self.task_ended(step, item, reason.result());
+                self.task_ended(step, item, &reason);
             }
         }
     }
@@ -349,7 +338,7 @@ impl Change<'_> {
         {
             return TaskState::Ended(cause);
         }
-        if (reason.result() != StepResult::Failed && self.state.task_spec(step).service.is_none())
+        if (!reason.is_failure() && self.state.task_spec(step).service.is_none())
             || self.stop_reason(step).is_some()
             || self.state.has_lost_run_dir(step)
             || matches!(reason, EndReason::Cancelled(_))

@@ -294,6 +294,8 @@ fn an_outcome() -> Outcome {
         succeeded: true,
         succeeded_tasks: Some(Arc::new(vec!["orders".into()])),
         params: Some(Arc::new([("day".into(), "1".into())].into())),
+        stale: false,
+        no_downstream: false,
     }
 }
 
@@ -372,6 +374,9 @@ fn a_step() -> Step {
         failed: 10,
         skipped: 0,
         blocked: 0,
+        not_run: 0,
+        rejected: 0,
+        not_approved: 0,
         awaits_condition: false,
         tolerated: false,
         skip_reason: None,

@@ -1,8 +1,9 @@
 //! `berth run approve | reject`
 
-use berth_client::api::{ApprovalView, RunView};
-use berth_client::{Client, Decision, IdempotencyKey};
+use berth_client::api::{ApprovalView, RunState, RunView};
+use berth_client::{Client, Decision, IdempotencyKey, RunFilter};
 use clap::Args;
+use futures_util::TryStreamExt;
 use serde_json::json;
 
 use super::RunArg;
@@ -12,6 +13,9 @@ use crate::failure::exit::Exit;
 use crate::output::labels;
 use crate::session::Session;
 use crate::view::control::task_name;
+
+/// The maximum number of runs that an error message lists.
+const LISTED_RUNS_MAX: usize = 10;
 
 #[derive(Debug, Args)]
 pub(crate) struct Decide {
@@ -37,7 +41,10 @@ impl Decide {
         client: &Client,
         approved: bool,
     ) -> Result<Exit, Failure> {
-        let run = self.run.find(client).await?;
+        let mut run = self.run.find(client).await?;
+        if self.run.names_job_of(&run) {
+            run = Box::pin(only_waiting_run(client, &run)).await?.unwrap_or(run);
+        }
         let (task, index) = match resolve(client, &run.id, self.task.as_deref(), self.index).await? {
             (Some(task), index) => (task, index),
             (None, _) => only_pending(&run).map(|approval| (approval.task.clone(), approval.index))?,
@@ -57,6 +64,34 @@ impl Decide {
             || json!({ "run": id, "task": task, "index": index, "status": status }),
         )
     }
+}
+
+/// Returns the run that waits for approval among those of the same job as `latest`, or an error if there are several.
+async fn only_waiting_run(client: &Client, latest: &RunView) -> Result<Option<RunView>, Failure> {
+    let tenant = Some(latest.tenant.clone());
+    let job = Some(latest.job.clone());
+    let mut unfinished = client.runs(RunFilter { tenant, job, active_only: true, ..RunFilter::default() });
+    let mut waiting = Vec::new();
+    while waiting.len() < LISTED_RUNS_MAX
+        && let Some(listed) = unfinished.try_next().await?
+    {
+        // A job can have thousands of queued runs, none of which has asked for anything.
+        if listed.state() == RunState::Active {
+            let run = client.run(&listed.id).await?;
+            if run.approvals.iter().any(|approval| approval.ended_ms.is_none()) {
+                waiting.push(run);
+            }
+        }
+    }
+    if waiting.len() <= 1 {
+        return Ok(waiting.pop());
+    }
+    let ids = Vec::from_iter(waiting.iter().map(|run| labels::short_id(&run.id))).join(", ");
+    Err(Failure::usage(format!(
+        "several runs of job {} are waiting for approval: {ids}; name one",
+        latest.job
+    ))
+    .help(format!("to compare them: berth run list --job {}", latest.job)))
 }
 
 fn only_pending(run: &RunView) -> Result<&ApprovalView, Failure> {

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use super::{RunArg, RunArgs, is_finished, report_waiting, wait};
 use crate::args::duration::DurationArg;
 use crate::args::selector;
+use crate::commands::runs::task_name::with_index;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::output::labels;
@@ -90,7 +91,7 @@ async fn cancel(
 pub(crate) struct Mark {
     #[command(flatten)]
     run: RunArg,
-    /// Task name
+    /// Task name, or one item of an array, such as `check[de]`
     task: String,
     /// Result to record for the task
     result: MarkResult,
@@ -114,9 +115,12 @@ impl Mark {
     pub(crate) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
         let succeeded = self.result == MarkResult::Succeeded;
         let run = self.run.find(client).await?.id;
-        let id = client.mark_task(&run, &self.task, succeeded, &self.note, self.key).await?;
+        let task = with_index(client, &run, &self.task).await?;
+        let id = client.mark_task(&run, &task, succeeded, &self.note, self.key).await?;
         let next = match self.result {
-            MarkResult::Succeeded => "its downstream tasks are resuming; to check on them: berth run show",
+            MarkResult::Succeeded => {
+                "marked; to see which of its downstream tasks can now run: berth run show"
+            }
             MarkResult::Failed => "to rerun it and its downstream tasks: berth run retry",
         };
         session.output.info(&format!("{next} {}", labels::short_id(&id)));
@@ -128,7 +132,8 @@ impl Mark {
 pub(crate) struct Retry {
     #[command(flatten)]
     runs: RunArgs,
-    /// Also rerun this task and its downstream tasks, even if they succeeded (repeatable)
+    /// Also rerun this task and its downstream tasks, even if they succeeded (repeatable); with an item, such
+    /// as `check[de]`, other failed tasks are not retried
     #[arg(long, value_name = "TASK")]
     from: Vec<String>,
     /// Use the job's current spec instead of the run's
@@ -149,16 +154,23 @@ pub(crate) struct Retry {
 }
 
 impl Retry {
+    async fn retry(&self, client: &Client, run: &str) -> Result<String, Failure> {
+        let mut from = Vec::new();
+        for task in &self.from {
+            from.push(with_index(client, run, task).await?);
+        }
+        let retry = berth_client::Retry { from, current: self.current, downstream: self.downstream };
+        Ok(client.retry_with_key(run, retry, self.key).await?)
+    }
+
     pub(crate) async fn run(self, session: &Session, client: &Client) -> Result<Exit, Failure> {
-        let retry =
-            berth_client::Retry { from: self.from, current: self.current, downstream: self.downstream };
         let runs = self.runs.find(client).await?;
         let (mut ids, mut failures) = (Vec::new(), Vec::new());
         super::check_key(&runs, self.key)?;
         for run in &runs {
-            match client.retry_with_key(&run.id, retry.clone(), self.key).await {
+            match Box::pin(self.retry(client, &run.id)).await {
                 Ok(id) => ids.push(id),
-                Err(error) => failures.push(Failure::from(error)),
+                Err(failure) => failures.push(failure),
             }
         }
         let mut documents = Vec::new();

@@ -49,6 +49,11 @@ impl RunArg {
     pub(crate) async fn find(&self, client: &Client) -> Result<RunView, Failure> {
         find(client, &self.run, &self.owner.tenant).await
     }
+
+    /// Returns true if the argument named the job of a run that it was resolved to, and not that run itself.
+    pub(crate) fn names_job_of(&self, run: &RunView) -> bool {
+        split_qualified(&self.run, &self.owner.tenant).1 == run.job
+    }
 }
 
 impl RunArgs {

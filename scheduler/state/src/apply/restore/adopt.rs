@@ -293,7 +293,7 @@ impl Change<'_> {
     /// Opens a step that is still waiting because the attempts of its upstream steps were not recovered.
     fn open_for(&mut self, handle: StepHandle, recovered: &RecoveredAttempt) {
         let step = self.state.step(handle);
-        if step.state != StepState::Waiting || step.pending_result().is_some() {
+        if step.state != StepState::Waiting {
             return;
         }
         match (&self.state.task_spec(step).count, &recovered.origin) {

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use berth_types::command::RunInterval;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::Reply;
-use berth_types::id::{JobHandle, RunHandle};
+use berth_types::id::{JobHandle, RunHandle, StepHandle};
 use berth_types::job_spec::{self, BUFFERED_MAX, Overlap};
 use berth_types::model::transition::Phased;
 use berth_types::model::{
@@ -69,6 +69,7 @@ impl Change<'_> {
 
     fn act_on_admission(&mut self, handle: RunHandle, is_next: bool) {
         self.switch_to_latest_version(handle);
+        self.adopt_latest_semaphores(handle);
         let run = self.state.run(handle);
         let (job, was_queued) = (run.job, self.state.index.is_queued(handle, run));
         // A run that `job stop` is about to cancel must not start first.
@@ -304,22 +305,43 @@ impl Change<'_> {
         self.start_steps(handle);
     }
 
-    /// Opens the steps of a run that wait for no other step, and resumes those that a retry has reopened.
+    /// Has the steps of a run evaluated that wait for no other step, and resumes those that a retry has reopened.
     pub(super) fn start_steps(&mut self, handle: RunHandle) {
         // `to_open` is a stack, so push in reverse to open the first steps first.
-        for handle in self.state.run(handle).step_handles().rev() {
-            let step = self.state.step(handle);
-            match step.state {
-                _ if !self.state.may_run(step) || step.was_ready => {}
-                StepState::Waiting
-                    if step.waits_for == 0 || !self.state.task_spec(step).flow.after_each.is_empty() =>
-                {
-                    self.to_open.push(handle)
-                }
-                StepState::Open => self.resume_step(handle),
-                StepState::Waiting | StepState::Succeeded | StepState::Failed | StepState::Skipped => {}
+        self.state.run(handle).step_handles().rev().for_each(|step| self.start_step(step));
+    }
+
+    pub(super) fn start_step(&mut self, handle: StepHandle) {
+        let step = self.state.step(handle);
+        match step.state {
+            _ if !self.state.may_run(step) || step.was_ready => {}
+            StepState::Waiting
+                if step.waits_for == 0 || !self.state.task_spec(step).flow.after_each.is_empty() =>
+            {
+                self.to_open.push(handle)
             }
+            StepState::Open => self.resume_step(handle),
+            StepState::Waiting | StepState::Succeeded | StepState::Failed | StepState::Skipped => {}
         }
+    }
+
+    /// Gives a run that keeps an earlier version the semaphores of the latest one, because other jobs rely on those.
+    fn adopt_latest_semaphores(&mut self, handle: RunHandle) {
+        let own = self.state.run(handle).spec;
+        let latest = self.state.job(self.state.run(handle).job).spec;
+        if own == latest {
+            return;
+        }
+        self.spend_on_reads(self.state.spec(own).tasks.len() + self.state.spec(latest).tasks.len());
+        let Some(spec) = self.state.spec(own).with_semaphores_of(self.state.spec(latest)) else { return };
+        self.spend_saturating(spec.tasks.len());
+        self.state.index.semaphores.dequeue_run(&self.state.tables, handle);
+        self.recharge_run(handle, |change| {
+            let spec = change.state.intern_spec(&Arc::new(spec));
+            change.state.release_spec(own);
+            change.state.tables.runs.update(handle, |run| run.spec = spec);
+        });
+        self.state.index.track_run_spec(&self.state.tables, handle);
     }
 
     /// Moves a run that has never started to its job's latest version. The run keeps its version if the new one

@@ -10,7 +10,6 @@ use std::ops::Range;
 use berth_types::command::reply::Reply;
 use berth_types::command::{ConditionResult, Verdict};
 use berth_types::id::StepHandle;
-use berth_types::job_spec::TriggerDecision;
 use berth_types::model::{BlockedOn, StepState, Task, TaskState, Timer, WorkItem};
 use berth_types::reason::{EndReason, REASON_TEXT_MAX, SkipReason};
 
@@ -43,8 +42,7 @@ impl Change<'_> {
                 (Some(task), None) => self.ready_task(task),
                 (Some(task), Some(reason)) => self.end_task(task, reason),
                 (None, None) => self.open_step(handle),
-                (None, Some(EndReason::Skipped(reason))) => self.skip_waiting_step(handle, reason),
-                (None, Some(reason)) => self.fail_waiting_step(handle, reason),
+                (None, Some(reason)) => self.end_waiting_step(handle, reason),
             }
         }
         Reply::Done
@@ -163,14 +161,13 @@ impl Change<'_> {
         {
             return;
         }
-        let next = match self.state.decide_item(step, index) {
-            None => return,
-            Some(TriggerDecision::Start) if self.state.task_spec(step).flow.condition.is_some() => {
+        let Some(decision) = self.state.decide_item(step, index) else { return };
+        let next = match decision.end_reason() {
+            Some(reason) => TaskState::Ended(reason),
+            None if self.state.task_spec(step).flow.condition.is_some() => {
                 TaskState::Blocked(BlockedOn::Condition)
             }
-            Some(TriggerDecision::Start) => TaskState::Ready,
-            Some(TriggerDecision::Skip) => TaskState::Ended(EndReason::Skipped(SkipReason::Upstream)),
-            Some(TriggerDecision::Fail) => TaskState::Ended(EndReason::UpstreamFailed),
+            None => TaskState::Ready,
         };
         self.spend_saturating(1);
         self.set_task_state(task, next);

@@ -1,7 +1,7 @@
 //! Maintains the outcome of each logical date of a job, within a bound per job.
 
 use berth_types::id::{JobHandle, RunHandle};
-use berth_types::model::{Job, Outcome, OutcomeKind, RunState};
+use berth_types::model::{Job, Outcome, OutcomeKind, Run, RunState};
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
@@ -29,10 +29,17 @@ impl Change<'_> {
                 _ => None,
             };
             let (id, job, logical_date) = (run.id, run.job, run.logical_date);
+            let Run { outdated: stale, no_downstream, .. } = *run;
             let params =
                 if succeeded || succeeded_tasks.is_some() { self.params_for_joins(handle) } else { None };
-            let outcome =
-                Outcome { succeeded, succeeded_tasks, params, ..Outcome::new(OutcomeKind::Run(id)) };
+            let outcome = Outcome {
+                succeeded,
+                succeeded_tasks,
+                params,
+                stale,
+                no_downstream,
+                ..Outcome::new(OutcomeKind::Run(id))
+            };
             self.record_outcome(job, logical_date, outcome);
         }
     }

@@ -1,5 +1,5 @@
-//! The `RetryRun` command: restarts a finished run, reusing its successful tasks and their outputs. The run
-//! goes through admission again.
+//! The `RetryRun` command: discards some results of a run, and lets the evaluator continue from the rest
+//! (`docs/adr/0135`). A finished run goes through admission again.
 //!
 //! ```text
 //!   step succeeded            unchanged
@@ -12,17 +12,18 @@
 mod mark;
 mod plan;
 mod setup;
+mod versions;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_types::command::RetryRun;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{RunHandle, RunId, StepHandle, TaskHandle};
-use berth_types::job_spec::StepResult;
 use berth_types::model::transition::Phased;
 use berth_types::model::{
-    BlockedOn, PreviousTasks, RunRetries, RunState, RunWait, Step, StepState, StepTimes, TaskState, Timer,
+    BlockedOn, Run, RunRetries, RunState, RunWait, Step, StepState, StepTimes, TaskState, Timer,
 };
 
 use crate::apply::Change;
@@ -37,6 +38,9 @@ const SCANS_PER_TRANSITION: u32 = 16;
 impl Change<'_> {
     pub(in crate::apply) fn retry_run(&mut self, retry: &RetryRun) -> Result<Reply, Rejection> {
         let handle = self.retryable_run(retry.run)?;
+        if retry.repair.is_some() && self.state.run(handle).state == RunState::Active {
+            return Err(Rejection::RunNotFinished(retry.run));
+        }
         let plan = Plan::new(self.state, self.state.run(handle), retry)?;
         if self.state.spec(plan.spec).data != self.state.spec(self.state.run(handle).spec).data {
             return Err(Rejection::SpecDiffers {
@@ -51,13 +55,16 @@ impl Change<'_> {
         Ok(Reply::Done)
     }
 
-    /// Retries all tasks of a run because its upstream run was retried. If that is not possible, the run
-    /// stays marked as outdated.
+    /// Retries all tasks of a run because its upstream run was retried. If that is not possible, or would ask again for an
+    /// approval that was rejected, the run stays marked as outdated.
     pub(in crate::apply) fn retry_downstream(&mut self, handle: RunHandle) {
         self.spend_on_steps(handle);
         let Some(run) = self.state.tables.runs.get(handle).map(|run| run.id) else { return };
         let Ok(handle) = self.retryable_run(run) else { return };
         let record = self.state.run(handle);
+        if record.state == RunState::Active || self.state.has_rejection(record) {
+            return;
+        }
         let first = self.state.spec(record.spec).tasks.iter().filter(|task| task.after.is_empty());
         let from = first.map(|task| task.name.clone()).collect();
         let retry = RetryRun { run, from, current: false, downstream: true, repair: None };
@@ -73,7 +80,8 @@ impl Change<'_> {
             return Err(summary.map_or(Rejection::UnknownRun(id), |_| Rejection::DetailsExpired(id)));
         };
         let run = self.state.run(handle);
-        if !matches!(run.state, RunState::Ended { .. }) {
+        let has_ended = matches!(run.state, RunState::Ended { .. });
+        if !has_ended && !self.is_steady(run) {
             return Err(Rejection::RunNotFinished(run.id));
         }
         let job = self.state.job(run.job);
@@ -83,6 +91,9 @@ impl Change<'_> {
         }
         if run.retries.as_ref().is_some_and(|retries| retries.count >= RETRIES_MAX) {
             return Err(Rejection::Full { what: "retries per run".into(), limit: RETRIES_MAX.into() });
+        }
+        if !has_ended {
+            return Ok(handle);
         }
         if let Some(blocker) = run.target.as_deref().and_then(|target| self.blocker(*target)) {
             return Err(Rejection::InUse(format!(
@@ -94,20 +105,42 @@ impl Change<'_> {
         Ok(handle)
     }
 
+    /// Returns true if a run is in progress, and is neither stopping some of its steps nor still beginning a retry.
+    fn is_steady(&self, run: &Run) -> bool {
+        let is_steady = |step: &Step| {
+            step.to_retry() == 0
+                && (self.state.task_spec(step).service.is_none() || step.first_failure.is_none())
+        };
+        run.state == RunState::Active
+            && !self.state.is_timed_out(run, self.now)
+            && run.retries.as_ref().is_none_or(|retries| retries.setup.is_empty())
+            && run.step_handles().all(|step| is_steady(self.state.step(step)))
+    }
+
     fn restart_run(&mut self, handle: RunHandle, plan: &Plan, automatic: bool) {
+        let run = self.state.run(handle);
+        let is_live = run.state == RunState::Active;
+        let steps: Vec<(StepHandle, &StepAction, u16)> = (0..)
+            .zip(&plan.actions)
+            .filter(|(_, action)| **action != StepAction::Keep)
+            .map(|(position, action)| (run.step(position), action, plan.waits_for(self.state, run, position)))
+            .collect();
+        let reopened = steps.iter().filter(|(step, ..)| self.state.step(*step).is_ended()).count();
         self.revoke_unused_successes(handle, |position| {
             plan.actions[usize::from(position)] != StepAction::Keep
         });
         self.state.index.refund_run(&self.state.tables, handle);
         self.state.retain_spec(plan.spec);
         self.state.release_spec(self.state.run(handle).spec);
-        let retried = plan.actions.iter().filter(|action| **action != StepAction::Keep).count();
         let (at, by) = (self.now, self.actor.clone());
         self.state.tables.runs.update(handle, |run| {
-            run.state.transition_to(RunState::Waiting(RunWait::Queued));
-            (run.started, run.interval) = (None, None);
+            if !is_live {
+                run.state.transition_to(RunState::Waiting(RunWait::Queued));
+                (run.started, run.interval) = (None, None);
+                run.retry_pending = false;
+            }
             (run.spec, run.version) = (plan.spec, plan.version);
-            run.steps_open = u16::try_from(retried).expect("a run has at most 5,000 steps");
+            run.steps_open += u16::try_from(reopened).expect("a run has at most 5,000 steps");
             if plan.directory == DirAction::Replace {
                 run.files = None;
             }
@@ -118,14 +151,14 @@ impl Change<'_> {
                 by,
                 new_dirs: before.map_or(0, |before| before.new_dirs)
                     + u32::from(plan.directory == DirAction::Replace),
-                needs_dir: plan.directory == DirAction::Preserve,
-                downstream: plan.downstream,
+                needs_dir: plan.directory == DirAction::Preserve
+                    || (is_live && before.is_some_and(|before| before.needs_dir)),
+                downstream: plan.downstream || (is_live && before.is_some_and(|before| before.downstream)),
                 automatic,
                 setup: plan.setup.clone(),
                 setup_failed: false,
             }));
             run.outdated &= !plan.from_start;
-            run.retry_pending = false;
         });
         self.state.index.charge_run(&self.state.tables, handle);
         // Downstream runs that have not started yet wait until the run succeeds again.
@@ -137,17 +170,51 @@ impl Change<'_> {
         self.state.index.bind_run(handle, &run);
         self.emit(StateEvent::RunRetried { run: handle, id: run.id });
         self.state.index.links.runs.extend(run.target.as_ref().map(|target| (target.window, handle)));
-        self.spend_saturating(retried);
-        for (step, action) in run.step_handles().zip(&plan.actions) {
+        self.spend_saturating(steps.len());
+        for &(step, action, waits_for) in &steps {
             match action {
                 StepAction::Keep => {}
                 StepAction::Reopen => self.reopen_step(step),
-                StepAction::Reset { waits_for } => self.reset_step(step, *waits_for),
+                StepAction::Items(indexes) => self.repeat_items(step, indexes),
+                StepAction::Reset => self.reset_step(step, waits_for),
             }
         }
         self.track_backfill_run(handle);
-        // A run whose result was only marked has nothing to execute, so it needs no admission.
-        if retried == 0 { self.start_run(handle) } else { self.admit(handle) }
+        if is_live {
+            steps.into_iter().rev().for_each(|(step, ..)| self.start_step(step));
+        } else if steps.is_empty() {
+            // A run whose result was only marked has nothing to execute, so it needs no admission.
+            self.start_run(handle);
+        } else {
+            self.admit(handle);
+        }
+    }
+
+    /// Lets the finished tasks with these indexes wait again, and reopens their step if it has finished.
+    fn repeat_items(&mut self, handle: StepHandle, indexes: &BTreeSet<u32>) {
+        let (run, first_task) = self.state.tables.steps.update(handle, |step| {
+            step.state = StepState::Open;
+            step.tolerated = false;
+            (step.missing_on, step.missing_everywhere) = (None, false);
+            (step.run, step.first_task)
+        });
+        self.state.index.open_steps.insert(first_task, handle);
+        for index in indexes {
+            let task = self.state.step(handle).task(*index);
+            self.discard_result(run, task);
+            self.requeue_task(task);
+        }
+        self.state.index.requeue(&self.state.tables, handle);
+        self.spend_saturating(indexes.len());
+    }
+
+    /// Removes the result of a finished task from its step's counters, and deletes its outputs.
+    fn discard_result(&mut self, run: RunHandle, handle: TaskHandle) {
+        let task = self.state.task(handle).clone();
+        if let TaskState::Ended(reason) = task.state {
+            self.state.tables.steps.update(task.step, |step| step.remove_result(&reason));
+        }
+        self.remove_outputs(run, handle);
     }
 
     /// Reopens a step in which some tasks run again.
@@ -157,7 +224,8 @@ impl Change<'_> {
             let with_record = step.failed - (step.size - step.opened);
             step.state = StepState::Open;
             step.times = StepTimes::default();
-            (step.failed, step.tolerated) = (0, false);
+            (step.failed, step.not_run, step.rejected) = (0, 0, 0);
+            step.tolerated = false;
             step.blocked = if is_per_item { step.size - step.opened } else { 0 };
             step.first_failure = None;
             (step.missing_on, step.missing_everywhere) = (None, false);
@@ -176,17 +244,10 @@ impl Change<'_> {
         self.continue_retry(handle);
     }
 
-    /// Resets a step so that it runs again after its upstream steps succeed.
+    /// Discards all results of a step, so that it waits for its upstream steps again.
     fn reset_step(&mut self, handle: StepHandle, waits_for: u16) {
-        self.state.tables.steps.update(handle, |step| {
-            let mut retries = step.retries.take();
-            if step.opened > 0 {
-                let earlier = PreviousTasks { first: step.first_task, opened: step.opened };
-                Arc::make_mut(retries.get_or_insert_default()).previous.push(earlier);
-            }
-            let (attempts, done) = (step.attempts, step.done);
-            *step = Step { retries, attempts, done, ..Step::new(step.run, step.position, waits_for) };
-        });
+        self.set_awaits_condition(handle, false);
+        self.state.tables.steps.update(handle, |step| *step = step.reset(waits_for));
         self.continue_retry(handle);
     }
 
@@ -279,16 +340,11 @@ impl Change<'_> {
                 continue;
             }
             let (run, task) = (step.run, step.task(index));
-            let has_succeeded = match self.state.tables.tasks.get(task).map(|task| &task.state) {
-                Some(state @ TaskState::Ended(reason)) if !has_failed(state) => reason.is_success(),
-                _ => continue,
-            };
-            self.state.tables.steps.update(handle, |step| {
-                step.succeeded -= u32::from(has_succeeded);
-                step.skipped -= u32::from(!has_succeeded);
-                step.skip_reason = step.skip_reason.filter(|_| step.skipped > 0);
-            });
-            self.remove_outputs(run, task);
+            let state = self.state.tables.tasks.get(task).map(|task| &task.state);
+            if !matches!(state, Some(TaskState::Ended(reason)) if !reason.is_failure()) {
+                continue;
+            }
+            self.discard_result(run, task);
             self.requeue_task(task);
             self.spend_saturating(1);
             pending.extend(self.item_dependents_of(handle));
@@ -327,5 +383,5 @@ impl Change<'_> {
 }
 
 fn has_failed(state: &TaskState) -> bool {
-    matches!(state, TaskState::Ended(reason) if reason.result() == StepResult::Failed)
+    matches!(state, TaskState::Ended(reason) if reason.is_failure())
 }

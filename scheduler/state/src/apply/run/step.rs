@@ -3,7 +3,7 @@
 
 use berth_types::command::event::StateEvent;
 use berth_types::id::{StepHandle, TaskHandle};
-use berth_types::job_spec::{Count, StepResult, TaskRole, TriggerDecision};
+use berth_types::job_spec::{Count, TaskRole, TriggerDecision};
 use berth_types::model::{RunState, Step, StepState, StepTimes, WorkItem};
 use berth_types::reason::{EndReason, SkipReason};
 
@@ -36,49 +36,33 @@ impl Change<'_> {
 
     /// Opens a step that was ready in an earlier log entry. Its run may have been retried or compacted since.
     pub(in crate::apply) fn open_queued_step(&mut self, handle: StepHandle) {
-        let step = self.state.tables.steps.get(handle);
-        if step.is_some_and(|step| step.pending_result().is_some() || self.state.is_triggered(step)) {
+        if self.state.tables.steps.get(handle).is_some() {
             self.open_if_ready(handle);
         }
     }
 
+    /// Opens or ends a waiting step, if its trigger rule has been decided. Every step that starts passes through here.
     fn open_if_ready(&mut self, handle: StepHandle) {
         let step = self.state.step(handle);
-        if let Some(result) = step.pending_result() {
-            return self.close_step(handle, result);
-        }
-        // The run may have been cancelled in the meantime. If a source is unfinished, `open_output_readers` tries
-        // again when it finishes.
-        if step.state == StepState::Waiting
-            && self.state.may_run(step)
-            && self.state.unfinished_sources(step).next().is_none()
-        {
-            let flow = &self.state.task_spec(step).flow;
-            if !flow.after_each.is_empty() {
-                self.open_item_dependent(handle);
-            } else if flow.condition.is_some() && !flow.is_per_item() {
-                self.set_awaits_condition(handle, true);
-            } else {
-                self.open_step(handle);
-            }
-        }
-    }
-
-    /// Opens a step with `after_each` once its upstream arrays have opened. If they ended without any items, its trigger
-    /// rule applies to the step as a whole.
-    fn open_item_dependent(&mut self, handle: StepHandle) {
-        self.spend_on_reads(STEP_CHANGE_READS + self.state.task_spec(self.state.step(handle)).after.len());
-        let step = self.state.step(handle);
-        if !self.state.is_triggered(step) {
+        // If the run was cancelled in the meantime, `sweep_run` ends the step.
+        if step.state != StepState::Waiting || !self.state.may_run(step) {
             return;
         }
-        if self.state.item_upstream_steps(step).any(|upstream| upstream.size > 0) {
-            return self.open_step(handle);
+        self.spend_on_reads(self.state.task_spec(step).after.len());
+        let step = self.state.step(handle);
+        let Some(decision) = self.state.decide(step) else { return };
+        if let Some(reason) = decision.end_reason() {
+            return self.end_waiting_step(handle, reason);
         }
-        match self.state.task_spec(step).trigger.decide(self.state.upstream_results(step)) {
-            TriggerDecision::Start => self.open_step(handle),
-            TriggerDecision::Skip => self.skip_waiting_step(handle, SkipReason::Upstream),
-            TriggerDecision::Fail => self.fail_waiting_step(handle, EndReason::UpstreamFailed),
+        // `open_output_readers` tries again when the source finishes.
+        if self.state.unfinished_sources(step).next().is_some() {
+            return;
+        }
+        let flow = &self.state.task_spec(step).flow;
+        if flow.condition.is_some() && !flow.is_per_item() {
+            self.set_awaits_condition(handle, true);
+        } else {
+            self.open_step(handle);
         }
     }
 
@@ -95,7 +79,7 @@ impl Change<'_> {
             STEP_CHANGE_READS + self.state.outputs_counted(step) + self.state.param_reads(step),
         );
         match size {
-            Ok(0) if is_array => self.skip_waiting_step(handle, SkipReason::NoItems),
+            Ok(0) if is_array => self.end_waiting_step(handle, EndReason::Skipped(SkipReason::NoItems)),
             Ok(size) => self.open_with_size(handle, size),
             Err(reason) => self.fail_waiting_step(handle, reason),
         }
@@ -153,14 +137,11 @@ impl Change<'_> {
     }
 
     /// Updates a step and its downstream steps after its task at `index` has finished.
-    pub(in crate::apply) fn task_ended(&mut self, handle: StepHandle, index: u32, result: StepResult) {
+    pub(in crate::apply) fn task_ended(&mut self, handle: StepHandle, index: u32, reason: &EndReason) {
         self.release_next_items(handle, index);
         let step = self.state.step(handle);
-        let is_first = match result {
-            StepResult::Succeeded => step.succeeded == 1,
-            StepResult::Failed => step.failed == 1,
-            StepResult::Skipped => false,
-        };
+        let is_first =
+            if reason.is_failure() { step.failed == 1 } else { reason.is_success() && step.succeeded == 1 };
         // The first success or failure in an array can satisfy a rule such as `one_success`. Skipping or
         // failing a downstream step waits until the whole array has finished.
         if is_first {
@@ -189,14 +170,7 @@ impl Change<'_> {
         {
             return;
         }
-        let state = if step.failed > 0 {
-            StepState::Failed
-        } else if step.skipped > 0 && step.succeeded == 0 {
-            StepState::Skipped
-        } else {
-            StepState::Succeeded
-        };
-        self.close_step(handle, state);
+        self.close_step(handle, step.final_state());
     }
 
     /// Finishes a step, updates its downstream steps, and finishes the run if this was its last step.
@@ -237,10 +211,10 @@ impl Change<'_> {
         self.close_step(handle, StepState::Failed);
     }
 
-    /// Skips a step that never opened, and updates its downstream steps.
-    pub(super) fn skip_waiting_step(&mut self, handle: StepHandle, reason: SkipReason) {
-        self.state.tables.steps.update(handle, |step| step.skip_reason = Some(reason));
-        self.close_step(handle, StepState::Skipped);
+    /// Skips or fails a step that never opened, and updates its downstream steps.
+    pub(super) fn end_waiting_step(&mut self, handle: StepHandle, reason: EndReason) {
+        let state = self.state.tables.steps.update(handle, |step| step.set_end_reason(reason));
+        self.close_step(handle, state);
     }
 
     /// Fails the tasks of an array that were never placed, and those that a retry of the run has not requeued
@@ -255,6 +229,7 @@ impl Change<'_> {
         }
         self.state.tables.steps.update(handle, |step| {
             step.failed += unopened;
+            step.not_run += if *reason == EndReason::UpstreamFailed { unopened } else { 0 };
             step.blocked = 0;
             step.set_to_retry(0, 0);
             step.first_failure.get_or_insert_with(|| reason.clone());
@@ -266,9 +241,12 @@ impl Change<'_> {
     /// Returns true if `allow_failure` covers a step that is about to end as failed. It never covers a stopped run, or an
     /// upstream failure that was not tolerated itself.
     fn tolerates_failure(&self, step: &Step, reads: &mut usize) -> bool {
+        self.is_failure_allowed(step, reads) && self.state.may_run(step) && self.stop_reason(step).is_none()
+    }
+
+    /// Like [`Change::tolerates_failure`], but ignores the state of the run.
+    pub(super) fn is_failure_allowed(&self, step: &Step, reads: &mut usize) -> bool {
         self.state.is_within_failure_limit(step, reads)
-            && self.state.may_run(step)
-            && self.stop_reason(step).is_none()
             && (step.size > 0 || step.first_failure != Some(EndReason::UpstreamFailed))
             && (self.state.task_spec(step).flow.after_each.is_empty()
                 || self
@@ -297,65 +275,40 @@ impl Change<'_> {
         self.spend_on_reads(reads);
     }
 
-    /// Evaluates the trigger rules of the steps directly downstream of a finished step. [`Change::open_steps`] acts on
-    /// the decisions, so that a chain of skips or failures stays within the budget.
+    /// Has the steps directly downstream of a finished step evaluated, if its result can decide them. That is left to
+    /// [`Change::open_steps`], so that a chain of skips or failures stays within the budget.
     fn update_dependents(&mut self, handle: StepHandle, includes: impl Fn(TaskRole) -> bool) {
         for dependent in self.dependents_of(handle) {
             if !includes(self.state.task_spec(self.state.step(dependent)).role) {
                 continue;
             }
             self.release_all_items(dependent);
-            let Some(decision) = self.evaluate_trigger(dependent, handle) else { continue };
-            let steps = &mut self.state.tables.steps;
-            match decision {
-                // If the run was cancelled, only a `finally` step opens. `sweep_run` ends the others.
-                TriggerDecision::Start => {}
-                TriggerDecision::Skip => {
-                    steps.update(dependent, |step| step.skip_reason = Some(SkipReason::Upstream));
-                }
-                TriggerDecision::Fail => {
-                    steps.update(dependent, |step| step.first_failure = Some(EndReason::UpstreamFailed));
-                }
+            if self.state.step(dependent).state != StepState::Waiting {
+                continue;
             }
-            self.to_open.push(dependent);
+            self.state.tables.steps.update(dependent, |step| step.waits_for -= 1);
+            let step = self.state.step(dependent);
+            let spec = self.state.task_spec(step);
+            if step.waits_for == 0
+                || !spec.flow.after_each.is_empty()
+                || self.state.run_services(self.state.run(step.run)).is_some()
+                || spec.trigger.decide_early(self.state.results_for(spec, self.state.step(handle))).is_some()
+            {
+                self.to_open.push(dependent);
+            }
         }
         self.open_output_readers(handle);
     }
 
-    /// Opens the steps whose trigger rule is already satisfied, and that waited only for the outputs of this
-    /// finished step.
+    /// Has the steps evaluated that may have waited only for the outputs of this finished step.
     fn open_output_readers(&mut self, handle: StepHandle) {
         let step = self.state.step(handle);
         let run = self.state.run(step.run);
         for reader in self.state.spec_record(run.spec).output_readers(step.position).map(|at| run.step(at)) {
             let record = self.state.step(reader);
-            if record.state == StepState::Waiting
-                && self.state.unfinished_sources(record).next().is_none()
-                && self.state.is_triggered(record)
-            {
+            if record.state == StepState::Waiting && self.state.unfinished_sources(record).next().is_none() {
                 self.to_open.push(reader);
             }
-        }
-    }
-
-    /// Evaluates a step's trigger rule after one of its upstream steps has finished. Returns `None` if the
-    /// step must keep waiting or is not waiting at all.
-    fn evaluate_trigger(&mut self, handle: StepHandle, upstream: StepHandle) -> Option<TriggerDecision> {
-        if self.state.step(handle).state != StepState::Waiting {
-            return None;
-        }
-        let waits_for = self.state.tables.steps.update(handle, |step| {
-            step.waits_for -= 1;
-            step.waits_for
-        });
-        let step = self.state.step(handle);
-        let spec = self.state.task_spec(step);
-        match waits_for {
-            _ if step.pending_result().is_some() => None,
-            // `open_item_dependent` decides.
-            _ if !spec.flow.after_each.is_empty() => Some(TriggerDecision::Start),
-            0 => Some(spec.trigger.decide(self.state.upstream_results(step))),
-            _ => spec.trigger.decide_early(self.state.results_for(spec, self.state.step(upstream))),
         }
     }
 

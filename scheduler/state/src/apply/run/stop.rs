@@ -9,7 +9,9 @@ use std::ops::Range;
 use berth_types::command::event::StateEvent;
 use berth_types::id::{JobHandle, RunHandle, StepHandle};
 use berth_types::job_spec::{CLEANUP_TIMEOUT, TaskRole};
-use berth_types::model::{CancelCause, Run, RunState, RunWait, Step, StepState, Timer, WorkItem};
+use berth_types::model::{
+    CancelCause, RootCause, Run, RunCause, RunState, RunWait, Step, StepState, Timer, WorkItem,
+};
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 
@@ -53,7 +55,7 @@ impl Change<'_> {
                 return self.enqueue_work(WorkItem::CancelRuns { job, from: handle, until: runs.end, cause });
             }
             self.spend_on_reads(1);
-            if applies_to(cause, handle, self.state.run(handle)) {
+            if applies_to(self.state, cause, handle) {
                 self.spend_saturating(1);
                 self.cancel_run(handle, &by);
             }
@@ -104,7 +106,7 @@ impl Change<'_> {
             None => {
                 step.state == StepState::Open
                     || self.state.task_spec(step).trigger.forbids_failure()
-                    || self.state.upstream_results(step).failed == 0
+                    || self.state.upstream_steps(step).all(|upstream| upstream.first_failure.is_none())
             }
         };
         if is_overdue { Some(EndReason::TimedOut) } else { self.state.service_failure(run, step) }
@@ -157,19 +159,35 @@ impl Change<'_> {
     }
 }
 
-fn applies_to(cause: CancelCause, handle: RunHandle, run: &Run) -> bool {
+fn applies_to(state: &State, cause: CancelCause, handle: RunHandle) -> bool {
+    let run = state.run(handle);
     match cause {
         CancelCause::NewerRun(newer) => {
             let overlaps = matches!(run.state, RunState::Active | RunState::Waiting(RunWait::Queued));
             overlaps && handle != newer && !run.cause.root().is_batch()
         }
-        CancelCause::Backfill(id) => run.cause.batch() == Some(id),
+        CancelCause::Backfill(id) => state.is_caused_by_backfill(run, id),
         // A repair lists its runs one by one, because a retry that it includes has a different cause.
         CancelCause::Repair(_) => true,
     }
 }
 
 impl State {
+    /// Returns true if a run of a backfill's job, or of a job downstream of it, was caused by that backfill. Downstream runs
+    /// record only that some backfill caused them, so they are recognized by their dates.
+    pub(in crate::apply) fn is_caused_by_backfill(&self, run: &Run, id: u64) -> bool {
+        let is_downstream_run = || {
+            let batch = self.tables.batches.get(&id)?;
+            let backfill =
+                batch.backfill().filter(|backfill| backfill.job != run.job && !backfill.no_downstream)?;
+            let ends = [backfill.dates.first()?.0, backfill.dates.last()?.0];
+            let dates = ends[0].min(ends[1])..=ends[0].max(ends[1]);
+            Some(run.created >= batch.created && dates.contains(&run.logical_date))
+        };
+        run.cause.batch() == Some(id)
+            || (run.cause == RunCause::After(RootCause::Backfill) && is_downstream_run() == Some(true))
+    }
+
     /// Returns whether the state of a step's run allows the step to run.
     pub fn may_run(&self, step: &Step) -> bool {
         self.run(step.run).allows(step, self.task_spec(step).role)

@@ -122,6 +122,7 @@ impl Change<'_> {
         );
         let is_final = reason.is_success()
             || is_cancelled
+            || matches!(reason, EndReason::Rejected(_))
             || self.stop_reason(self.state.step(self.state.task(task).step)).is_some();
         let next = if is_final { TaskState::Ended(reason) } else { self.apply_retry_policy(task, reason) };
         self.set_task_state(task, next);

@@ -69,7 +69,7 @@ impl Change<'_> {
         let mut dates = Vec::clone(&backfill.dates);
         let mut next = None;
         for (date, state) in dates.iter_mut().filter(|(_, state)| *state == DateState::Pending) {
-            if rerun || !self.state.is_done(job, *date) {
+            if rerun || !self.state.is_backfilled(job, *date, no_downstream) {
                 (next, *state) = (Some(*date), DateState::Running);
                 break;
             }

@@ -1,5 +1,7 @@
 //! What backfills and repairs have in common: their records and limits, and the `ControlBatch` command.
 
+use std::collections::BTreeSet;
+
 use berth_types::command::BatchAction;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{JobHandle, RunHandle};
@@ -54,11 +56,19 @@ impl Change<'_> {
         action: BatchAction,
     ) -> Result<Reply, Rejection> {
         let batch = self.state.tables.batches.get(&id).ok_or(Rejection::UnknownBatch(id))?;
+        let has_downstream_runs = || {
+            let jobs =
+                batch.backfill().into_iter().flat_map(|backfill| self.jobs_downstream_of(backfill.job));
+            let mut runs = jobs.flat_map(|job| self.state.index.active_runs_of(job));
+            runs.any(|run| self.state.is_caused_by_backfill(self.state.run(run), id))
+        };
         let job = batch.backfill().map(|backfill| self.state.tables.jobs.get(backfill.job));
         let invalid =
             |cause: &str| Err(Rejection::Invalid(format!("cannot {} batch {id}: {cause}", action.as_str())));
         match (batch.state, action) {
-            (BatchState::Succeeded, _) => return invalid("it has already succeeded"),
+            (BatchState::Succeeded, _) if action != BatchAction::Cancel || !has_downstream_runs() => {
+                return invalid("it has already succeeded");
+            }
             (BatchState::Cancelled, _) => return invalid("it has already been cancelled"),
             (_, BatchAction::Pause) if batch.ended.is_some() => return invalid("it has already failed"),
             (_, BatchAction::Resume) if job.is_some_and(|job| job.is_none_or(|job| job.deleted)) => {
@@ -126,12 +136,21 @@ impl Change<'_> {
     fn cancel_runs_of_batch(&mut self, id: u64) {
         let by = self.actor.clone();
         if let Some(job) = self.job_of_backfill(id) {
-            return self.cancel_runs(job, self.existing_runs(), CancelCause::Backfill(id), Some(&by));
+            for job in std::iter::once(job).chain(self.jobs_downstream_of(job)) {
+                self.spend_on_reads(1);
+                self.cancel_runs(job, self.existing_runs(), CancelCause::Backfill(id), Some(&by));
+            }
+            return;
         }
         for run in self.state.runs_of_repair(id).collect::<Vec<_>>() {
             let (job, only) = (self.state.run(run).job, run..RunHandle(run.0 + 1));
             self.cancel_runs(job, only, CancelCause::Repair(id), Some(&by));
         }
+    }
+
+    /// Returns the jobs in which a backfill of this job can have caused runs. There are none if it no longer exists.
+    fn jobs_downstream_of(&self, job: JobHandle) -> BTreeSet<JobHandle> {
+        self.state.tables.jobs.get(job).map(|_| self.state.descendants(job)).unwrap_or_default()
     }
 
     fn job_of_backfill(&self, id: u64) -> Option<JobHandle> {

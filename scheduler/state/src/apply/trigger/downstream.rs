@@ -92,13 +92,13 @@ impl Change<'_> {
         let retries = run.retries.as_ref().is_some_and(|retries| retries.downstream);
         match after.join {
             JoinPolicy::SameRun => match self.run_for_date(job, run.logical_date) {
-                Some(used) => self.mark_outdated(used, retries),
+                Some(used) => self.mark_outdated(job, run.logical_date, used, retries),
                 None => self.join_same_date(job, after, upstream),
             },
             JoinPolicy::Latest => self.join_latest(job, after, upstream),
             JoinPolicy::Window => {
-                if let Some(used) = self.run_of_interval(job, run.logical_date) {
-                    self.mark_outdated(used, retries);
+                if let Some((date, used)) = self.run_of_interval(job, run.logical_date) {
+                    self.mark_outdated(job, date, used, retries);
                 }
             }
         }
@@ -264,17 +264,22 @@ impl Change<'_> {
         }
     }
 
-    /// Finds the run of `job` whose interval contains an upstream job's logical date.
-    fn run_of_interval(&self, job: JobHandle, date: Timestamp) -> Option<RunId> {
-        let (_, outcome) = self.state.tables.outcomes.range((job, date)..=(job, Timestamp::MAX)).next()?;
+    /// Finds the run of `job` whose interval contains an upstream job's logical date, and returns it after its own date.
+    fn run_of_interval(&self, job: JobHandle, date: Timestamp) -> Option<(Timestamp, RunId)> {
+        let ((_, own_date), outcome) =
+            self.state.tables.outcomes.range((job, date)..=(job, Timestamp::MAX)).next()?;
         let OutcomeKind::Run(id) = outcome.kind else { return None };
         let interval = self.state.run(self.state.run_with_id(id)?).interval.as_ref()?;
-        (interval.from < date).then_some(id)
+        (interval.from < date).then_some((*own_date, id))
     }
 
     /// Marks a run as outdated because an upstream job has replaced its input, unless all of its work is still ahead. If
     /// `retries` is set, the run is retried once it has finished.
-    fn mark_outdated(&mut self, id: RunId, retries: bool) {
+    fn mark_outdated(&mut self, job: JobHandle, date: Timestamp, id: RunId, retries: bool) {
+        // The outcome outlasts the run's record. That of an unfinished run is updated when the run finishes.
+        if self.state.tables.outcomes.get(&(job, date)).is_some_and(|outcome| outcome.succeeded) {
+            self.state.tables.outcomes.update(&(job, date), |outcome| outcome.stale = true);
+        }
         let Some(run) = self.state.run_with_id(id) else { return };
         self.spend_on_steps(run);
         let mut steps = self.state.run(run).step_handles().map(|step| self.state.step(step));

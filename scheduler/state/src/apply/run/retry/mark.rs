@@ -1,62 +1,249 @@
-//! The `MarkTask` command: marks a task of a finished run as succeeded or failed, and resumes its downstream
-//! tasks.
+//! The `MarkTask` command: overrides the result of a finished task or item.
+//!
+//! Tasks that have run keep their results. Those downstream that never started are evaluated again.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use berth_types::command::MarkTask;
 use berth_types::command::reply::{Rejection, Reply};
-use berth_types::model::{Mark, StepState};
-use berth_types::reason::EndReason;
+use berth_types::id::{RunHandle, StepHandle};
+use berth_types::job_spec::{StepResult, TaskRole};
+use berth_types::model::{Mark, Run, Step, StepState, TaskState};
+use berth_types::reason::{EndReason, SkipReason};
 
-use super::plan::Plan;
+use super::plan::{self, ItemScan, Plan, StepAction, reject};
+use super::versions::Versions;
+use crate::State;
 use crate::apply::Change;
+
+/// The steps whose results a mark has changed, each with the item if there is only one.
+type Changes = BTreeMap<u16, Option<u32>>;
 
 impl Change<'_> {
     pub(in crate::apply) fn mark_task(&mut self, request: &MarkTask) -> Result<Reply, Rejection> {
         let handle = self.retryable_run(request.run)?;
         let run = self.state.run(handle).clone();
-        let Some((position, _)) = self.state.spec(run.spec).task(&request.task) else {
-            return Err(Rejection::Invalid(format!("run {} has no task `{}`", run.id, request.task)));
-        };
+        let (position, item) = plan::find_task(self.state, &run, &request.task)?;
         let step = run.step(position);
-        let (state, failure) = if request.succeeded {
-            (StepState::Succeeded, None)
+        self.check_markable(&run, self.state.step(step), item, request)?;
+        let message = format!("marked by {}: {}", self.actor, request.note);
+        let reason = if request.succeeded {
+            EndReason::Succeeded
         } else {
-            let message = format!("marked by {}: {}", self.actor, request.note);
-            (StepState::Failed, Some(EndReason::PostconditionFailed(message.into())))
+            EndReason::PostconditionFailed(message.into())
         };
-        let before = self.state.step(step).clone();
-        if before.state == state && !before.tolerated {
-            return Err(Rejection::Invalid(format!(
-                "task `{}` has already {}",
-                request.task,
-                state_name(state)
-            )));
+        let plan = self.atomically(|change| {
+            match item {
+                Some(index) => change.mark_item(handle, step, index, reason),
+                None => change.mark_step(step, reason, &request.note),
+            }
+            let actions = change.revise_downstream(&run, position, item)?;
+            Plan::complete(change.state, &run, &Versions::new(change.state, &run, false)?, actions)
+        })?;
+        self.restart_run(handle, &plan, false);
+        self.trigger_task_dependents(step);
+        self.end_run_if_done(step);
+        Ok(Reply::Done)
+    }
+
+    fn check_markable(
+        &self,
+        run: &Run,
+        step: &Step,
+        item: Option<u32>,
+        request: &MarkTask,
+    ) -> Result<(), Rejection> {
+        let name = &request.task;
+        let has_that_result = match item.map(|index| (index, self.state.tables.tasks.get(step.task(index)))) {
+            None if !step.is_ended() => return Err(plan::still_running(run, name)),
+            None if request.succeeded => step.state == StepState::Succeeded,
+            None => step.state == StepState::Failed && !step.tolerated,
+            Some((index, _)) if index >= step.opened => {
+                return Err(reject(run, &format!("`{name}` has not started; name the whole task")));
+            }
+            Some((index, None)) => return Err(plan::compacted(run, &self.state.task_spec(step).name, index)),
+            Some((_, Some(task))) => match &task.state {
+                TaskState::Ended(reason) if request.succeeded => reason.is_success(),
+                TaskState::Ended(reason) => reason.is_failure(),
+                _ => return Err(plan::still_running(run, name)),
+            },
+        };
+        if has_that_result {
+            let result = if request.succeeded { "succeeded" } else { "failed" };
+            return Err(Rejection::Invalid(format!("task `{name}` has already {result}")));
         }
-        let mark = Mark { by: self.actor.clone(), note: request.note.clone(), at: self.now };
-        self.state.tables.steps.update(step, |step| {
-            (step.state, step.first_failure, step.mark) = (state, failure, Some(Arc::new(mark)));
+        // An attempt that was recovered after a restore shows that the approval was given.
+        match self.state.missing_approval(step, item).filter(|_| request.succeeded && !self.is_adopting) {
+            Some(approval) => Err(reject(
+                run,
+                &format!(
+                    "the tasks after `{name}` would run without approval; retry `{approval}`, and approve it"
+                ),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    fn mark_step(&mut self, handle: StepHandle, reason: EndReason, note: &str) {
+        let mark = Mark { by: self.actor.clone(), note: note.to_owned(), at: self.now };
+        self.state.tables.steps.update(handle, |step| {
+            step.state = if reason.is_success() { StepState::Succeeded } else { StepState::Failed };
+            step.first_failure = Some(reason).filter(EndReason::is_failure);
+            step.mark = Some(Arc::new(mark));
             step.tolerated = false;
         });
-        match Plan::after_mark(self.state, &run, position) {
-            Ok(plan) => {
-                self.restart_run(handle, &plan, false);
-                self.trigger_task_dependents(step);
-                self.end_run_if_done(step);
-                Ok(Reply::Done)
-            }
-            Err(rejection) => {
-                self.state.tables.steps.update(step, |step| *step = before);
-                Err(rejection)
-            }
+    }
+
+    fn mark_item(&mut self, run: RunHandle, handle: StepHandle, index: u32, reason: EndReason) {
+        let task = self.state.step(handle).task(index);
+        self.discard_result(run, task);
+        self.state.tables.tasks.update(task, |task| task.state = TaskState::Ended(reason.clone()));
+        self.state.tables.steps.update(handle, |step| step.add_results(&reason, 1));
+        let step = self.state.step(handle);
+        if step.is_ended() {
+            let state = step.final_state();
+            let mut reads = 0;
+            let tolerated = state == StepState::Failed && self.is_failure_allowed(step, &mut reads);
+            self.spend_on_reads(reads);
+            self.state.tables.steps.update(handle, |step| (step.state, step.tolerated) = (state, tolerated));
         }
+    }
+
+    /// Returns the actions that discard the outdated results of tasks that never started. A step that still cannot start
+    /// gets its new result at once, so that a mark which lets nothing start does not repeat setup and `finally` tasks.
+    fn revise_downstream(
+        &mut self,
+        run: &Run,
+        marked: u16,
+        item: Option<u32>,
+    ) -> Result<Vec<StepAction>, Rejection> {
+        let mut actions = vec![StepAction::Keep; run.steps.into()];
+        let mut changes = Changes::from([(marked, item)]);
+        let mut examined = 0;
+        for position in marked + 1..run.steps {
+            let step = self.state.step(run.step(position));
+            let task = self.state.task_spec(step);
+            let is_discarded = |at: &u16| actions[usize::from(*at)] != StepAction::Keep;
+            let is_changed = |at: &u16| is_discarded(at) || changes.contains_key(at);
+            let has_new_inputs =
+                self.state.spec_record(run.spec).output_sources(position).any(|at| is_changed(&at));
+            if !has_new_inputs && !task.after.iter().any(is_changed) {
+                continue;
+            }
+            let follows_rerun = task.after.iter().any(is_discarded);
+            actions[usize::from(position)] = if step.state == StepState::Waiting
+                || (follows_rerun && (never_started(step) || task.role == TaskRole::Finally))
+            {
+                StepAction::Reset
+            } else if !never_started(step) {
+                let mut scan = ItemScan::new(self.state, run, &mut examined);
+                revise_items(self.state, &mut scan, step, &actions, &changes)?
+            } else if let Some(reason) =
+                self.state.decide_again(step).and_then(|decision| decision.end_reason())
+            {
+                let before = step.result(task);
+                self.replace_end_reason(run.step(position), reason);
+                let step = self.state.step(run.step(position));
+                changes
+                    .extend((step.result(self.state.task_spec(step)) != before).then_some((position, None)));
+                StepAction::Keep
+            } else if has_new_inputs
+                || !matches!(step.skip_reason, Some(SkipReason::Condition | SkipReason::NoItems))
+            {
+                StepAction::Reset
+            } else {
+                StepAction::Keep
+            };
+        }
+        Ok(actions)
+    }
+
+    /// Changes why a finished step has not started.
+    fn replace_end_reason(&mut self, handle: StepHandle, reason: EndReason) {
+        self.state.tables.steps.update(handle, |step| {
+            *step = Step { times: step.times, ..step.reset(0) };
+            step.state = step.set_end_reason(reason);
+        });
     }
 }
 
-fn state_name(state: StepState) -> &'static str {
-    match state {
-        StepState::Succeeded => "succeeded",
-        StepState::Failed => "failed",
-        StepState::Skipped | StepState::Waiting | StepState::Open => "reached another state",
+/// Returns the action for an array whose tasks start one by one, which discards the items that never started.
+fn revise_items(
+    state: &State,
+    scan: &mut ItemScan<'_>,
+    step: &Step,
+    actions: &[StepAction],
+    changes: &Changes,
+) -> Result<StepAction, Rejection> {
+    let task = state.task_spec(step);
+    if !task.flow.is_per_item() || step.has_one_result() || (step.is_ended() && step.opened < step.size) {
+        return Ok(StepAction::Keep);
+    }
+    let changes_all_items = |at: &u16| match (changes.get(at), &actions[usize::from(*at)]) {
+        (None, StepAction::Keep) => false,
+        (Some(Some(_)), _) | (None, StepAction::Items(_)) => !task.flow.follows_items_of(*at),
+        (Some(None), _) | (None, StepAction::Reopen | StepAction::Reset) => true,
+    };
+    let is_unstarted = |attempts, reason: &EndReason| match reason {
+        EndReason::UpstreamFailed
+        | EndReason::Skipped(SkipReason::Upstream | SkipReason::NotApproved | SkipReason::Condition) => true,
+        _ => attempts == 0 && is_caused_by_others(reason),
+    };
+    let mut indexes: BTreeSet<u32> = plan::retried_items(task, actions);
+    indexes.extend(task.flow.after_each.iter().filter_map(|at| *changes.get(at)?));
+    let indexes = if indexes.is_empty() || task.after.iter().any(changes_all_items) {
+        scan.select(step, 0..step.opened, is_unstarted)?
+    } else {
+        scan.select(step, indexes.into_iter(), is_unstarted)?
+    };
+    if indexes.is_empty() { Ok(StepAction::Keep) } else { scan.repeat(step, indexes, true) }
+}
+
+/// Returns true if a step has ended before any of its tasks got a record, and through no fault of its own.
+fn never_started(step: &Step) -> bool {
+    step.opened == 0
+        && step.mark.is_none()
+        && (step.state == StepState::Skipped || step.first_failure.as_ref().is_some_and(is_caused_by_others))
+        && step.is_ended()
+}
+
+fn is_caused_by_others(reason: &EndReason) -> bool {
+    matches!(
+        reason,
+        EndReason::UpstreamFailed | EndReason::Cancelled(_) | EndReason::TimedOut | EndReason::Skipped(_)
+    )
+}
+
+impl State {
+    /// Returns the name of an approval that was not granted, and that a task which never started has been waiting for.
+    fn missing_approval<'a>(&'a self, step: &'a Step, item: Option<u32>) -> Option<&'a str> {
+        let result = |step: &Step, item: Option<u32>| match item {
+            Some(index) => self.item_result(step, index),
+            None => step.result(self.task_spec(step)),
+        };
+        // The API checks who may mark an approval itself.
+        let mut pending =
+            Vec::from_iter(Some((step, item)).filter(|_| self.task_spec(step).approval().is_none()));
+        let mut seen = BTreeSet::new();
+        while let Some((step, item)) = pending.pop() {
+            let task = self.task_spec(step);
+            let result = result(step, item);
+            if matches!(result, Some(StepResult::Succeeded | StepResult::Failed))
+                || !seen.insert((step.position, item))
+            {
+                continue;
+            }
+            if task.approval().is_some() || (step.rejected > 0 && result == Some(StepResult::Rejected)) {
+                return Some(&task.name);
+            }
+            // A task that has skipped itself did start.
+            if step.skip_reason != Some(SkipReason::ExitCode) {
+                let item_in =
+                    |upstream: &Step| item.filter(|_| task.flow.follows_items_of(upstream.position));
+                pending.extend(self.upstream_steps(step).map(|upstream| (upstream, item_in(upstream))));
+            }
+        }
+        None
     }
 }

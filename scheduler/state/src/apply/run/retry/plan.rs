@@ -1,31 +1,37 @@
-//! Plans a retry: decides what happens to each step and to the run directory, without modifying the state.
+//! Plans a retry: chooses the results to discard, without modifying the state. What starts afterwards is not decided here,
+//! but by the evaluator of a first run (`docs/adr/0135`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use berth_types::command::RetryRun;
 use berth_types::command::reply::Rejection;
+use berth_types::command::{RetryRun, split_item};
 use berth_types::id::SpecHandle;
 use berth_types::job_spec::{
-    self, AllowFailure, Control, Count, JobSpec, ProgramSpec, TaskRole, TaskSpec, TriggerDecision,
+    AllowFailure, Count, JobSpec, Predicate, ProgramSpec, TaskRole, TaskSpec, TriggerDecision,
 };
-use berth_types::model::{FileLocation, NodeState, Run, Step, StepState, TaskState};
-use berth_types::reason::{EndReason, SkipReason};
+use berth_types::model::{BlockedOn, FileLocation, NodeState, Run, RunState, Step, StepState, TaskState};
+use berth_types::reason::EndReason;
 
 use super::setup;
+use super::versions::Versions;
 use crate::State;
 
 /// Maximum number of tasks listed in an error message.
 const LISTED_TASKS_MAX: usize = 10;
+/// Maximum number of tasks that one command examines for [`StepAction::Items`], which cannot span log entries.
+const EXAMINED_ITEMS_MAX: usize = 10_000;
 
-/// The effect of a retry on one step.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// The results of one step that a retry discards.
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum StepAction {
-    /// The step succeeded and is not retried.
+    /// None.
     Keep,
-    /// The step's failed tasks are retried, and so are its tasks whose item is retried in an upstream array.
+    /// Those of its failed tasks, and of its tasks whose item is retried in an upstream array. Only in a finished run.
     Reopen,
-    /// The step is reset, and waits for this many upstream steps that are also retried.
-    Reset { waits_for: u16 },
+    /// Those of the tasks with these indexes.
+    Items(BTreeSet<u32>),
+    /// All of them, so that the step waits for its upstream steps again.
+    Reset,
 }
 
 /// The effect of a retry on the run directory.
@@ -57,140 +63,325 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn new(state: &State, run: &Run, retry: &RetryRun) -> Result<Plan, Rejection> {
-        let (spec, version) =
-            if retry.current { latest_version(state, run)? } else { (run.spec, run.version) };
-        let mut actions = step_actions(state, run, &state.spec(spec).tasks, &retry.from)?;
-        let setup = setup::plan(state, run, &state.spec(spec).tasks, &mut actions)?;
-        if actions.iter().all(|action| *action == StepAction::Keep) {
+        let versions = Versions::new(state, run, retry.current)?;
+        let mut requests = Requests::new();
+        for name in &retry.from {
+            let (position, item) = find_task(state, run, name)?;
+            requests.entry(position).or_default().insert(item);
+        }
+        let actions = step_actions(state, run, &versions, &requests)?;
+        if actions.iter().all(|action| *action == StepAction::Keep) && run.state == RunState::Active {
+            return Err(Rejection::RunNotFinished(run.id));
+        }
+        let plan = Plan::complete(state, run, &versions, actions)?;
+        if plan.actions.iter().all(|action| *action == StepAction::Keep) {
             return Err(Rejection::NothingFailed(run.id));
         }
-        let directory = dir_action(state, run, &actions)?;
-        let from_start = actions.iter().all(|action| matches!(action, StepAction::Reset { .. }));
-        Ok(Plan { actions, setup, directory, spec, version, downstream: retry.downstream, from_start })
+        versions.check_kept_results(&plan.actions)?;
+        for position in requests.into_keys().filter(|position| !versions.has_new_gate(*position)) {
+            plan.check_would_start(state, run, position)?;
+        }
+        let from_start = plan.actions.iter().all(|action| *action == StepAction::Reset);
+        Ok(Plan { downstream: retry.downstream, from_start, ..plan })
     }
 
-    /// Plans how a run continues after a user has marked the step at position `marked` as succeeded or
-    /// failed. The steps that it had prevented from starting are resumed, and the `finally` steps downstream
-    /// of them run again.
-    pub(super) fn after_mark(state: &State, run: &Run, marked: u16) -> Result<Plan, Rejection> {
-        let tasks = &state.spec(run.spec).tasks;
-        let mut actions: Vec<StepAction> = Vec::with_capacity(tasks.len());
-        for (position, task) in (0u16..).zip(tasks) {
-            let step = state.step(run.step(position));
-            let retried =
-                task.after.iter().filter(|&&at| actions[usize::from(at)] != StepAction::Keep).count();
-            let never_started =
-                step.opened == 0 && (step.state == StepState::Skipped || ended_externally(step));
-            let resumes = position != marked
-                && (never_started || (task.role == TaskRole::Finally && retried > 0))
-                && (retried > 0 || task.after.contains(&marked))
-                && (retried > 0
-                    || task.trigger.decide(state.upstream_results(step)) == TriggerDecision::Start);
-            let waits_for = u16::try_from(retried).expect("a spec has at most 5,000 tasks");
-            let is_unblocked = retried > 0
-                || (!task.flow.after_each.is_empty()
-                    && task.after.contains(&marked)
-                    && state.step(run.step(marked)).state == StepState::Succeeded);
-            actions.push(if resumes {
-                StepAction::Reset { waits_for }
-            } else if is_unblocked
-                && has_failed_tasks(step)
-                && follows_retried_items(task, &actions)
-                && stops_retried_items(task, tasks, &actions)
-            {
-                StepAction::Reopen
-            } else {
-                StepAction::Keep
-            });
-        }
+    /// Adds what follows from discarding some results: the setup steps, and the action for the run directory.
+    pub(super) fn complete(
+        state: &State,
+        run: &Run,
+        versions: &Versions<'_>,
+        mut actions: Vec<StepAction>,
+    ) -> Result<Plan, Rejection> {
+        let tasks = &versions.spec().tasks;
         let setup = setup::plan(state, run, tasks, &mut actions)?;
-        let directory = if actions.iter().all(|action| *action == StepAction::Keep) {
+        let is_open = |at: &u16| state.step(run.step(*at)).state == StepState::Open;
+        if let Some(at) =
+            (0..run.steps).filter(is_open).find(|at| actions[usize::from(*at)] == StepAction::Reset)
+        {
+            return Err(still_running(run, &tasks[usize::from(at)].name));
+        }
+        let is_live = run.state == RunState::Active;
+        if let Some(at) = setup.first().filter(|_| is_live) {
+            let name = &tasks[usize::from(*at)].name;
+            return Err(reject(
+                run,
+                &format!("`{name}` has to be repeated first; wait until the run has finished"),
+            ));
+        }
+        let directory = if is_live || actions.iter().all(|action| *action == StepAction::Keep) {
             DirAction::Reuse
         } else {
             dir_action(state, run, &actions)?
         };
-        let (spec, version) = (run.spec, run.version);
+        let (spec, version) = versions.target();
         Ok(Plan { actions, setup, directory, spec, version, downstream: false, from_start: false })
+    }
+
+    /// Returns the number of steps that have yet to report to the step at `position`.
+    pub(super) fn waits_for(&self, state: &State, run: &Run, position: u16) -> u16 {
+        let tasks = &state.spec(self.spec).tasks;
+        let task = &tasks[usize::from(position)];
+        let reports = |at: &&u16| {
+            if self.setup.binary_search(at).is_ok() {
+                // Unlike other setup steps, a service outlasts the setup, so `on_failure` and `finally` wait for it.
+                tasks[usize::from(**at)].service.is_some() && task.role != TaskRole::Main
+            } else {
+                self.actions[usize::from(**at)] != StepAction::Keep
+                    || !state.step(run.step(**at)).is_settled_for(task)
+            }
+        };
+        u16::try_from(task.after.iter().filter(reports).count()).expect("a spec has at most 5,000 tasks")
+    }
+
+    /// Rejects a request for a step that the results upstream of it would keep from starting again.
+    fn check_would_start(&self, state: &State, run: &Run, position: u16) -> Result<(), Rejection> {
+        let step = state.step(run.step(position));
+        let task = state.task_spec(step);
+        if task.after.iter().any(|at| self.actions[usize::from(*at)] != StepAction::Keep)
+            || state.decide_again(step).is_none_or(|decision| decision == TriggerDecision::Start)
+        {
+            return Ok(());
+        }
+        let cause = |step: &&Step| {
+            state
+                .upstream_steps(step)
+                .find(|upstream| upstream.is_ended() && upstream.state != StepState::Succeeded)
+        };
+        let origin =
+            std::iter::successors(cause(&step), |step| cause(step).filter(|_| step.size == 0)).last();
+        let remedy = origin.map_or("start a new run".to_owned(), |step| {
+            format!("use `--from {}`", state.task_spec(step).name)
+        });
+        let rule = task.trigger.as_str();
+        Err(reject(
+            run,
+            &format!("task `{}` would not start, because its rule `{rule}` is not met; {remedy}", task.name),
+        ))
     }
 }
 
-/// Chooses the action for each step. The tasks in `from` are rerun along with everything downstream of them.
+/// The steps that a user has asked to rerun. `None` stands for all items.
+type Requests = BTreeMap<u16, BTreeSet<Option<u32>>>;
+
+/// Resolves `load` or `load[3]` to a position and an index.
+pub(super) fn find_task(state: &State, run: &Run, text: &str) -> Result<(u16, Option<u32>), Rejection> {
+    let (name, index) = split_item(text);
+    let found = state.spec_record(run.spec).position_of(name).map(|at| (at, state.step(run.step(at))));
+    let Some((position, step)) = found.filter(|(_, step)| index.is_none_or(|index| index < step.size)) else {
+        return Err(Rejection::Invalid(format!("run {} has no task `{text}`", run.id)));
+    };
+    let task = state.task_spec(step);
+    let index = index.filter(|_| task.count != Count::Single);
+    if index.is_some() && (step.mark.is_some() || task.flow.setup || task.service.is_some()) {
+        return Err(reject(
+            run,
+            &format!("the items of `{name}` have no results of their own; name the whole task"),
+        ));
+    }
+    Ok((position, index))
+}
+
+pub(super) fn reject(run: &Run, cause: &str) -> Rejection {
+    Rejection::Invalid(format!("cannot change run {}: {cause}", run.id))
+}
+
+pub(super) fn still_running(run: &Run, task: &str) -> Rejection {
+    reject(run, &format!("task `{task}` has not finished; wait for it, or cancel the run"))
+}
+
+/// Chooses the results to discard: those that were requested, those of failed tasks, and all that follow from them.
 fn step_actions(
     state: &State,
     run: &Run,
-    tasks: &[TaskSpec],
-    from: &[String],
+    versions: &Versions<'_>,
+    requests: &Requests,
 ) -> Result<Vec<StepAction>, Rejection> {
-    let names: BTreeSet<&String> = tasks.iter().map(|task| &task.name).collect();
-    if let Some(unknown) = from.iter().find(|name| !names.contains(name)) {
-        return Err(Rejection::Invalid(format!("run {} has no task `{unknown}`", run.id)));
-    }
-    let failures = failures_to_retry(state, run);
+    let tasks = &versions.spec().tasks;
+    let selects_items = requests.values().flatten().any(Option::is_some);
+    let failures = if selects_items { BTreeSet::new() } else { failures_to_retry(state, run) };
+    // Tasks that are still running could fail while a reopened step is being scanned.
+    let is_itemized = selects_items || run.state == RunState::Active;
     let services = state.run_services(run);
     let failed_tasks = failures.iter().copied().filter(|at| {
         tasks[usize::from(*at)].service.is_none() && state.step(run.step(*at)).state == StepState::Failed
     });
     let used = services.map(|services| services.used_by(failed_tasks)).unwrap_or_default();
-    let from: BTreeSet<&String> = from.iter().collect();
-    let before = &state.spec(run.spec).tasks;
+    let mut examined = 0;
+    let mut items = ItemScan::new(state, run, &mut examined);
     let mut actions: Vec<StepAction> = Vec::with_capacity(tasks.len());
     let mut requested: Vec<bool> = Vec::with_capacity(tasks.len());
     // The reopened steps in which a retried item may have succeeded.
     let mut repeating = BTreeSet::new();
-    for ((position, task), before) in (0u16..).zip(tasks).zip(before) {
+    for (position, task) in (0u16..).zip(tasks) {
         let step = state.step(run.step(position));
-        let is_requested =
-            from.contains(&task.name) || task.after.iter().any(|at| requested[usize::from(*at)]);
+        let request = requests.get(&position);
+        let is_requested = request.is_some() || task.after.iter().any(|at| requested[usize::from(*at)]);
         requested.push(is_requested);
-        let retried =
-            task.after.iter().filter(|&&before| actions[usize::from(before)] != StepAction::Keep).count();
-        let waits_for = u16::try_from(retried).expect("a spec has at most 5,000 tasks");
-        let resumes = has_failed_tasks(step)
-            && task.count == before.count
-            && !task.flow.setup
-            && task.service.is_none();
+        if request.is_some() && step.state == StepState::Waiting {
+            return Err(still_running(run, &task.name));
+        }
+        let is_affected = task.after.iter().any(|at| actions[usize::from(*at)] != StepAction::Keep);
+        let has_failed =
+            failures.contains(&position) && (step.state == StepState::Failed || !step.is_ended());
         let serves_retry =
             step.was_ready && services.is_some_and(|services| services.contains(used, position));
-        if retried > 0 && has_own_results(step) && !is_requested && follows_retried_items(task, &actions) {
+        let may_keep_items = !step.has_one_result()
+            && !task.flow.setup
+            && task.service.is_none()
+            && (step.succeeded > 0 || !versions.has_new_gate(position))
+            && is_still_admitted(state, run, step)
+            && follows_retried_items(task, &actions);
+        let action = if request.is_some_and(|request| request.contains(&None))
+            || (step.size == 0 && versions.has_new_gate(position))
+        {
+            StepAction::Reset
+        } else if !is_affected
+            && request.is_none()
+            && (!has_failed || serves_retry || setup::is_pending(run, step))
+        {
+            // `setup::plan` repeats a failed setup step without its downstream steps.
+            StepAction::Keep
+        } else if !may_keep_items {
+            StepAction::Reset
+        } else if is_itemized {
+            let mut indexes = retried_items(task, &actions);
+            indexes.extend(request.into_iter().flatten().flatten());
+            if has_failed {
+                indexes.extend(items.select(step, 0..step.opened, |_, reason| reason.is_failure())?);
+            }
+            items.repeat(step, indexes, is_requested || !appends_rows(task))?
+        } else if is_affected {
             let repeats = !stops_retried_items(task, tasks, &actions)
                 || task.after.iter().any(|at| repeating.contains(at));
-            if !repeats || can_repeat_items(state, step, task) {
+            if repeats && !can_repeat_items(state, step, task) {
+                StepAction::Reset
+            } else {
                 repeating.extend(repeats.then_some(position));
-                actions.push(StepAction::Reopen);
-                continue;
+                StepAction::Reopen
+            }
+        } else {
+            StepAction::Reopen
+        };
+        if action == StepAction::Reset && is_affected && !is_requested {
+            check_may_repeat(run, step, task)?;
+        }
+        actions.push(action);
+    }
+    Ok(actions)
+}
+
+/// Returns true unless a mark may have changed the decision that opened a step. Its tasks can then be retried without another.
+fn is_still_admitted(state: &State, run: &Run, step: &Step) -> bool {
+    let flow = &state.task_spec(step).flow;
+    let reads_results = !flow.is_per_item() && flow.condition.as_ref().is_some_and(Predicate::reads_results);
+    let is_met = || state.decide_again(step).is_none_or(|decision| decision == TriggerDecision::Start);
+    run.retries.is_none() || !step.is_ended() || (!reads_results && is_met())
+}
+
+/// Rejects rerunning a step that nobody has asked for, if that would duplicate its work.
+fn check_may_repeat(run: &Run, step: &Step, task: &TaskSpec) -> Result<(), Rejection> {
+    // The values of a fan-out can move to other indexes, so its earlier results cannot be reused.
+    let is_fan_out = matches!(task.count, Count::LengthOf { .. }) && task.role == TaskRole::Main;
+    if is_fan_out && step.succeeded > 0 {
+        Err(needs_confirmation(run, task, "process values again that it has already processed"))
+    } else if step.opened > 0 && appends_rows(task) {
+        Err(needs_confirmation(run, task, APPEND_AGAIN))
+    } else {
+        Ok(())
+    }
+}
+
+const APPEND_AGAIN: &str = "append its rows a second time";
+
+fn needs_confirmation(run: &Run, task: &TaskSpec, effect: &str) -> Rejection {
+    reject(run, &format!("task `{0}` would {effect}; to allow that, add `--from {0}`", task.name))
+}
+
+/// Returns the items that are retried in the arrays that a task follows.
+pub(super) fn retried_items(task: &TaskSpec, actions: &[StepAction]) -> BTreeSet<u32> {
+    let of = |at: &u16| {
+        if let StepAction::Items(indexes) = &actions[usize::from(*at)] { Some(indexes) } else { None }
+    };
+    task.flow.after_each.iter().filter_map(of).flatten().copied().collect()
+}
+
+/// Reads the records of single items, up to [`EXAMINED_ITEMS_MAX`].
+pub(super) struct ItemScan<'a> {
+    state: &'a State,
+    run: &'a Run,
+    /// The number of records that the command has read so far.
+    examined: &'a mut usize,
+}
+
+impl<'a> ItemScan<'a> {
+    pub(super) fn new(state: &'a State, run: &'a Run, examined: &'a mut usize) -> ItemScan<'a> {
+        ItemScan { state, run, examined }
+    }
+
+    fn charge(&mut self, items: usize) -> Result<(), Rejection> {
+        *self.examined += items;
+        if *self.examined <= EXAMINED_ITEMS_MAX {
+            return Ok(());
+        }
+        let remedy = "name single items, or retry the run once it has finished";
+        Err(reject(self.run, &format!("this involves more than {EXAMINED_ITEMS_MAX} items; {remedy}")))
+    }
+
+    /// Returns those `indexes` whose tasks have ended, and for whose number of attempts and end reason `is_wanted` holds.
+    pub(super) fn select(
+        &mut self,
+        step: &Step,
+        indexes: impl ExactSizeIterator<Item = u32>,
+        is_wanted: impl Fn(u32, &EndReason) -> bool,
+    ) -> Result<BTreeSet<u32>, Rejection> {
+        self.charge(indexes.len())?;
+        let record =
+            |index: u32| self.state.tables.tasks.get(step.task(index)).filter(|_| index < step.opened);
+        let is_selected = |index: &u32| {
+            record(*index).is_some_and(
+                |task| matches!(&task.state, TaskState::Ended(reason) if is_wanted(task.attempts, reason)),
+            )
+        };
+        Ok(indexes.filter(is_selected).collect())
+    }
+
+    /// Returns the action that discards the results of these items. It omits those that still wait for their upstream tasks.
+    pub(super) fn repeat(
+        &mut self,
+        step: &Step,
+        indexes: BTreeSet<u32>,
+        may_repeat_success: bool,
+    ) -> Result<StepAction, Rejection> {
+        self.charge(indexes.len())?;
+        let spec = self.state.task_spec(step);
+        let name = &spec.name;
+        if step.finished() + step.live + step.backoff > step.opened {
+            return Err(reject(
+                self.run,
+                &format!("`{name}` was stopped early; retry the run without naming items"),
+            ));
+        }
+        let mut ended = BTreeSet::new();
+        for index in indexes.into_iter().filter(|index| *index < step.opened) {
+            match self.state.tables.tasks.get(step.task(index)).map(|task| &task.state) {
+                Some(TaskState::Ended(EndReason::Succeeded)) if !may_repeat_success => {
+                    return Err(needs_confirmation(self.run, spec, APPEND_AGAIN));
+                }
+                Some(TaskState::Ended(_)) => ended.extend([index]),
+                Some(TaskState::Blocked(BlockedOn::Upstream)) => {}
+                Some(_) => return Err(still_running(self.run, &format!("{name}[{index}]"))),
+                None => return Err(compacted(self.run, name, index)),
             }
         }
-        // The values of a fan-out can move to other indexes, so its earlier results cannot be reused.
-        let is_fan_out = matches!(task.count, Count::LengthOf { .. }) && task.role == TaskRole::Main;
-        if retried > 0 && is_fan_out && step.succeeded > 0 && !is_requested {
-            return Err(Rejection::Invalid(format!(
-                "cannot retry run {}: task `{name}` would process values again that it has already processed; to \
-                 allow that, add `--from {name}`",
-                run.id,
-                name = task.name
-            )));
-        }
-        if retried > 0 && step.opened > 0 && appends_rows(task) && !is_requested {
-            return Err(Rejection::Invalid(format!(
-                "cannot retry run {}: task `{name}` would append its rows a second time; to allow that, add `--from {name}`",
-                run.id,
-                name = task.name
-            )));
-        }
-        actions.push(match step.state {
-            _ if retried > 0 || from.contains(&task.name) => StepAction::Reset { waits_for },
-            StepState::Succeeded | StepState::Skipped => StepAction::Keep,
-            StepState::Failed if !failures.contains(&position) => StepAction::Keep,
-            // `setup::plan` repeats it without its downstream steps.
-            StepState::Failed if setup::is_pending(run, step) || serves_retry => StepAction::Keep,
-            StepState::Failed if resumes => StepAction::Reopen,
-            // The step never opened, was manually marked as failed, or has a different array size in the
-            // latest job version.
-            StepState::Failed | StepState::Waiting | StepState::Open => StepAction::Reset { waits_for },
-        });
+        Ok(if ended.is_empty() { StepAction::Keep } else { StepAction::Items(ended) })
     }
-    check_approvals(state, run, tasks, &actions)?;
-    Ok(actions)
+}
+
+pub(super) fn compacted(run: &Run, task: &str, index: u32) -> Rejection {
+    reject(
+        run,
+        &format!("`{task}[{index}]` has succeeded and only a summary of it remains; name the whole task"),
+    )
 }
 
 fn appends_rows(task: &TaskSpec) -> bool {
@@ -199,51 +390,16 @@ fn appends_rows(task: &TaskSpec) -> bool {
         && transfer.options.iter().any(|(name, value)| name == "rows" && value.to_string() == "append")
 }
 
-/// Rejects a retry that would start a step which was skipped because nobody decided an approval in time.
-fn check_approvals(
-    state: &State,
-    run: &Run,
-    tasks: &[TaskSpec],
-    actions: &[StepAction],
-) -> Result<(), Rejection> {
-    let mut skipped_by: Vec<Option<&str>> = Vec::with_capacity(tasks.len());
-    for ((position, task), action) in (0u16..).zip(tasks).zip(actions) {
-        let step = state.step(run.step(position));
-        let inherited = task
-            .after
-            .iter()
-            .find_map(|at| skipped_by[usize::from(*at)])
-            .filter(|_| step.state == StepState::Skipped);
-        if let (Some(approval), StepAction::Reset { waits_for: 0 }) = (inherited, action) {
-            return Err(Rejection::Invalid(format!(
-                "cannot retry run {}: task `{}` was not approved; use `--from {approval}`",
-                run.id, task.name
-            )));
-        }
-        let has_expired = task.control().is_some() && step.skip_reason == Some(SkipReason::Timeout);
-        skipped_by.push(
-            inherited.or(has_expired.then_some(task.name.as_str())).filter(|_| *action == StepAction::Keep),
-        );
-    }
-    Ok(())
-}
-
-fn has_failed_tasks(step: &Step) -> bool {
-    step.state == StepState::Failed && has_own_results(step)
-}
-
-/// Returns true if a step's result is that of its tasks.
-fn has_own_results(step: &Step) -> bool {
-    step.size > 0 && step.mark.is_none()
-}
-
 /// Returns the positions of the failed steps to retry. Retrying a tolerated failure reruns everything downstream of
 /// it, so that happens only if a failed step lacked its success, or if nothing else failed.
 fn failures_to_retry(state: &State, run: &Run) -> BTreeSet<u16> {
-    let failed =
-        || run.step_handles().map(|step| state.step(step)).filter(|step| step.state == StepState::Failed);
+    let has_failed = |step: &&Step| step.state == StepState::Failed || (!step.is_ended() && step.failed > 0);
+    let failed = || run.step_handles().map(|step| state.step(step)).filter(has_failed);
+    let is_tolerated = |step: &Step| {
+        step.tolerated || (!step.is_ended() && state.task_spec(step).flow.allow_failure.is_some())
+    };
     let mut positions = BTreeSet::new();
-    for step in failed().filter(|step| !step.tolerated) {
+    for step in failed().filter(|step| !is_tolerated(step)) {
         positions.insert(step.position);
         let task = state.task_spec(step);
         if step.first_failure == Some(EndReason::UpstreamFailed) && !task.trigger.forbids_failure() {
@@ -254,7 +410,8 @@ fn failures_to_retry(state: &State, run: &Run) -> BTreeSet<u16> {
     }
     // The members of a group that finished before it exceeded its limit were tolerated, but share the blame.
     let group_of = |step: &Step| state.task_spec(step).flow.failure_group.as_ref();
-    let groups: BTreeSet<&String> = failed().filter(|step| !step.tolerated).filter_map(group_of).collect();
+    let groups: BTreeSet<&String> =
+        failed().filter(|step| !is_tolerated(step)).filter_map(group_of).collect();
     let members = failed().filter(|step| group_of(step).is_some_and(|group| groups.contains(group)));
     positions.extend(members.map(|step| step.position));
     // An item that an upstream array has stopped can only be retried from there.
@@ -274,8 +431,8 @@ fn failures_to_retry(state: &State, run: &Run) -> BTreeSet<u16> {
 fn follows_retried_items(task: &TaskSpec, actions: &[StepAction]) -> bool {
     task.after.iter().all(|&at| match actions[usize::from(at)] {
         StepAction::Keep => true,
-        StepAction::Reopen => task.flow.follows_items_of(at),
-        StepAction::Reset { .. } => false,
+        StepAction::Reopen | StepAction::Items(_) => task.flow.follows_items_of(at),
+        StepAction::Reset => false,
     })
 }
 
@@ -302,19 +459,10 @@ fn can_repeat_items(state: &State, step: &Step, task: &TaskSpec) -> bool {
                     )
             })
     };
-    let mut failed = state.item_upstream_steps(step).filter(|upstream| has_failed_tasks(upstream));
+    let mut failed = state
+        .item_upstream_steps(step)
+        .filter(|upstream| upstream.state == StepState::Failed && !upstream.has_one_result());
     failed.all(|upstream| was_stopped(upstream.opened)) && (step.succeeded == 0 || !appends_rows(task))
-}
-
-/// Returns true if a step ended because of an upstream failure, or because its run was cancelled or timed
-/// out.
-fn ended_externally(step: &Step) -> bool {
-    matches!(
-        step.first_failure,
-        Some(
-            EndReason::UpstreamFailed | EndReason::Cancelled(_) | EndReason::TimedOut | EndReason::Skipped(_)
-        )
-    )
 }
 
 /// Chooses the action for the run directory. Fails if tasks whose results are reused depend on the directory
@@ -323,10 +471,11 @@ fn dir_action(state: &State, run: &Run, actions: &[StepAction]) -> Result<DirAct
     let uses = |step: &Step| state.class(state.step_class(step)).uses_run_dir;
     let steps = || run.step_handles().map(|step| state.step(step)).zip(actions);
     let is_reused = |(step, action): &(&Step, &StepAction)| {
-        !matches!(action, StepAction::Reset { .. }) && step.succeeded > 0 && uses(step)
+        **action != StepAction::Reset && step.succeeded > 0 && uses(step)
     };
     let needed = steps().any(|step| is_reused(&step));
-    let resumes = steps().any(|(step, action)| *action == StepAction::Reopen && uses(step));
+    let resumes = steps()
+        .any(|(step, action)| matches!(action, StepAction::Reopen | StepAction::Items(_)) && uses(step));
     match run.files.as_ref().and_then(|files| unreachable_node(state, files)) {
         Some(node) if needed => {
             let needed: Vec<bool> = steps().map(|step| is_reused(&step)).collect();
@@ -351,7 +500,7 @@ fn unreachable_node(state: &State, files: &FileLocation) -> Option<String> {
 
 /// Formats `--from` arguments for the tasks in `needed` that are furthest upstream. Retrying from those tasks
 /// also retries all other tasks in `needed`.
-fn roots(spec: &JobSpec, needed: &[bool]) -> String {
+pub(super) fn roots(spec: &JobSpec, needed: &[bool]) -> String {
     let mut retried: Vec<bool> = Vec::with_capacity(needed.len());
     let mut names = Vec::new();
     for (task, needed) in spec.tasks.iter().zip(needed) {
@@ -363,50 +512,4 @@ fn roots(spec: &JobSpec, needed: &[bool]) -> String {
     }
     names.truncate(LISTED_TASKS_MAX);
     names.join(" ")
-}
-
-/// Returns the job's latest spec and version, if the run is compatible with them.
-fn latest_version(state: &State, run: &Run) -> Result<(SpecHandle, u64), Rejection> {
-    let job = state.job(run.job);
-    let (old, new) = (state.spec(run.spec), state.spec(job.spec));
-    let params = run.params.as_deref().cloned().unwrap_or_default();
-    match difference(old, new)
-        .or_else(|| resized(old, new, &params))
-        .or_else(|| job_spec::params_error(&new.params, &params))
-    {
-        None => Ok((job.spec, job.version)),
-        Some(what) => Err(Rejection::SpecDiffers { version: job.version, what }),
-    }
-}
-
-/// Describes a changed default that would give an array other tasks than those whose results the run has.
-fn resized(old: &JobSpec, new: &JobSpec, values: &job_spec::Values) -> Option<String> {
-    let is_changed = |param: &&job_spec::Param| {
-        !values.contains_key(&param.name)
-            && old.param(&param.name).is_some_and(|old| old.default != param.default)
-    };
-    let param = new.count_params().find(is_changed)?;
-    Some(format!("parameter `{}`, which is the `count` of a task, has a different default", param.name))
-}
-
-/// Describes the first difference in task names, order or dependencies between two specs, if there is one.
-fn difference(old: &JobSpec, new: &JobSpec) -> Option<String> {
-    for (old, new) in old.tasks.iter().zip(&new.tasks) {
-        if old.name != new.name {
-            return Some(format!("it has task `{}` instead of `{}`", new.name, old.name));
-        }
-        if old.control().map(Control::as_str) != new.control().map(Control::as_str)
-            || old.service.is_some() != new.service.is_some()
-        {
-            return Some(format!("task `{}` is a different kind of task", new.name));
-        }
-        if !new.flow.after_each.is_empty() && old.count != new.count {
-            return Some(format!("task `{}` has different items", new.name));
-        }
-        if old.after != new.after || old.flow.after_each != new.flow.after_each {
-            return Some(format!("task `{}` has different dependencies", new.name));
-        }
-    }
-    let (old, new) = (old.tasks.len(), new.tasks.len());
-    (old != new).then(|| format!("it has {new} tasks, but the run has {old}"))
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use berth_types::command::reply::Rejection;
 use berth_types::id::{RunHandle, StepHandle};
 use berth_types::job_spec::{Count, TaskRole, TaskSpec};
-use berth_types::model::{Run, Step, StepState, Timer};
+use berth_types::model::{Run, RunState, Step, StepState, Timer};
 
 use super::plan::StepAction;
 use crate::State;
@@ -39,13 +39,19 @@ pub(super) fn plan(
             task.after.iter().for_each(|upstream| is_needed[usize::from(*upstream)] = true);
         }
     }
-    let (mut setup, mut is_affected) = (Vec::new(), vec![false; tasks.len()]);
+    let mut setup = Vec::new();
+    let mut is_affected = vec![false; tasks.len()];
+    let mut finally = run.step_handles().zip(tasks).filter(|(_, task)| task.role == TaskRole::Finally);
+    let has_cleaned_up = run.state != RunState::Active
+        || finally.any(|(step, _)| state.step(step).state != StepState::Waiting);
     for (position, task) in (0u16..).zip(tasks) {
         let (at, step) = (usize::from(position), state.step(run.step(position)));
-        let is_torn_down = (task.flow.setup && step.succeeded > 0 && step.mark.is_none())
-            || (task.service.is_some() && step.state != StepState::Skipped);
+        let is_torn_down = (task.flow.setup && step.succeeded > 0 && step.mark.is_none() && has_cleaned_up)
+            || (task.service.is_some()
+                && step.state != StepState::Skipped
+                && (step.is_ended() || step.released));
         is_affected[at] = task.after.iter().any(|upstream| is_affected[usize::from(*upstream)]);
-        let is_reset = |at: &u16| matches!(actions[usize::from(*at)], StepAction::Reset { .. });
+        let is_reset = |at: &u16| actions[usize::from(*at)] == StepAction::Reset;
         let kept = std::iter::once(&position).chain(&task.flow.after_each).find(|at| !is_reset(at));
         if let (&Count::LengthOf { task: source, .. }, Some(kept)) = (&task.count, kept)
             && actions[at] != StepAction::Keep
@@ -61,20 +67,10 @@ pub(super) fn plan(
             setup.push(position);
             is_affected[at] = true;
         } else if is_affected[at] && task.role == TaskRole::Finally {
-            let retried = task.after.iter().filter(|at| actions[usize::from(**at)] != StepAction::Keep);
-            let waits_for = u16::try_from(retried.count()).expect("a spec has at most 5,000 tasks");
-            actions[at] = StepAction::Reset { waits_for };
+            actions[at] = StepAction::Reset;
         }
     }
-    setup.iter().for_each(|at| actions[usize::from(*at)] = StepAction::Reset { waits_for: 0 });
-    // Unlike other setup steps, a service outlasts the setup, so `on_failure` and `finally` have to wait for it.
-    let is_repeated_service =
-        |at: &u16| tasks[usize::from(*at)].service.is_some() && setup.binary_search(at).is_ok();
-    for (task, action) in tasks.iter().zip(actions).filter(|(task, _)| task.role != TaskRole::Main) {
-        if let StepAction::Reset { waits_for } = action {
-            *waits_for += task.after.iter().map(|at| u16::from(is_repeated_service(at))).sum::<u16>();
-        }
-    }
+    setup.iter().for_each(|at| actions[usize::from(*at)] = StepAction::Reset);
     Ok(setup)
 }
 

@@ -1,21 +1,27 @@
 //! Child runs. Results travel up and cancellations travel down through [`WorkItem::SyncChild`], so neither recurses.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use berth_types::id::{JobHandle, RunId, TaskHandle};
+use berth_types::id::{JobHandle, RunId, TaskHandle, TenantHandle};
 use berth_types::job_spec::{self, ChildJob, JoinPolicy, UpstreamResult, Values};
-use berth_types::model::{ChildStop, ControlSubject, OUTPUT_BYTES_MAX, Outputs, Run, RunCause, WorkItem};
+use berth_types::model::{
+    ChildStop, ControlSubject, OUTPUT_BYTES_MAX, Outputs, Run, RunCause, RunState, WorkItem,
+};
 use berth_types::reason::EndReason;
 
 use crate::State;
 use crate::apply::Change;
 use crate::apply::run::{RunRequest, Termination, run_id};
 use crate::outcomes::Timezone;
+use crate::semaphores::Holder;
 
 /// The maximum number of ancestors of a run.
 const DEPTH_MAX: usize = 8;
 /// The maximum number of job dependencies that are followed in search of a deadlock.
 const DEPENDENCIES_SEARCHED_MAX: usize = 10_000;
+/// The length of the longest cycle of semaphores that is detected, and the number of each run's child runs that are examined.
+const CYCLE_DEPTH_MAX: usize = 16;
+const CYCLE_CHILDREN_MAX: usize = 16;
 
 impl Change<'_> {
     /// Requests the child run for a new attempt of a task, unless that run already exists.
@@ -66,6 +72,7 @@ impl Change<'_> {
     pub(in crate::apply) fn sync_child(&mut self, task: TaskHandle) {
         let subject = self.state.live_control_attempt(task).map(|attempt| attempt.subject.clone());
         let Some(ControlSubject::Child { run, stop }) = subject else { return };
+        self.state.run_with_id(run).into_iter().for_each(|child| self.spend_on_steps(child));
         let result = self.state.run_result(run);
         match (self.state.run_with_id(run).filter(|_| result.is_none()), stop) {
             (Some(_), None) => {}
@@ -85,6 +92,9 @@ impl Change<'_> {
                 self.complete_control_task(task, outputs);
             }
             (None, Some((reason, _))) => self.end_control_task(task, reason),
+            (None, None) if let Some(by) = self.state.rejecter_of(run) => {
+                self.end_control_task(task, EndReason::Rejected(by.into()));
+            }
             (None, None) => {
                 let result = result.map_or_else(|| "its result has expired".to_owned(), EndReason::to_string);
                 self.end_control_task(task, EndReason::ChildFailed(format!("run {run}: {result}").into()));
@@ -132,6 +142,15 @@ impl State {
         RunId(u128::from_le_bytes(hash.finalize().as_bytes()[..16].try_into().expect("16 of 32 bytes")))
     }
 
+    /// Returns the user who rejected an approval of a finished run, unless the run tolerates that.
+    fn rejecter_of(&self, run: RunId) -> Option<String> {
+        let steps = self.run_with_id(run).into_iter().flat_map(|run| self.run(run).step_handles());
+        let failures = steps.map(|step| self.step(step)).filter(|step| !step.tolerated);
+        let mut reasons =
+            self.run_result(run).into_iter().chain(failures.filter_map(|step| step.first_failure.as_ref()));
+        reasons.find(|reason| matches!(reason, EndReason::Rejected(_))).map(|reason| reason.text().to_owned())
+    }
+
     /// Returns the child run of the task's previous attempt if a user has retried it, and it has not failed again.
     fn retried_child(&self, task: TaskHandle, job: JobHandle, params: &Values) -> Option<RunId> {
         let previous = self.control_attempt(task)?;
@@ -175,10 +194,39 @@ impl State {
         Ok(())
     }
 
+    /// Checks that a new run of `child` would not wait for permits whose holders wait, through their own child runs, for
+    /// those of the `waiting` runs. Adds the cost to `reads`.
+    fn check_no_semaphore_cycle(
+        &self,
+        waiting: &[&Run],
+        child: JobHandle,
+        reads: &mut usize,
+    ) -> Result<(), String> {
+        let holders = waiting.iter().filter(|run| !self.spec(run.spec).semaphores.is_empty());
+        let mut search = CycleSearch {
+            state: self,
+            stuck: holders.map(|run| (run.id, Some(Vec::new()))).collect(),
+            reads,
+        };
+        if search.stuck.is_empty() {
+            return Ok(());
+        }
+        let job = self.job(child);
+        match search.blocked_by(job.tenant, self.spec(job.spec).all_semaphores(), 0) {
+            // A semaphore of an ancestor has its own message.
+            Some(cycle) if cycle.len() > 1 => Err(format!(
+                "it would deadlock: it {}; have the jobs acquire their semaphores in one order",
+                cycle.join(", whose child run ")
+            )),
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Checks that neither a new run of `child`, nor an upstream run that it needs, would wait for a run that waits for
     /// it. Adds the cost to `reads`.
     fn check_no_deadlock(&self, parent: &Run, child: JobHandle, reads: &mut usize) -> Result<(), String> {
         let waiting: Vec<&Run> = self.with_waiting_ancestors(parent).collect();
+        self.check_no_semaphore_cycle(&waiting, child, reads)?;
         let (mut pending, mut seen, mut followed) = (vec![child], BTreeSet::new(), 0);
         while let Some(job) = pending.pop() {
             let record = self.job(job);
@@ -227,5 +275,73 @@ impl State {
             }
         }
         Ok(())
+    }
+}
+
+/// A depth-first search of the graph of runs that wait for child runs, which wait for permits, which runs hold.
+struct CycleSearch<'a> {
+    state: &'a State,
+    /// The visited runs. Those that can never finish have the path from them to the start of the search.
+    stuck: BTreeMap<RunId, Option<Vec<String>>>,
+    reads: &'a mut usize,
+}
+
+impl CycleSearch<'_> {
+    /// Returns the path for one of the `needed` semaphores, if runs that can never finish leave too few of its permits.
+    fn blocked_by<'n>(
+        &mut self,
+        tenant: TenantHandle,
+        needed: impl Iterator<Item = (&'n String, &'n u32)>,
+        depth: usize,
+    ) -> Option<Vec<String>> {
+        let state = self.state;
+        for (name, permits) in needed {
+            let mut available = state.total_permits(tenant, name);
+            for (holder, held) in state.semaphore_holders(tenant, name) {
+                let Holder::Run(run) = holder else { break };
+                let run = state.run(run);
+                let Some(rest) = self.path_from(run, depth) else { continue };
+                available = available.saturating_sub(held.into());
+                if available < u64::from(*permits) {
+                    let step =
+                        format!("needs `{name}`, held by run {} of `{}`", run.id, state.job(run.job).name);
+                    return Some([vec![step], rest].concat());
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns the path from a run to the start of the search, if the run can never finish.
+    fn path_from(&mut self, run: &Run, depth: usize) -> Option<Vec<String>> {
+        if let Some(known) = self.stuck.get(&run.id) {
+            return known.clone();
+        }
+        self.stuck.insert(run.id, None);
+        let state = self.state;
+        *self.reads += usize::from(run.steps);
+        if depth > CYCLE_DEPTH_MAX || *self.reads > DEPENDENCIES_SEARCHED_MAX {
+            return None;
+        }
+        let steps = || run.step_handles().map(|step| state.step(step)).filter(|step| !step.is_ended());
+        let calls = steps().filter(|step| state.task_spec(step).child_job().is_some());
+        let tasks = calls.flat_map(|step| state.index.open_tasks_of(step)).take(CYCLE_CHILDREN_MAX);
+        let children = tasks.filter_map(|task| state.run_with_id(state.live_control_attempt(task)?.child()?));
+        let path = children.map(|child| state.run(child)).find_map(|child| {
+            *self.reads += usize::from(child.steps);
+            let unfinished =
+                child.step_handles().map(|step| state.step(step)).filter(|step| !step.is_ended());
+            let of_tasks = unfinished.flat_map(|step| &state.task_spec(step).placement.semaphores);
+            let of_run = state
+                .spec(child.spec)
+                .semaphores
+                .iter()
+                .filter(|_| matches!(child.state, RunState::Waiting(_)));
+            let tenant = state.job(child.job).tenant;
+            self.blocked_by(tenant, of_run.chain(of_tasks), depth + 1)
+                .or_else(|| self.path_from(child, depth + 1))
+        });
+        self.stuck.insert(run.id, path.clone());
+        path
     }
 }

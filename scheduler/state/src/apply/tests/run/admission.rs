@@ -1,5 +1,6 @@
 //! Tests of admission: concurrency limits, pauses and dependencies hold for every cause, at the moment a run starts.
 
+mod backfills;
 mod fine_dependencies;
 mod model;
 

@@ -220,7 +220,7 @@ fn control_task_is_never_placed() {
 #[test]
 fn on_timeout_applies_to_the_task_timeout_only() {
     for (on_timeout, next, result) in [
-        (ApprovalTimeout::Fail, StepState::Failed, "timed_out"),
+        (ApprovalTimeout::Fail, StepState::Skipped, "timed_out"),
         (ApprovalTimeout::Skip, StepState::Skipped, "succeeded"),
         (ApprovalTimeout::Approve, StepState::Open, ""),
     ] {

@@ -1,10 +1,12 @@
 //! Tests of conditions, tolerated failures and per-item dependencies.
 
+mod graphs;
 mod model;
+mod revisions;
 
 use berth_types::assignment::{FileSource, Intent, Launch};
 use berth_types::command::reply::Reply;
-use berth_types::command::{Command, MarkTask, RetryRun};
+use berth_types::command::{Command, DecideApproval, MarkTask, RetryRun};
 use berth_types::fixtures::{test_job, test_node, test_task};
 use berth_types::id::{AttemptHandle, NodeHandle, RunHandle};
 use berth_types::job_spec::template::Template;
@@ -17,7 +19,7 @@ use berth_types::reason::EndReason;
 
 use crate::assignment::{date_in_utc, resolve};
 use crate::state::DETAILS_RETENTION_MIN;
-use crate::testing::{Cluster, parse_job};
+use crate::testing::{Cluster, parse_job, submit};
 
 const OK: EndReason = EndReason::Succeeded;
 /// A failure that not even a `wait` task retries.
@@ -109,10 +111,44 @@ impl Scenario {
     }
 
     fn try_retry(&mut self, from: Option<&str>) -> Reply {
-        let (run, from) =
-            (self.cluster.state.run(self.run).id, from.into_iter().map(str::to_owned).collect());
-        let retry = RetryRun { run, from, current: false, downstream: false, repair: None };
-        self.cluster.execute(Command::RetryRun(retry))
+        self.retry_with(from, false)
+    }
+
+    fn retry_with(&mut self, from: Option<&str>, current: bool) -> Reply {
+        let run = self.cluster.state.run(self.run).id;
+        let from = from.into_iter().map(str::to_owned).collect();
+        self.cluster.execute(Command::RetryRun(RetryRun {
+            run,
+            from,
+            current,
+            downstream: false,
+            repair: None,
+        }))
+    }
+
+    fn try_mark(&mut self, task: &str, succeeded: bool) -> Reply {
+        let run = self.cluster.state.run(self.run).id;
+        self.cluster.execute(Command::MarkTask(MarkTask {
+            run,
+            task: task.into(),
+            succeeded,
+            note: "by hand".into(),
+        }))
+    }
+
+    /// Decides an approval, which is requested first if necessary.
+    #[track_caller]
+    fn decide(&mut self, task: &str, index: Option<u32>, approved: bool) {
+        self.cluster.start_control_tasks();
+        let run = self.cluster.state.run(self.run).id;
+        let decision = DecideApproval { run, task: task.into(), index, approved, comment: String::new() };
+        assert_eq!(self.cluster.execute(Command::DecideApproval(decision)), Reply::Done);
+    }
+
+    /// Registers a new version of the job, with fields as for [`Scenario::parse`].
+    fn edit(&mut self, fields: &str) {
+        let reply = self.cluster.execute(submit(parse_job("j", &fields.replace("FAKE", "fake: {}")), None));
+        assert!(matches!(reply, Reply::Submitted { .. }), "{reply:?}");
     }
 }
 

@@ -73,7 +73,10 @@ fn retry_rejects_a_version_that_resizes_the_array() {
     cluster.execute(submit(parse_job("a", &SHARDS.replace('2', "3")), None));
     let retry = RetryRun { run, from: Vec::new(), current: true, downstream: false, repair: None };
     let reply = cluster.execute(Command::RetryRun(retry));
-    assert!(matches!(reply, Reply::Rejected(Rejection::SpecDiffers { .. })), "{reply:?}");
+    assert!(
+        matches!(&reply, Reply::Rejected(Rejection::Invalid(text)) if text.contains("cannot be reused")),
+        "{reply:?}"
+    );
 }
 
 #[test]

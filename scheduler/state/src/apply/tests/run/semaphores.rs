@@ -9,6 +9,7 @@ use berth_types::model::RunState;
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
+use crate::testing::parse_job;
 use crate::testing::{Cluster, every, submit};
 
 fn task_lock(name: &str) -> JobSpec {
@@ -100,4 +101,30 @@ fn held_semaphore_can_shrink_but_not_be_deleted() {
     runs.into_iter().for_each(|run| cancel(&mut cluster, run));
     assert_eq!(cluster.execute(delete()), Reply::Done);
     assert_eq!(cluster.execute(delete()), Reply::Rejected(Rejection::UnknownSemaphore("db".into())));
+}
+
+#[test]
+fn child_run_that_would_close_a_cycle_of_semaphores_fails() {
+    for (permits, is_deadlock) in [(1, true), (2, false)] {
+        let mut cluster = Cluster::new();
+        let mut parents = Vec::new();
+        for (own, other) in [("x", "y"), ("y", "x")] {
+            cluster.set_semaphore(own, permits);
+            let child = parse_job(
+                &format!("uses-{other}"),
+                &format!("semaphores: [{other}]\ntasks: [{{ name: a, fake: {{}} }}]"),
+            );
+            cluster.execute(submit(child, None));
+            let fields =
+                format!("semaphores: [{own}]\ntasks: [{{ name: a, job: {{ name: uses-{other} }} }}]");
+            parents.push(cluster.run(parse_job(own, &fields)));
+        }
+        cluster.start_control_tasks();
+        let results = Vec::from_iter(parents.iter().filter_map(|run| cluster.result_of(*run)));
+        assert_eq!(results.len(), usize::from(is_deadlock), "{results:?}");
+        assert!(
+            results.iter().all(|result| result.text().contains("of `x`, whose child run needs `y`")),
+            "{results:?}"
+        );
+    }
 }

@@ -175,7 +175,7 @@ fn marking_task_succeeded_resumes_downstream() {
     };
     assert_eq!(cluster.execute(mark("a", true)), Reply::Done);
     assert_eq!(states(&cluster, run), [Succeeded, Open, Waiting]);
-    assert!(matches!(cluster.execute(mark("b", true)), Reply::Rejected(Rejection::RunNotFinished(_))));
+    assert!(matches!(cluster.execute(mark("b", true)), Reply::Rejected(Rejection::Invalid(_))));
     end(&mut cluster, run, 1, node, OK);
     end(&mut cluster, run, 2, node, OK);
     assert_eq!(cluster.result_of(run), Some(OK));

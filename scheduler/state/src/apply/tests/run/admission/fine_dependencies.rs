@@ -115,6 +115,14 @@ fn backfill_stops_at_a_failed_date_and_continues_in_order() {
 }
 
 #[test]
+fn job_that_depends_on_the_past_skips_no_date_by_default() {
+    let fields = "schedule: { every: 1m }\ndepends_on_past: true\ntasks: [{ name: a, fake: {} }]";
+    let mut jobs = Jobs::new([crate::testing::parse_job("ledger", fields)]);
+    jobs.minutes(3);
+    assert_eq!(jobs.drain("ledger"), [START + 1, START + 2, START + 3]);
+}
+
+#[test]
 fn forced_run_continues_after_a_failed_date() {
     let mut jobs = Jobs::new([ledger()]);
     jobs.minutes(3);

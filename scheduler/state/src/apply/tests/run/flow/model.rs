@@ -58,7 +58,8 @@ fn expected_results(members: &[Member], item: usize) -> Vec<StepResult> {
         let upstream = member.upstream(position).into_iter().map(|at| results[usize::from(at)]);
         let counted = upstream.filter(|(_, continues)| !(*continues && trigger.forbids_failure()));
         results.push(match trigger.decide(counted.map(|(result, _)| ResultCounts::one(result)).sum()) {
-            TriggerDecision::Fail => (StepResult::Failed, false),
+            TriggerDecision::Fail => (StepResult::NotRun, false),
+            TriggerDecision::Reject => (StepResult::Rejected, false),
             TriggerDecision::Skip => (StepResult::Skipped, false),
             TriggerDecision::Start if member.excluded == Some(item) || member.exits[item] == SKIP => {
                 (StepResult::Skipped, false)
