@@ -18,7 +18,7 @@ use berth_types::model::transition::Phased;
 use berth_types::model::{
     AttemptState, PostponedWork, RunState, RunWait, Step, StepState, TaskState, Timer, WorkItem,
 };
-use berth_types::reason::EndReason;
+use berth_types::reason::{EndReason, SkipReason};
 
 use crate::State;
 use crate::shares::Memory;
@@ -104,6 +104,7 @@ fn index_matches_tables(state: &State) -> Check {
 
 fn step_counters_match_tasks(state: &State) -> Check {
     let mut counts: BTreeMap<StepHandle, [u32; 7]> = BTreeMap::new();
+    let mut causes: BTreeMap<StepHandle, [u32; 3]> = BTreeMap::new();
     for (handle, task) in state.tables.tasks.iter() {
         let step = state.tables.steps.get(task.step);
         // Skip tasks from before the step was retried, which the step's counters no longer include.
@@ -121,12 +122,26 @@ fn step_counters_match_tasks(state: &State) -> Check {
             TaskState::Ended(reason) if reason.is_success() => succeeded,
             TaskState::Ended(_) => failed,
         } += 1;
+        match task.state {
+            TaskState::Ended(EndReason::UpstreamFailed) => causes.entry(task.step).or_default()[0] += 1,
+            TaskState::Ended(EndReason::Rejected(_)) => causes.entry(task.step).or_default()[1] += 1,
+            TaskState::Ended(EndReason::Skipped(SkipReason::NotApproved)) => {
+                causes.entry(task.step).or_default()[2] += 1
+            }
+            _ => {}
+        }
     }
     for (handle, step) in state.tables.steps.iter() {
         // Skip runs that are being compacted, because their records are deleted incrementally.
         if !has_details(state, step.run) {
             continue;
         }
+        let causes = causes.get(&handle).copied().unwrap_or_default();
+        ensure(
+            "a step counts why its tasks did not run",
+            [step.not_run, step.rejected, step.not_approved] == causes,
+            || format!("{handle:?} {step:?} has {causes:?}"),
+        )?;
         let [blocked, ready, live, backoff, succeeded, skipped, failed] =
             counts.get(&handle).copied().unwrap_or_default();
         let done = details::compacted_tasks(state, step);

@@ -84,6 +84,13 @@ impl State {
             // A later failure of the service stops its users directly.
             return ResultCounts::one(StepResult::Succeeded);
         }
+        if let Some(checked) = self.checked_step(step).filter(|_| step.is_ended() && step.mark.is_none())
+            && checked.state == StepState::Failed
+            && !checked.tolerated
+        {
+            // The check stands for the task, whose own failure must start a fallback.
+            return ResultCounts::one(self.results_for(reader, checked).overall());
+        }
         if let Some(checked) = self.checked_step(step)
             && checked.tolerated
             && step.first_failure.is_none()

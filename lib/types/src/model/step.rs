@@ -43,9 +43,10 @@ pub struct Step {
     pub failed: u32,
     /// The number of tasks that were skipped.
     pub skipped: u32,
-    /// The number of the `failed` tasks that never started, because an upstream task failed.
+    /// The number of task records that have ended because an upstream task failed. Unlike `failed`, this and `rejected`
+    /// include the tasks that a retry has yet to requeue.
     pub not_run: u32,
-    /// The number of the `failed` tasks that a user rejected.
+    /// The number of task records that have ended because a user rejected them.
     pub rejected: u32,
     /// The number of the `skipped` tasks that lacked an approval.
     pub not_approved: u32,
@@ -308,9 +309,9 @@ impl Step {
         self.size == 0 || self.mark.is_some()
     }
 
-    /// Counts tasks that have ended.
-    pub fn add_results(&mut self, reason: &EndReason, tasks: u32) {
-        self.update_counters(reason, |counter| *counter += tasks);
+    /// Counts a task that has ended.
+    pub fn add_result(&mut self, reason: &EndReason) {
+        self.update_counters(reason, |counter| *counter += 1);
         match reason {
             EndReason::Succeeded => {}
             EndReason::Skipped(skip) => self.skip_reason = self.skip_reason.or(Some(*skip)),
@@ -322,13 +323,19 @@ impl Step {
         }
     }
 
-    /// Reverses [`Step::add_results`] for one task.
+    /// Reverses [`Step::add_result`].
     pub fn remove_result(&mut self, reason: &EndReason) {
         self.update_counters(reason, |counter| *counter -= 1);
         self.skip_reason = self.skip_reason.filter(|_| self.skipped > 0);
         if reason.is_failure() && self.failed == self.not_run {
             self.first_failure = (self.failed > 0).then_some(EndReason::UpstreamFailed);
         }
+    }
+
+    /// Like [`Step::remove_result`], for one of the tasks in [`Step::to_retry`], which `failed` no longer includes.
+    pub fn remove_retried_failure(&mut self, reason: &EndReason) {
+        self.failed += 1;
+        self.update_counters(reason, |counter| *counter -= 1);
     }
 
     fn update_counters(&mut self, reason: &EndReason, update: impl Fn(&mut u32)) {
@@ -375,12 +382,17 @@ impl Step {
 
     /// Tallies the results of the finished tasks. `spec` is the step's own.
     pub fn results(&self, spec: &TaskSpec) -> ResultCounts {
+        let is_stopped =
+            matches!(self.first_failure, Some(EndReason::Cancelled(_) | EndReason::UpstreamFailed));
+        let never_placed = if self.is_ended() && is_stopped { self.size - self.opened } else { 0 };
+        let not_run = self.failed.min(self.not_run + never_placed);
+        let rejected = self.rejected.min(self.failed - not_run);
         let counts = match (self.state, &self.first_failure) {
             _ if !(self.is_ended() && self.has_one_result()) => ResultCounts {
                 succeeded: self.succeeded as usize,
-                failed: (self.failed - self.not_run - self.rejected) as usize,
-                not_run: self.not_run as usize,
-                rejected: (self.rejected + self.not_approved) as usize,
+                failed: (self.failed - not_run - rejected) as usize,
+                not_run: not_run as usize,
+                rejected: (rejected + self.not_approved) as usize,
                 skipped: (self.skipped - self.not_approved) as usize,
             },
             (StepState::Succeeded, _) => ResultCounts::one(StepResult::Succeeded),

@@ -64,7 +64,7 @@ fn enter(step: &mut Step, state: &TaskState) {
         TaskState::Blocked(_) => step.blocked += 1,
         TaskState::Live => (step.live, step.attempts) = (step.live + 1, step.attempts + 1),
         TaskState::Backoff { .. } => step.backoff += 1,
-        TaskState::Ended(reason) => step.add_results(reason, 1),
+        TaskState::Ended(reason) => step.add_result(reason),
     }
 }
 

@@ -114,7 +114,7 @@ fn failure_handlers_run_and_marking_resumes_downstream_tasks() {
         check_output(
             &cluster.berth(&["run", "mark", &run, "load", "succeeded", "--note", "by hand"])?,
             0,
-            &["are resuming"],
+            &["can now run"],
         )?;
         check_output(&cluster.berth(&["run", "wait", &run])?, 0, &["by hand"])?;
         ensure!(states().await? == [Succeeded; 4]);

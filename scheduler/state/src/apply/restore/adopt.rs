@@ -170,6 +170,13 @@ impl Change<'_> {
                 // in between.
                 self.with_separate_budget(usize::MAX, |change| change.retry_for(step, recovered));
             }
+            RunState::Active
+                if restore.is_frozen()
+                    && recovered.retries() > record.times_retried()
+                    && self.state.step(step).first_failure.is_some() =>
+            {
+                self.with_separate_budget(usize::MAX, |change| change.retry_for(step, recovered));
+            }
             RunState::Waiting(_)
             | RunState::Active
             | RunState::Cancelling { .. }
@@ -236,11 +243,13 @@ impl Change<'_> {
         // If the retry is rejected, the run stays finished and the recovered attempt is dropped.
         if step.first_failure == Some(EndReason::UpstreamFailed) {
             let spec = Arc::clone(self.state.spec(self.state.run(step.run).spec));
-            for upstream in &spec.tasks[usize::from(step.position)].after {
-                let (task, note) = (
-                    spec.tasks[usize::from(*upstream)].name.clone(),
-                    format!("downstream task `{}` had already started", recovered.labels.task),
-                );
+            let own = &spec.tasks[usize::from(step.position)];
+            for upstream in &own.after {
+                let mut task = spec.tasks[usize::from(*upstream)].name.clone();
+                if own.flow.follows_items_of(*upstream) {
+                    task = format!("{task}[{}]", recovered.labels.index);
+                }
+                let note = format!("downstream task `{}` had already started", recovered.labels.task);
                 let _ = self.mark_task(&MarkTask { run, task, succeeded: true, note });
             }
         } else {

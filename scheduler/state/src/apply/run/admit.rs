@@ -311,7 +311,7 @@ impl Change<'_> {
         self.state.run(handle).step_handles().rev().for_each(|step| self.start_step(step));
     }
 
-    pub(super) fn start_step(&mut self, handle: StepHandle) {
+    fn start_step(&mut self, handle: StepHandle) {
         let step = self.state.step(handle);
         match step.state {
             _ if !self.state.may_run(step) || step.was_ready => {}

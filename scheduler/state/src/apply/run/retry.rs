@@ -109,7 +109,9 @@ impl Change<'_> {
     fn is_steady(&self, run: &Run) -> bool {
         let is_steady = |step: &Step| {
             step.to_retry() == 0
-                && (self.state.task_spec(step).service.is_none() || step.first_failure.is_none())
+                && (self.state.task_spec(step).service.is_none()
+                    || step.size == 0
+                    || step.first_failure.is_none())
         };
         run.state == RunState::Active
             && !self.state.is_timed_out(run, self.now)
@@ -181,7 +183,17 @@ impl Change<'_> {
         }
         self.track_backfill_run(handle);
         if is_live {
-            steps.into_iter().rev().for_each(|(step, ..)| self.start_step(step));
+            for (step, action) in
+                (0..run.steps).map(|at| (run.step(at), &plan.actions[usize::from(at)])).rev()
+            {
+                match action {
+                    // The timer of a queued gang names the number of retries.
+                    StepAction::Keep if self.state.step(step).ready() > 0 => self.arm_gang_timeout(step),
+                    StepAction::Keep => {}
+                    StepAction::Reopen | StepAction::Items(_) => self.resume_step(step),
+                    StepAction::Reset => self.to_open.push(step),
+                }
+            }
         } else if steps.is_empty() {
             // A run whose result was only marked has nothing to execute, so it needs no admission.
             self.start_run(handle);
@@ -224,8 +236,7 @@ impl Change<'_> {
             let with_record = step.failed - (step.size - step.opened);
             step.state = StepState::Open;
             step.times = StepTimes::default();
-            (step.failed, step.not_run, step.rejected) = (0, 0, 0);
-            step.tolerated = false;
+            (step.failed, step.tolerated) = (0, false);
             step.blocked = if is_per_item { step.size - step.opened } else { 0 };
             step.first_failure = None;
             (step.missing_on, step.missing_everywhere) = (None, false);
@@ -314,11 +325,15 @@ impl Change<'_> {
         while left > 0 {
             let task = TaskHandle(step.first_task.0 + u64::from(index));
             // Failed tasks always have a full record, because only successful tasks are compacted.
-            let failed = self.state.tables.tasks.get(task).is_some_and(|task| has_failed(&task.state));
-            if (failed || index.is_multiple_of(SCANS_PER_TRANSITION)) && !self.try_spend() {
+            let failure = match self.state.tables.tasks.get(task).map(|task| &task.state) {
+                Some(TaskState::Ended(reason)) if reason.is_failure() => Some(reason.clone()),
+                _ => None,
+            };
+            if (failure.is_some() || index.is_multiple_of(SCANS_PER_TRANSITION)) && !self.try_spend() {
                 break;
             }
-            if failed {
+            if let Some(reason) = failure {
+                self.state.tables.steps.update(handle, |step| step.remove_retried_failure(&reason));
                 self.requeue_task(task);
                 self.repeat_item_downstream(handle, index);
                 left -= 1;
@@ -380,8 +395,4 @@ impl Change<'_> {
             self.emit(StateEvent::TaskReady(handle));
         }
     }
-}
-
-fn has_failed(state: &TaskState) -> bool {
-    matches!(state, TaskState::Ended(reason) if reason.is_failure())
 }

@@ -229,7 +229,6 @@ impl Change<'_> {
         }
         self.state.tables.steps.update(handle, |step| {
             step.failed += unopened;
-            step.not_run += if *reason == EndReason::UpstreamFailed { unopened } else { 0 };
             step.blocked = 0;
             step.set_to_retry(0, 0);
             step.first_failure.get_or_insert_with(|| reason.clone());

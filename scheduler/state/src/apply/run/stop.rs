@@ -18,6 +18,9 @@ use berth_types::time::Timestamp;
 use crate::State;
 use crate::apply::Change;
 
+/// The length of the longest chain of triggered runs that is followed to its cause.
+const UPSTREAM_RUNS_MAX: usize = 16;
+
 /// Why a run is terminated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::apply) enum Termination {
@@ -173,8 +176,8 @@ fn applies_to(state: &State, cause: CancelCause, handle: RunHandle) -> bool {
 }
 
 impl State {
-    /// Returns true if a run of a backfill's job, or of a job downstream of it, was caused by that backfill. Downstream runs
-    /// record only that some backfill caused them, so they are recognized by their dates.
+    /// Returns true if a run of a backfill's job, or of a job downstream of it, was caused by that backfill. If the runs in
+    /// between have been compacted, a downstream run is recognized by its date.
     pub(in crate::apply) fn is_caused_by_backfill(&self, run: &Run, id: u64) -> bool {
         let is_downstream_run = || {
             let batch = self.tables.batches.get(&id)?;
@@ -184,8 +187,11 @@ impl State {
             let dates = ends[0].min(ends[1])..=ends[0].max(ends[1]);
             Some(run.created >= batch.created && dates.contains(&run.logical_date))
         };
-        run.cause.batch() == Some(id)
-            || (run.cause == RunCause::After(RootCause::Backfill) && is_downstream_run() == Some(true))
+        let is_triggered = |run: &&Run| run.cause == RunCause::After(RootCause::Backfill);
+        let upstream_of = |run: &&Run| self.tables.runs.get(Some(*run).filter(is_triggered)?.upstream?);
+        let first =
+            std::iter::successors(Some(run), upstream_of).take(UPSTREAM_RUNS_MAX).last().unwrap_or(run);
+        first.cause.batch() == Some(id) || (is_triggered(&first) && is_downstream_run() == Some(true))
     }
 
     /// Returns whether the state of a step's run allows the step to run.

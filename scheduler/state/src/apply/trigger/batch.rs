@@ -7,6 +7,7 @@ use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{JobHandle, RunHandle};
 use berth_types::model::{Batch, BatchState, BatchWork, CancelCause, PostponedWork, WorkItem};
 
+use crate::admission::WAITING_MAX;
 use crate::apply::Change;
 use crate::apply::run::ALL_DATES;
 use crate::shares::FairCache;
@@ -59,7 +60,7 @@ impl Change<'_> {
         let has_downstream_runs = || {
             let jobs =
                 batch.backfill().into_iter().flat_map(|backfill| self.jobs_downstream_of(backfill.job));
-            let mut runs = jobs.flat_map(|job| self.state.index.active_runs_of(job));
+            let mut runs = jobs.flat_map(|job| self.state.index.active_runs_of(job)).take(WAITING_MAX);
             runs.any(|run| self.state.is_caused_by_backfill(self.state.run(run), id))
         };
         let job = batch.backfill().map(|backfill| self.state.tables.jobs.get(backfill.job));

@@ -73,8 +73,19 @@ impl Change<'_> {
             let result = if request.succeeded { "succeeded" } else { "failed" };
             return Err(Rejection::Invalid(format!("task `{name}` has already {result}")));
         }
+        let follows_items = |step: &&Step| !self.state.task_spec(step).flow.after_each.is_empty();
+        let mut followers = run.step_handles().map(|step| self.state.step(step)).filter(follows_items);
+        let is_compacted = |index| {
+            followers
+                .find(|step| index < step.opened && self.state.tables.tasks.get(step.task(index)).is_none())
+                .map(|step| (step, index))
+        };
+        // A retry could not repeat the item there.
+        if let Some((follower, index)) = item.filter(|_| !request.succeeded).and_then(is_compacted) {
+            return Err(plan::compacted(run, &self.state.task_spec(follower).name, index));
+        }
         // An attempt that was recovered after a restore shows that the approval was given.
-        match self.state.missing_approval(step, item).filter(|_| request.succeeded && !self.is_adopting) {
+        match self.state.missing_approval(step, item).filter(|_| !self.is_adopting) {
             Some(approval) => Err(reject(
                 run,
                 &format!(
@@ -99,7 +110,7 @@ impl Change<'_> {
         let task = self.state.step(handle).task(index);
         self.discard_result(run, task);
         self.state.tables.tasks.update(task, |task| task.state = TaskState::Ended(reason.clone()));
-        self.state.tables.steps.update(handle, |step| step.add_results(&reason, 1));
+        self.state.tables.steps.update(handle, |step| step.add_result(&reason));
         let step = self.state.step(handle);
         if step.is_ended() {
             let state = step.final_state();
@@ -120,6 +131,10 @@ impl Change<'_> {
     ) -> Result<Vec<StepAction>, Rejection> {
         let mut actions = vec![StepAction::Keep; run.steps.into()];
         let mut changes = Changes::from([(marked, item)]);
+        let name = &self.state.task_spec(self.state.step(run.step(marked))).name;
+        changes.extend(
+            self.state.deciding_step(run, name).filter(|check| *check != marked).map(|check| (check, None)),
+        );
         let mut examined = 0;
         for position in marked + 1..run.steps {
             let step = self.state.step(run.step(position));
@@ -229,9 +244,11 @@ impl State {
         while let Some((step, item)) = pending.pop() {
             let task = self.task_spec(step);
             let result = result(step, item);
-            if matches!(result, Some(StepResult::Succeeded | StepResult::Failed))
-                || !seen.insert((step.position, item))
-            {
+            let has_unstarted_items =
+                item.is_none() && step.mark.is_none() && step.not_run + step.not_approved > 0;
+            let has_run =
+                matches!(result, Some(StepResult::Succeeded | StepResult::Failed)) && !has_unstarted_items;
+            if has_run || !seen.insert((step.position, item)) {
                 continue;
             }
             if task.approval().is_some() || (step.rejected > 0 && result == Some(StepResult::Rejected)) {

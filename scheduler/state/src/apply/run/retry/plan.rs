@@ -18,8 +18,10 @@ use crate::State;
 
 /// Maximum number of tasks listed in an error message.
 const LISTED_TASKS_MAX: usize = 10;
-/// Maximum number of tasks that one command examines for [`StepAction::Items`], which cannot span log entries.
+/// Maximum number of tasks that one command requeues for [`StepAction::Items`], which cannot span log entries.
 const EXAMINED_ITEMS_MAX: usize = 10_000;
+/// Reading this many records counts as requeuing one task.
+const READS_PER_ITEM: usize = 16;
 
 /// The results of one step that a retry discards.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -119,6 +121,10 @@ impl Plan {
 
     /// Returns the number of steps that have yet to report to the step at `position`.
     pub(super) fn waits_for(&self, state: &State, run: &Run, position: u16) -> u16 {
+        // Setup steps go first, and hold all others.
+        if self.setup.binary_search(&position).is_ok() {
+            return 0;
+        }
         let tasks = &state.spec(self.spec).tasks;
         let task = &tasks[usize::from(position)];
         let reports = |at: &&u16| {
@@ -225,11 +231,12 @@ fn step_actions(
             failures.contains(&position) && (step.state == StepState::Failed || !step.is_ended());
         let serves_retry =
             step.was_ready && services.is_some_and(|services| services.contains(used, position));
+        let is_admitted = !(has_failed || request.is_some()) || is_still_admitted(state, run, step);
         let may_keep_items = !step.has_one_result()
             && !task.flow.setup
             && task.service.is_none()
             && (step.succeeded > 0 || !versions.has_new_gate(position))
-            && is_still_admitted(state, run, step)
+            && is_admitted
             && follows_retried_items(task, &actions);
         let action = if request.is_some_and(|request| request.contains(&None))
             || (step.size == 0 && versions.has_new_gate(position))
@@ -251,7 +258,11 @@ fn step_actions(
             }
             items.repeat(step, indexes, is_requested || !appends_rows(task))?
         } else if is_affected {
-            let repeats = !stops_retried_items(task, tasks, &actions)
+            // An item that was marked as failed has not been stopped here.
+            let has_passed =
+                state.item_upstream_steps(step).any(|upstream| upstream.failed > step.failed + step.skipped);
+            let repeats = has_passed
+                || !stops_retried_items(task, tasks, &actions)
                 || task.after.iter().any(|at| repeating.contains(at));
             if repeats && !can_repeat_items(state, step, task) {
                 StepAction::Reset
@@ -262,7 +273,7 @@ fn step_actions(
         } else {
             StepAction::Reopen
         };
-        if action == StepAction::Reset && is_affected && !is_requested {
+        if action == StepAction::Reset && (is_affected || !is_admitted) && !is_requested {
             check_may_repeat(run, step, task)?;
         }
         actions.push(action);
@@ -274,8 +285,14 @@ fn step_actions(
 fn is_still_admitted(state: &State, run: &Run, step: &Step) -> bool {
     let flow = &state.task_spec(step).flow;
     let reads_results = !flow.is_per_item() && flow.condition.as_ref().is_some_and(Predicate::reads_results);
+    let is_marked_since =
+        |at| state.step(run.step(at)).mark.as_ref().is_some_and(|mark| Some(mark.at) > step.times.ready());
+    // A step without successes loses nothing by being decided again.
+    let may_differ = reads_results
+        && (step.succeeded == 0
+            || state.spec_record(run.spec).output_sources(step.position).any(is_marked_since));
     let is_met = || state.decide_again(step).is_none_or(|decision| decision == TriggerDecision::Start);
-    run.retries.is_none() || !step.is_ended() || (!reads_results && is_met())
+    run.retries.is_none() || !step.is_ended() || step.has_one_result() || (!may_differ && is_met())
 }
 
 /// Rejects rerunning a step that nobody has asked for, if that would duplicate its work.
@@ -323,8 +340,8 @@ impl<'a> ItemScan<'a> {
         if *self.examined <= EXAMINED_ITEMS_MAX {
             return Ok(());
         }
-        let remedy = "name single items, or retry the run once it has finished";
-        Err(reject(self.run, &format!("this involves more than {EXAMINED_ITEMS_MAX} items; {remedy}")))
+        let remedy = "name single items, or use `berth run retry` once the run has finished";
+        Err(reject(self.run, &format!("this involves too many items; {remedy}")))
     }
 
     /// Returns those `indexes` whose tasks have ended, and for whose number of attempts and end reason `is_wanted` holds.
@@ -334,7 +351,7 @@ impl<'a> ItemScan<'a> {
         indexes: impl ExactSizeIterator<Item = u32>,
         is_wanted: impl Fn(u32, &EndReason) -> bool,
     ) -> Result<BTreeSet<u32>, Rejection> {
-        self.charge(indexes.len())?;
+        self.charge(indexes.len() / READS_PER_ITEM)?;
         let record =
             |index: u32| self.state.tables.tasks.get(step.task(index)).filter(|_| index < step.opened);
         let is_selected = |index: &u32| {

@@ -105,7 +105,7 @@ impl<'a> Versions<'a> {
     pub(super) fn check_kept_results(&self, actions: &[StepAction]) -> Result<(), Rejection> {
         let is_stale = |(step, action): (&Step, &StepAction)| {
             let keeps_result = match action {
-                StepAction::Keep => step.size > 0 && step.mark.is_none(),
+                StepAction::Keep => step.size > 0 && (step.mark.is_none() || step.succeeded > 0),
                 StepAction::Reopen | StepAction::Items(_) => step.succeeded + step.skipped > 0,
                 StepAction::Reset => false,
             };

@@ -202,3 +202,76 @@ fn failed_item_is_retried_while_the_others_are_running() {
     assert_eq!(run.drain(&[]), ["ship0", "report0"]);
     assert_eq!(run.result(), Some(OK));
 }
+
+#[test]
+fn items_can_be_addressed_after_a_retry_was_cancelled_before_it_started() {
+    let mut run = Scenario::parse(&format!("max_active_runs: 1\n{CHECKS}"));
+    run.drain(&["check1"]);
+    let other = run.cluster.run(run.cluster.state.spec_of(run.cluster.state.run(run.run).job));
+    run.retry(None);
+    run.cancel();
+    run.cluster.execute(Command::CancelRun { run: run.cluster.state.run(other).id, skip_finally: false });
+    assert_eq!(run.try_mark("check[1]", true), Reply::Done);
+    run.cluster.advance_all();
+    assert_eq!(run.drain(&[]), ["ship1", "report0"]);
+}
+
+#[test]
+fn repeated_setup_does_not_wait_for_a_task_that_it_holds() {
+    let mut run = Scenario::parse(
+        "tasks: [{ name: fetch, FAKE }, { name: prepare, after: [fetch], FAKE },
+  { name: up, after: [prepare], when: all_done, setup: true, FAKE }, { name: work, after: [up, prepare], FAKE }]",
+    );
+    assert_eq!(run.drain(&["fetch0"]), ["fetch0", "up0"]);
+    assert_eq!(run.try_mark("fetch", true), Reply::Done);
+    assert_eq!([run.drain(&[]), run.drain(&[])].concat(), ["up0", "prepare0", "work0"]);
+}
+
+#[test]
+fn each_retry_of_a_conditional_array_keeps_its_successes() {
+    let mut run = Scenario::parse(
+        "tasks: [{ name: x, FAKE }, { name: load, after: [x], if: tasks.x.succeeded, count: 3, FAKE }]",
+    );
+    run.drain(&[]);
+    run.cluster.resolve_conditions();
+    run.drain(&["load1"]);
+    for _ in 0..2 {
+        run.retry(None);
+        assert_eq!(run.drain(&["load1"]), ["load1"]);
+    }
+}
+
+#[test]
+fn failure_of_a_task_with_postconditions_starts_its_fallback() {
+    let mut run = Scenario::parse(
+        "tasks: [{ name: primary, postconditions: /out, FAKE }, { name: mirror, after: [primary], when: all_failed, FAKE }]",
+    );
+    assert_eq!(run.drain(&["primary0"]), ["primary0", "mirror0"]);
+}
+
+#[test]
+fn marks_cannot_release_an_item_that_was_never_approved() {
+    let mut run = Scenario::parse(
+        "tasks: [{ name: each, count: 2, tasks: [{ name: build, FAKE }, { name: ok, after: [build], approval: {} },
+  { name: deploy, after: [ok], FAKE }, { name: announce, after: [deploy], FAKE }] }]",
+    );
+    run.finish(0, 0, OK, "");
+    run.finish(0, 1, BAD, "");
+    run.decide("ok", Some(0), true);
+    run.finish(2, 0, BAD, "");
+    for task in ["deploy", "deploy[1]"] {
+        assert_rejected(run.try_mark(task, true), "without approval");
+    }
+    assert_eq!(run.try_mark("deploy[0]", true), Reply::Done);
+    assert_eq!(run.drain(&[]), ["announce0"]);
+}
+
+#[test]
+fn mark_in_an_unfinished_run_starts_a_task_that_needs_only_one_success() {
+    let mut run = Scenario::parse(
+        "tasks: [{ name: a, FAKE }, { name: ok, approval: {} }, { name: c, after: [a, ok], when: one_success, FAKE }]",
+    );
+    run.finish(0, 0, BAD, "");
+    assert_eq!(run.try_mark("a", true), Reply::Done);
+    assert_eq!(run.drain(&[]), ["c0"]);
+}
