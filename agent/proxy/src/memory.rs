@@ -96,7 +96,7 @@ pub(crate) async fn enforce(proxy: Arc<Proxy>) {
             let queues = spawn_blocking(move || measure(&measured)).await.unwrap_or_default();
             let Excess { victims, suspended: still_over } = find_excess(queues, proxy.memory.capacity);
             suspended = still_over;
-            let error = victims.iter().filter_map(|(_, socket)| socket.abort().err()).last();
+            let error = Vec::from_iter(victims.iter().filter_map(|(_, socket)| socket.abort().err())).pop();
             if !victims.is_empty() && warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
                 warned_at = Some(Instant::now());
                 let tenants = BTreeSet::from_iter(victims.iter().map(|(tenant, _)| tenant));

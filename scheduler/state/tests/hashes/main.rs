@@ -51,7 +51,8 @@ impl Hashes {
     }
 
     fn add<T: Canonical>(&mut self, name: &str, value: &T) {
-        let hash = u128::from_str_radix(&format!("{:x}", hash::checksum(value)), 16).unwrap();
+        let hash = u128::from_str_radix(&format!("{:x}", hash::checksum(value)), 16)
+            .expect("the text is hexadecimal");
         let before = self.0.insert(name.to_owned(), hash);
         assert!(before.is_none(), "two examples are named {name:?}");
     }
