@@ -185,7 +185,8 @@ mod tests {
     #[test]
     fn reports_features_missing_from_probe() {
         let all = isolation(Ok(ALL));
-        assert_eq!((all.detail.as_str(), all.missing), ("cgroup v2, sandbox", [Missing::Network].into()));
+        assert_eq!(all.detail.trim_end_matches(" (not root)"), "cgroup v2, sandbox");
+        assert_eq!(all.missing, [Missing::Network].into());
         let no_cgroup_spawn = isolation(Ok(Probe { clone_into_cgroup: false, ..ALL }));
         assert!(no_cgroup_spawn.cgroups.is_none() && no_cgroup_spawn.unusable.is_none());
         assert_eq!(no_cgroup_spawn.missing, [Missing::Cgroups, Missing::Network].into());

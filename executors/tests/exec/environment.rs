@@ -6,10 +6,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use berth_executors::exec::IsolationChoice::{Best, Plain};
-use berth_executors::executor::Executor;
+use berth_executors::executor::{Executor, Health};
 use berth_shim::log::Stream;
 use berth_types::assignment::{FileSource, LaunchFile};
 use berth_types::job_spec::Network;
+use berth_types::model::Isolation;
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
 
@@ -38,7 +39,7 @@ fn default_environment_is_set_and_spec_overrides_it() {
     let text = String::from_utf8(fixture.read_log(&launch, Stream::Stdout)).unwrap();
     let lines: Vec<&str> = text.lines().collect();
     let home = launch.dir.join("task/work").to_str().unwrap().to_owned();
-    let sandboxed = nix::unistd::Uid::effective().is_root();
+    let sandboxed = matches!(agent.executor.health(), Health::Ready { missing, .. } if !missing.contains(&Isolation::Sandbox));
     let temporary = launch.dir.join("task/tmp").to_str().unwrap().to_owned();
     let temporary = if sandboxed { "/tmp".to_owned() } else { temporary };
     assert_eq!(lines[0], "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");

@@ -139,7 +139,9 @@ fn secrets_reach_task_and_leak_nowhere_else() {
         let set = ["secret", "set", "db/password", "--file", &secret.display().to_string()];
         check_output(&secure.local(&set)?, 0, &[])?;
         fs::remove_file(&secret)?;
-        check_output(&secure.local(&["secret", "list"])?, 0, &["db/password", "root"])?;
+        let uid = nix::unistd::Uid::effective();
+        let user = if uid.is_root() { "root".to_owned() } else { format!("user {uid}") };
+        check_output(&secure.local(&["secret", "list"])?, 0, &["db/password", &user])?;
 
         let mut node = secure.node("a").await?;
         let run = secure.local(&["job", "run", "login.yaml"])?;
