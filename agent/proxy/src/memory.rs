@@ -22,7 +22,9 @@ use crate::server::Proxy;
 
 /// The minimum time between two measurements.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
-/// The pause is also this many times as long as the last measurement took, which bounds the CPU usage.
+/// The maximum. A tenant can make measurements slow, by keeping the host busy or by opening sockets.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Within those bounds, the pause is this many times as long as the last measurement took, which limits the CPU usage.
 const PAUSE_FACTOR: u32 = 10;
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -109,7 +111,7 @@ pub(crate) async fn enforce(proxy: Arc<Proxy>) {
             }
         }
         proxy.limits.suspended.store(Arc::new(suspended));
-        sleep(PAUSE_MIN.max(started.elapsed() * PAUSE_FACTOR)).await;
+        sleep((started.elapsed() * PAUSE_FACTOR).clamp(PAUSE_MIN, PAUSE_MAX)).await;
     }
 }
 
@@ -193,8 +195,11 @@ fn find_excess(queues: BTreeMap<String, Vec<Queue>>, capacity: u64) -> Excess {
     {
         if let Some(Queue { bytes, socket: Some(socket) }) = queues.pop() {
             excess.victims.push((tenant.clone(), socket));
-            tenants.insert((held - bytes, tenant), queues);
-            total -= bytes;
+            // The reset also frees the connection's other socket, which holds at most as much. If it holds less, the
+            // next measurement finds the rest.
+            let freed = held.min(2 * bytes);
+            tenants.insert((held - freed, tenant), queues);
+            total -= freed;
         } else {
             // What it holds beyond its share must not cost other tenants their connections.
             total -= held.saturating_sub(capacity / 2);
@@ -217,12 +222,13 @@ mod tests {
 
     #[test]
     fn tenant_that_holds_the_most_loses_its_longest_queues() {
-        let queues = [("evil".to_owned(), open(&[20, 40, 30])), ("good".to_owned(), open(&[25]))];
+        let queues =
+            [("evil".to_owned(), open(&[10, 11, 12, 13, 14, 20, 15])), ("good".to_owned(), open(&[25]))];
         let excess = find_excess(queues.clone().into(), 100);
         let victims = excess.victims.iter().map(|(tenant, socket)| (tenant.as_str(), socket.inode));
-        assert_eq!(Vec::from_iter(victims), [("evil", 40), ("evil", 30)]);
+        assert_eq!(Vec::from_iter(victims), [("evil", 20), ("evil", 15)]);
         assert!(excess.suspended.is_empty());
-        assert!(find_excess(queues.into(), 205).victims.is_empty());
+        assert!(find_excess(queues.into(), 215).victims.is_empty());
     }
 
     #[test]

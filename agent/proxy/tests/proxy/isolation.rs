@@ -221,7 +221,7 @@ fn queued_at(address: Ipv4Addr) -> u64 {
 fn a_tenant_that_does_not_read_holds_only_its_share_of_memory() {
     let cluster = Cluster::start();
     let near = &cluster.near;
-    let (sink, _listener) = near.listen();
+    let (sink, listener) = near.listen();
     cluster.route(Tcp, &[&sink]);
     let quiet = near.add_task("quiet");
     let quiet_listener = TcpListener::bind((quiet.address.unwrap(), PORT)).unwrap();
@@ -233,9 +233,17 @@ fn a_tenant_that_does_not_read_holds_only_its_share_of_memory() {
     let mut quiet_server = Wire::accept(&quiet_listener);
 
     let caller = near.add_task(TENANT);
-    let open = |_| [near.connect(&caller), near.connect_published()];
+    // Both ends write. With only one, the kernel can stall the connections before they exceed the share.
+    let open = |_| {
+        [near.connect(&caller), Wire::accept(&listener), near.connect_published(), Wire::accept(&listener)]
+    };
     let mut flood = Vec::from_iter((0..CONNECTIONS_MAX).flat_map(open).map(|wire| wire.0.into_inner()));
-    flood.iter().for_each(|stream| stream.set_nonblocking(true).unwrap());
+    let opened = flood.len();
+    for stream in &flood {
+        stream.set_nonblocking(true).unwrap();
+        // Otherwise the test's own sockets would hold half a gigabyte.
+        socket2::SockRef::from(stream).set_send_buffer_size(64 << 10).unwrap();
+    }
     let is_open = |stream: &mut TcpStream| loop {
         if let Err(error) = stream.write(&[0; 16 << 10]) {
             return error.kind() == ErrorKind::WouldBlock;
@@ -243,7 +251,7 @@ fn a_tenant_that_does_not_read_holds_only_its_share_of_memory() {
     };
     wait_until(|| {
         flood.retain_mut(is_open);
-        flood.len() < 2 * CONNECTIONS_MAX && queued_at(near.address) <= MEMORY_BYTES / 4
+        flood.len() < opened && queued_at(near.address) <= MEMORY_BYTES / 4
     });
     assert!(!flood.is_empty(), "the tenant keeps the connections that fit its share");
     quiet_client.send("still open\n");
