@@ -16,7 +16,7 @@ tasks:
 
   - name: countries
     after: [list]
-    count: "${tasks.list.outputs.country}"
+    for_each: "${tasks.list.outputs.country}"
     allow_failure: 1
     tasks:
       - name: fetch
@@ -29,7 +29,7 @@ tasks:
 
   - name: report
     after: [countries]
-    exec: { command: [echo, "loaded ${tasks.load.outputs.loaded}."] }
+    exec: { command: [echo, "loaded ${tasks.countries.load.outputs.loaded}."] }
 
   - name: rebuild
     after: [report]
@@ -43,5 +43,5 @@ tasks:
 
   - name: done
     after: [rebuild, append]
-    when: none_failed_min_one_success
+    trigger_rule: none_failed_min_one_success
     exec: { command: [echo, done] }

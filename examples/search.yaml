@@ -25,11 +25,11 @@ tasks:
 
   - name: clean
     after: [split, authors]
-    count: "${tasks.split.outputs.parts}"
+    for_each: "${tasks.split.outputs.parts}"
     exec: { command: ["sh", "${spec.dir}/search/clean.sh", "${run.dir}", "${task.value}"] }
 
   - name: index
     after: [clean]
-    when: none_failed   # an empty array is skipped, but a night without pages should fail the postcondition
+    trigger_rule: none_failed   # an empty array is skipped, but a night without pages should fail the postcondition
     transfer: { from: "${run.dir}/clean/", to: "es://search/pages", id: path }
     postconditions: { exists: "${run.dir}/clean/", min_count: 1 }

@@ -10,7 +10,7 @@ apiVersion: berth/v1
 kind: Job
 name: text-pipeline
 schedule: { cron: "30 2 * * *" }
-max_active_runs: 1
+concurrency: 1
 tasks:
   # Intermediate results go to the blob store, so that any node can take over.
   - name: unpack

@@ -20,7 +20,7 @@ tasks:
 
   - name: count
     after: [split]
-    count: "${tasks.split.outputs.parts}"
+    for_each: "${tasks.split.outputs.parts}"
     exec: { command: ["sh", "${spec.dir}/wordcount/count.sh", "${run.dir}", "${task.value}"] }
     resources: { cpu: 100m, memory: 64Mi }
     retry: { max_attempts: 3, backoff: { initial: 1s, factor: 2, max: 10s } }

@@ -7,4 +7,4 @@ tasks:
   - name: dump
     transfer: { from: "pipe:pg_dump --dbname=$DATABASE", to: "az://lake/dumps/${run.date}.sql" }
     env:
-      DATABASE: { secret: crm-url }
+      DATABASE: "${secrets.crm-url}"

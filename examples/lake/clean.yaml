@@ -3,8 +3,8 @@ apiVersion: berth/v1
 kind: Job
 tenant: ops
 name: clean
-inputs: "/srv/lake/ops/raw/{window:%Y/%m/%d/%H}.csv"
-outputs: { uri: "/srv/lake/ops/clean/{window:%Y/%m/%d/%H}.csv", readers: [sales] }
+inputs: "/srv/lake/ops/raw/${window:%Y/%m/%d/%H}.csv"
+outputs: { uri: "/srv/lake/ops/clean/${window:%Y/%m/%d/%H}.csv", readers: [sales] }
 tasks:
   - name: make
     resources: { cpu: 100m, memory: 32Mi }

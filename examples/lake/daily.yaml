@@ -4,8 +4,8 @@ kind: Job
 tenant: sales
 name: daily
 window: { size: day, timezone: Europe/Berlin }
-inputs: { uri: "/srv/lake/ops/clean/{window:%Y/%m/%d/%H}.csv", from: ops }
-outputs: "/srv/lake/sales/daily/{window:%Y/%m/%d}.csv"
+inputs: { uri: "/srv/lake/ops/clean/${window:%Y/%m/%d/%H}.csv", from: ops }
+outputs: "/srv/lake/sales/daily/${window:%Y/%m/%d}.csv"
 tasks:
   - name: make
     resources: { cpu: 100m, memory: 32Mi }

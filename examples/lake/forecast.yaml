@@ -4,8 +4,8 @@ kind: Job
 tenant: finance
 name: forecast
 window: { size: day, timezone: Europe/Berlin }
-inputs: { uri: "/srv/lake/sales/trend/{window:%Y/%m/%d}.csv", from: sales }
-outputs: "/srv/lake/finance/forecast/{window:%Y/%m/%d}.csv"
+inputs: { uri: "/srv/lake/sales/trend/${window:%Y/%m/%d}.csv", from: sales }
+outputs: "/srv/lake/finance/forecast/${window:%Y/%m/%d}.csv"
 tasks:
   - name: make
     resources: { cpu: 100m, memory: 32Mi }

@@ -3,8 +3,8 @@ apiVersion: berth/v1
 kind: Job
 tenant: ops
 name: ingest
-inputs: "/srv/lake/source/{window:%Y/%m/%d/%H}.csv"
-outputs: "/srv/lake/ops/raw/{window:%Y/%m/%d/%H}.csv"
+inputs: "/srv/lake/source/${window:%Y/%m/%d/%H}.csv"
+outputs: "/srv/lake/ops/raw/${window:%Y/%m/%d/%H}.csv"
 tasks:
   - name: make
     resources: { cpu: 100m, memory: 32Mi }

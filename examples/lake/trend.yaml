@@ -4,8 +4,8 @@ kind: Job
 tenant: sales
 name: trend
 window: { size: day, timezone: Europe/Berlin }
-inputs: { uri: "/srv/lake/sales/daily/{window:%Y/%m/%d}.csv", lookback: 2 }
-outputs: { uri: "/srv/lake/sales/trend/{window:%Y/%m/%d}.csv", readers: [finance] }
+inputs: { uri: "/srv/lake/sales/daily/${window:%Y/%m/%d}.csv", lookback: 2 }
+outputs: { uri: "/srv/lake/sales/trend/${window:%Y/%m/%d}.csv", readers: [finance] }
 tasks:
   - name: make
     resources: { cpu: 100m, memory: 32Mi }

@@ -16,7 +16,7 @@ tasks:
     timeout: 4h
   - name: deploy
     after: [sign-off]
-    count: [eu, us, asia]
+    for_each: [eu, us, asia]
     job:
       name: deploy
       params: { region: "${task.value}", version: "${tasks.build.outputs.version}" }

@@ -8,7 +8,7 @@ tasks:
     exec: { command: [sh, -c, 'printf "region=%s\n" eu us asia >> $BERTH_OUTPUT'] }
   - name: load
     after: [list]
-    count: "${tasks.list.outputs.region}"
+    for_each: "${tasks.list.outputs.region}"
     exec: { command: [echo, loading, "${task.value}"] }
     resources: { cpu: 500m, memory: 256Mi }
     retry: { max_attempts: 3, backoff: { initial: 10s, factor: 2, max: 5m } }

@@ -1,5 +1,6 @@
 use berth_client::api::{JobInstanceView, JobVersionView, JobView, RunView};
 use berth_proto::convert::job_spec::schedule_from_proto;
+use berth_types::job_spec::Overlap;
 use jiff::tz::TimeZone;
 
 use crate::output::table::{Table, key_values};
@@ -67,10 +68,21 @@ fn last(run: &RunView, now_ms: u64) -> String {
     format!("{} {}", labels::run_status(run), units::relative(now_ms, at))
 }
 
+/// Describes the limit that applies to a job's runs, even if its spec sets none.
+fn concurrency(job: &JobView, overlap: Option<Overlap>) -> String {
+    let Some(limit) = job.concurrency_limit else {
+        return overlap.map(|_| "unlimited".to_owned()).unwrap_or_default();
+    };
+    let source = if job.has_default_limit { " (default; backfills and repairs do not count)" } else { "" };
+    let policy = overlap.map(|overlap| format!(", overlap: {}", overlap.as_str())).unwrap_or_default();
+    format!("{limit}{source}{policy}")
+}
+
 /// Renders the details of a job. `local_zone` is the user's time zone.
 pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String {
     // A newer server may send schedule settings that this version does not know.
     let rules = job.schedule.clone().and_then(|schedule| schedule_from_proto(schedule).ok());
+    let concurrency = concurrency(job, rules.as_ref().map(|schedule| schedule.overlap));
     let rules = rules.as_ref().map(berth_spec::schedule_fields).unwrap_or_default();
     let rule = |name: &'static str| {
         let value = rules.iter().find(|(field, _)| *field == name).map(|(_, value)| value.clone());
@@ -101,9 +113,8 @@ pub(crate) fn show(job: &JobView, now_ms: u64, local_zone: &TimeZone) -> String 
         ("schedule", schedule(job)),
         rule("count"),
         rule("jitter"),
-        rule("overlap"),
         rule("catch_up"),
-        ("max_active_runs", job.max_active_runs.map(|max| max.to_string()).unwrap_or_default()),
+        ("concurrency", concurrency),
         ("next", next.unwrap_or_default()),
         ("tasks", job.tasks.to_string()),
         (
@@ -204,7 +215,7 @@ fn schedule(job: &JobView) -> String {
 #[cfg(test)]
 mod tests {
     use berth_proto::convert::job_spec::schedule_to_proto;
-    use berth_types::job_spec::{Overlap, Pattern, Recurrence, Schedule};
+    use berth_types::job_spec::{Pattern, Recurrence, Schedule};
     use berth_types::time::Millis;
 
     use super::*;
@@ -231,7 +242,7 @@ mod tests {
             updated_ms: now - 7_200_000,
             tasks: 3,
             active_runs: 1,
-            max_active_runs: Some(2),
+            concurrency_limit: Some(2),
             schedule: Some(schedule_to_proto(&Schedule {
                 jitter: Millis(60_000),
                 ..Schedule::new(
@@ -255,18 +266,17 @@ mod tests {
         JOB           VERSION  STATE    SCHEDULE   NEXT   ACTIVE  LAST
         acme/nightly        4  enabled  every 10m  in 6m       1  -
 
-        job              acme/nightly
-        version          4
-        kind             job
-        state            enabled
-        priority         50
-        schedule         every 10m
-        jitter           1m
-        overlap          buffer_all
-        max_active_runs  2
-        next             2026-07-31T12:10:00Z (in 6m)
-        tasks            3
-        updated          2026-07-31T10:03:59Z (2h ago)
+        job          acme/nightly
+        version      4
+        kind         job
+        state        enabled
+        priority     50
+        schedule     every 10m
+        jitter       1m
+        concurrency  2, overlap: buffer_all
+        next         2026-07-31T12:10:00Z (in 6m)
+        tasks        3
+        updated      2026-07-31T10:03:59Z (2h ago)
 
         NEXT IN Europe/Berlin         IN America/New_York
         Fri 2026-07-31 14:10:00 CEST  Fri 2026-07-31 08:10:00 EDT

@@ -9,5 +9,5 @@ tasks:
       from: pipe:mariadb-dump --no-defaults --host=maria --user=replicator --single-transaction --routines --events app | gzip
       to: az://lake/backup/maria/
       generations: 14
-    env: { MYSQL_PWD: { secret: maria-replication-password } }
+    env: { MYSQL_PWD: "${secrets.maria-replication-password}" }
     retry: { max_attempts: 5, backoff: { initial: 10s } }

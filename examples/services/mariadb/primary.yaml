@@ -7,8 +7,8 @@ constraints: zone == a
 exec: { command: [bash, "${spec.dir}/start.sh"] }
 env:
   SERVER_ID: 1
-  APP_PASSWORD: { secret: maria-password }
-  REPLICATION_PASSWORD: { secret: maria-replication-password }
+  APP_PASSWORD: "${secrets.maria-password}"
+  REPLICATION_PASSWORD: "${secrets.maria-replication-password}"
   MYSQL_UNIX_PORT: /tmp/mariadb.sock
 resources: { cpu: 1, memory: 1Gi }
 volumes: ["maria:/data"]

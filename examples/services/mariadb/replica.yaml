@@ -8,8 +8,8 @@ exec: { command: [bash, "${spec.dir}/start.sh"] }
 env:
   SERVER_ID: 2
   PRIMARY: maria
-  APP_PASSWORD: { secret: maria-password }
-  REPLICATION_PASSWORD: { secret: maria-replication-password }
+  APP_PASSWORD: "${secrets.maria-password}"
+  REPLICATION_PASSWORD: "${secrets.maria-replication-password}"
   MYSQL_UNIX_PORT: /tmp/mariadb.sock
 resources: { cpu: 1, memory: 1Gi }
 volumes: ["maria-copy:/data"]

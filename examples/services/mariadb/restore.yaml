@@ -11,7 +11,7 @@ tasks:
   - name: load
     after: [download]
     exec: { command: [bash, -eo, pipefail, load.sh, "${params.database}", "${run.dir}/dump"] }
-    env: { MYSQL_PWD: { secret: maria-password } }
+    env: { MYSQL_PWD: "${secrets.maria-password}" }
     files:
       load.sh: |
         mariadb-admin --no-defaults --host=maria --user=app create "$1"

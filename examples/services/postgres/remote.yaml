@@ -6,9 +6,9 @@ replicas: 1
 constraints: zone == remote
 exec: { command: [/opt/patroni/bin/patroni, patroni.yml] }
 env:
-  PATRONI_SUPERUSER_PASSWORD: { secret: db-password }
-  PATRONI_REPLICATION_PASSWORD: { secret: db-replication-password }
-  PATRONI_RESTAPI_PASSWORD: { secret: db-api-password }
+  PATRONI_SUPERUSER_PASSWORD: "${secrets.db-password}"
+  PATRONI_REPLICATION_PASSWORD: "${secrets.db-replication-password}"
+  PATRONI_RESTAPI_PASSWORD: "${secrets.db-api-password}"
   PATRONICTL_CONFIG_FILE: patroni.yml
 resources: { cpu: 1, memory: 1Gi }
 volumes: ["db-remote-${instance.index}:/data"]

@@ -11,7 +11,7 @@ tasks:
   - name: load
     after: [download]
     exec: { command: [sh, -e, load.sh, "${params.database}", "${run.dir}/dump"] }
-    env: { PGHOST: db-leader, PGUSER: postgres, PGPASSWORD: { secret: db-password } }
+    env: { PGHOST: db-leader, PGUSER: postgres, PGPASSWORD: "${secrets.db-password}" }
     files:
       load.sh: |
         createdb --template=template0 -- "$1"

@@ -21,7 +21,7 @@ tasks:
     resources: { cpu: 100m, memory: 32Mi }
   - name: greet
     after: [prepare]
-    count: "${tasks.prepare.outputs.names}"
+    for_each: "${tasks.prepare.outputs.names}"
     exec: { command: ["echo", "hello from the ${task.value}"] }
     resources: { cpu: 100m, memory: 32Mi }
 "#;

@@ -1,4 +1,4 @@
-//! Drops or moves the fire times that are not on business days. `next` and `previous` are the "following" and
+//! Drops the fire times that are not on business days, or moves their runs. `next` and `previous` are the "following" and
 //! "preceding" conventions of date rolling in finance.
 
 use std::iter::successors;
@@ -22,66 +22,42 @@ pub(crate) struct Adjustment {
 }
 
 impl Adjustment {
-    /// Returns the first adjusted time after `after`. `search` finds unadjusted times.
-    ///
-    /// Rolling keeps days in order, but interleaves the times of the days that it merges. So this takes the earliest
-    /// candidate from each day that rolls to the same business day.
+    /// Returns the first time after `after` that the rule does not drop. `search` finds the times of the patterns.
     pub(crate) fn next_after(
         &self,
-        after: Timestamp,
+        mut after: Timestamp,
         evaluations: &mut u64,
         search: impl Fn(Timestamp, &mut u64) -> Option<FireTime>,
     ) -> Option<FireTime> {
         let limit = *evaluations + EVALUATIONS_MAX as u64;
-        let start = after.in_zone(&self.zone)?.datetime();
-        let mut cursor = after;
-        if self.rule.roll == Roll::Next {
-            cursor = self.end_of(self.find_business_day(
-                start.date().yesterday().ok()?,
-                Date::yesterday,
-                evaluations,
-            )?)?;
+        while *evaluations < limit {
+            let found = search(after, evaluations)?;
+            let date = found.at.in_zone(&self.zone)?.date();
+            if self.rule.roll != Roll::Skip
+                || (self.calendar.is_business_day(date) && self.is_selected(date, evaluations))
+            {
+                return Some(found);
+            }
+            after = self.end_of(date)?.max(found.at);
         }
-        let mut best: Option<(Date, FireTime)> = None;
-        while let Some(found) = search(cursor, evaluations) {
-            if *evaluations >= limit {
-                return None;
-            }
-            let local = found.at.in_zone(&self.zone)?.datetime();
-            cursor = self.end_of(local.date())?.max(found.at);
-            let Some(day) = self.adjust(local.date(), evaluations).filter(|day| *day >= start.date()) else {
-                continue;
-            };
-            if best.is_some_and(|(best_day, _)| best_day < day) {
-                break;
-            }
-            let moved = match found.change {
-                _ if day == local.date() => found,
-                Some(ClockChange::Skipped { time, .. }) => {
-                    FireTime::plain(self.resolve(day.to_datetime(time))?)
-                }
-                _ => FireTime::plain(self.resolve(day.to_datetime(local.time()))?),
-            };
-            if moved.at <= after {
-                cursor = found.at.max(self.resolve(local.date().to_datetime(start.time()))? - Millis(1));
-            } else if self.rule.roll == Roll::Skip {
-                return Some(moved);
-            } else if best.is_none_or(|(_, best)| moved.at < best.at) {
-                best = Some((day, moved));
-            }
-        }
-        best.map(|(_, time)| time)
+        None
     }
 
-    /// Returns the day on which the times of `date` fire, or `None` if they are dropped.
-    fn adjust(&self, date: Date, evaluations: &mut u64) -> Option<Date> {
-        match self.rule.roll {
-            Roll::Next => self.find_business_day(date, Date::tomorrow, evaluations),
-            Roll::Previous => self.find_business_day(date, Date::yesterday, evaluations),
-            Roll::Skip => {
-                (self.calendar.is_business_day(date) && self.is_selected(date, evaluations)).then_some(date)
-            }
-        }
+    /// Returns when the run for a time starts, or `None` if the rule does not move it.
+    pub(crate) fn moved(&self, time: FireTime, evaluations: &mut u64) -> Option<Timestamp> {
+        let step: Step = match self.rule.roll {
+            Roll::Skip => return None,
+            Roll::Next => Date::tomorrow,
+            Roll::Previous => Date::yesterday,
+        };
+        let local = time.at.in_zone(&self.zone)?.datetime();
+        let day =
+            self.find_business_day(local.date(), step, evaluations).filter(|day| *day != local.date())?;
+        let time_of_day = match time.change {
+            Some(ClockChange::Skipped { time, .. }) => time,
+            _ => local.time(),
+        };
+        self.resolve(day.to_datetime(time_of_day))
     }
 
     /// Returns whether a business day has one of the positions in `of_month`.

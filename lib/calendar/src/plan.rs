@@ -89,10 +89,12 @@ impl CompiledSchedule {
     /// Like [`CompiledSchedule::next_after`], and adds the work that it took to `evaluations`.
     fn search(&self, after: Timestamp, evaluations: &mut u64) -> Option<FireTime> {
         let Some(adjustment) = &self.business_days else { return self.search_patterns(after, evaluations) };
-        let after = after.max(self.not_before - Millis(1));
-        let next =
-            adjustment.next_after(after, evaluations, |after, spent| self.search_patterns(after, spent));
-        next.filter(|next| next.at <= self.not_after)
+        adjustment.next_after(after, evaluations, |after, spent| self.search_patterns(after, spent))
+    }
+
+    /// Returns when the run for a fire time starts, if `business_days` moves it to another day.
+    pub fn moved(&self, time: FireTime) -> Option<Timestamp> {
+        self.business_days.as_ref()?.moved(time, &mut 0)
     }
 
     /// Like [`CompiledSchedule::search`], without regard to business days.
@@ -271,6 +273,16 @@ impl Calendar for ScheduleCache {
         entry.next = (entry.next + 1) % MEMO_SIZE;
         self.evaluations += evaluations;
         result
+    }
+
+    fn start_of(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>, time: Timestamp) -> Timestamp {
+        let mut evaluations = 0;
+        let moved = self.entry(when, owner).plan.as_ref().and_then(|plan| {
+            let found = plan.search(time - Millis(1), &mut evaluations)?;
+            plan.business_days.as_ref()?.moved(found, &mut evaluations)
+        });
+        self.evaluations += evaluations;
+        moved.unwrap_or(time)
     }
 
     fn evaluations(&self) -> u64 {

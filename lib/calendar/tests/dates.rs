@@ -2,11 +2,14 @@
 
 #![allow(clippy::unwrap_used, reason = "test helpers")]
 
+use std::collections::BTreeSet;
+use std::iter::successors;
+
 use berth_calendar::{CompiledSchedule, format_date};
 use berth_types::job_spec::{Pattern, Recurrence, ScheduleOwner};
-use berth_types::time::Timestamp;
 use berth_types::time::business::{BusinessCalendar, BusinessDays, Roll};
 use berth_types::time::date_math::DateExpression;
+use berth_types::time::{Millis, Timestamp};
 
 fn cases<const N: usize>(kind: &str) -> Vec<[&'static str; N]> {
     let lines = include_str!("dates.txt").lines().filter_map(|line| line.strip_prefix(kind));
@@ -50,6 +53,16 @@ fn business_days_match_numpy_from_any_starting_point() {
         let calendar = BusinessCalendar::parse(&list(weekdays), &list(holidays)).unwrap().into();
         let owner = ScheduleOwner { tenant: "acme", job: "close", calendar: Some(&calendar) };
         let schedule = CompiledSchedule::new(&when, owner).unwrap();
+        if when.moves_times() {
+            let expected = Vec::from_iter(list(expected).iter().map(|text| time(text)));
+            let range = expected[0]..=expected[expected.len() - 1];
+            let first = schedule.next_after(expected[0] - Millis::from_secs(40 * 86_400));
+            let times = successors(first, |last| schedule.next_after(last.at)).take(2 * expected.len() + 20);
+            let starts = times.map(|time| schedule.moved(time).unwrap_or(time.at));
+            let starts = BTreeSet::from_iter(starts.filter(|start| range.contains(start)));
+            assert_eq!(Vec::from_iter(starts), expected, "{rule} in {zone}");
+            continue;
+        }
         for pair in list(expected).windows(2) {
             let (previous, next) = (time(&pair[0]), time(&pair[1]));
             for after in (previous.0..next.0).step_by(5 * 3_600_000).chain([next.0 - 1]).map(Timestamp) {

@@ -134,11 +134,13 @@ impl Function {
 /// Suggests what to use instead of a function of full CEL or of GitHub Actions.
 fn alternative_to(function: &str) -> &'static str {
     match function {
-        "failure" => "use `tasks.NAME.failed` or `when: one_failed`, or list the task in `on_failure`",
+        "failure" => {
+            "use `tasks.NAME.failed` or `trigger_rule: one_failed`, or list the task in `on_failure`"
+        }
         "success" => {
             "use `tasks.NAME.succeeded`; by default, a task runs only if all of its `after` succeeded"
         }
-        "always" | "cancelled" => "use `when: all_done`, or list the task in `finally`",
+        "always" | "cancelled" => "use `trigger_rule: all_done`, or list the task in `finally`",
         "matches" => "use `contains`, `startsWith`, `endsWith` or `in [...]`, or match the pattern in a task",
         "not" => "use `!`",
         _ => "use `has`, `size`, `contains`, `startsWith`, `endsWith`, `int`, `double`, `bool` or `string`",

@@ -1,9 +1,12 @@
 //! Messages that JSON represents by a more readable summary. Each summary is itself a protobuf message, so it
 //! is rendered and described like any other.
 
+use std::collections::{BTreeSet, VecDeque};
+
 use berth_proto::convert::job_spec;
 use berth_proto::labels;
 use berth_proto::v1::{EndReason, JobSpec, ResultSummary, SpecSummary, end_reason, spec_summary};
+use berth_proto::v1::{TaskSpec, task_spec};
 use prost::Name;
 use prost_reflect::{DynamicMessage, MessageDescriptor};
 
@@ -55,13 +58,49 @@ fn summarize_result(reason: &EndReason) -> ResultSummary {
     }
 }
 
-fn summarize_spec(spec: JobSpec) -> SpecSummary {
-    let tasks = spec.tasks.iter().map(|task| {
-        let upstream = task.after.iter().filter_map(|index| spec.tasks.get(*index as usize));
-        spec_summary::Task {
-            name: task.name.clone(),
-            after: upstream.map(|task| task.name.clone()).collect(),
+fn is_boundary(task: &TaskSpec) -> bool {
+    matches!(task.program, Some(task_spec::Program::GroupEntry(_) | task_spec::Program::GroupExit(_)))
+}
+
+/// Returns the positions of the real tasks that a task directly follows. Of a group, those are its last tasks.
+fn upstream_tasks(spec: &JobSpec, task: &TaskSpec) -> Vec<usize> {
+    let after = |task: &TaskSpec| {
+        Vec::from_iter(task.after.iter().map(|at| *at as usize).filter(|at| *at < spec.tasks.len()))
+    };
+    let mut pending = VecDeque::from(after(task));
+    let mut seen = BTreeSet::new();
+    let mut found = Vec::new();
+    while let Some(at) = pending.pop_front() {
+        let upstream = &spec.tasks[at];
+        if !seen.insert(at) {
+            continue;
         }
+        if !is_boundary(upstream) {
+            found.push(at);
+            continue;
+        }
+        let is_exit = matches!(upstream.program, Some(task_spec::Program::GroupExit(_)));
+        let members = after(upstream).into_iter().filter(|_| is_exit);
+        let implied = BTreeSet::from_iter(members.flat_map(|member| after(&spec.tasks[member])));
+        // A member that follows another one needs no second path to the start of its group.
+        let is_sibling = |other: &usize| {
+            *other != at
+                && spec.tasks[*other]
+                    .name
+                    .strip_prefix(&upstream.name)
+                    .is_some_and(|rest| rest.starts_with('.'))
+        };
+        if is_exit || !after(task).iter().any(is_sibling) {
+            pending.extend(after(upstream).into_iter().filter(|other| !implied.contains(other)));
+        }
+    }
+    found
+}
+
+fn summarize_spec(spec: JobSpec) -> SpecSummary {
+    let tasks = spec.tasks.iter().filter(|task| !is_boundary(task)).map(|task| spec_summary::Task {
+        name: task.name.clone(),
+        after: upstream_tasks(&spec, task).into_iter().map(|at| spec.tasks[at].name.clone()).collect(),
     });
     let params = spec.params.iter().map(|param| spec_summary::Param {
         name: param.name.clone(),

@@ -12,7 +12,7 @@ use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     CatchUp, Container, Control, ControlFlow, Count, EVENTS_PARAM, Events, FailureKind, FakeProgram,
     GANG_TIMEOUT, JobSpec, Metadata, Missed, Overlap, Param, PlacementOptions, ProgramSpec, Retry,
-    RuntimeOptions, Schedule, Spread, TaskRole, TaskSpec, Trigger, UpstreamJobs, Wait,
+    RuntimeOptions, Schedule, Spread, TaskRole, TaskSpec, UpstreamJobs, Wait,
 };
 use berth_types::resources::{CPU, MEMORY, NamedResources};
 
@@ -23,6 +23,7 @@ use crate::fields::{
 use crate::reader::Slot;
 use crate::shape::job::TaskList;
 use crate::shape::program::Command;
+use crate::shape::schedule::ConcurrencyShape;
 use crate::shape::task::{Causes, CountShape};
 use implicit_tasks::{Conditional, expand};
 
@@ -47,6 +48,9 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
     let data = data::declared(fields);
     if let Some(data) = &data {
         data::wait_for_inputs(data, fields, &ordered, &mut conditionals);
+        for (fields, conditional) in ordered.iter().zip(&mut conditionals) {
+            conditional.task.flow.outputs = data::written_by(fields, data);
+        }
     }
     let events = fields.events.value().and_then(data::events);
     let params = fields.params.value().into_iter().flat_map(|params| &params.0);
@@ -54,6 +58,7 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
     if events.is_some() && params.iter().all(|param| param.name != EVENTS_PARAM) {
         params.push(Events::param());
     }
+    let concurrency = fields.concurrency.value().copied();
     Some(JobSpec {
         service: None,
         tenant: fields.tenant.value()?.0.clone(),
@@ -66,7 +71,9 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
         },
         priority: u8::try_from(fields.priority.value()?.0).ok()?,
         schedule: match fields.schedule.valid() {
-            Some(at) => Some(schedule(&at.value, data.is_some() || fields.depends_on_past.value()?.0)?),
+            Some(at) => {
+                Some(schedule(&at.value, concurrency, data.is_some() || fields.depends_on_past.value()?.0)?)
+            }
             None => None,
         },
         tasks: expand(conditionals),
@@ -87,7 +94,7 @@ pub(crate) fn job(fields: &JobFields, graph: &Graph) -> Option<JobSpec> {
         notify: fields.notify.value().map(|list| list.0.clone()),
         deadline: fields.deadline.value().map(|deadline| deadline.0),
         upload: None,
-        max_active_runs: fields.max_active_runs.value().and_then(|max| u32::try_from(max.0).ok()),
+        concurrency_limit: concurrency.and_then(|concurrency| concurrency.limit?.0),
     })
 }
 
@@ -107,7 +114,11 @@ fn param(name: &str, fields: &ParamFields) -> Option<Param> {
     })
 }
 
-fn schedule(fields: &ScheduleFields, needs_every_date: bool) -> Option<Schedule> {
+fn schedule(
+    fields: &ScheduleFields,
+    concurrency: Option<ConcurrencyShape>,
+    needs_every_date: bool,
+) -> Option<Schedule> {
     let catch_up = fields.catch_up.valid()?;
     // Equal key and value spans mean that the field was not set. Jobs with time windows or `depends_on_past` then
     // catch up on every missed date, because later runs may depend on any of them.
@@ -116,12 +127,15 @@ fn schedule(fields: &ScheduleFields, needs_every_date: bool) -> Option<Schedule>
     } else {
         catch_up.value.0
     };
+    let when = fields.to_partial().when;
+    // Runs that are caught up, or that have moved to the same business day, are due together.
+    let default =
+        if catch_up.missed == Missed::All || when.moves_times() { Overlap::BufferAll } else { Overlap::Skip };
     Some(Schedule {
-        when: fields.to_partial().when,
-        overlap: match (fields.overlap.value(), catch_up.missed) {
-            (Some(overlap), _) => overlap.0,
-            (None, Missed::All) => Overlap::BufferAll,
-            (None, Missed::Latest | Missed::Skip) => Overlap::Skip,
+        when,
+        overlap: match concurrency {
+            Some(concurrency) if concurrency.is_unlimited() => Overlap::AllowAll,
+            _ => concurrency.and_then(|concurrency| concurrency.overlap).unwrap_or(default),
         },
         catch_up,
         jitter: fields.jitter.value()?.0,
@@ -145,19 +159,31 @@ fn task(
             Count::LengthOf { task: positions[graph.position(task)?], key: key.clone() }
         }
     };
+    let name = fields.name.value()?.0.clone();
+    let after = graph.after(at).map(|before| positions[before]).collect();
+    let trigger = fields.trigger_rule.value().and_then(|rule| rule.0).unwrap_or_default();
+    let flow = flow(fields)?;
+    if let Some(boundary) = fields.boundary() {
+        let placement = placing(fields);
+        return Some(TaskSpec {
+            after,
+            trigger,
+            flow,
+            role,
+            count,
+            placement,
+            ..TaskSpec::for_boundary(name, boundary)
+        });
+    }
     let program = program(fields)?;
     // If the key and value spans are equal, the field was filled in from its default.
     let has_resources = fields.resources.valid().is_some_and(|at| at.span != at.key);
     let only_polls = matches!(program, ProgramSpec::Wait(_) | ProgramSpec::Remote(_) | ProgramSpec::Sql(_));
     Some(TaskSpec {
-        name: fields.name.value()?.0.clone(),
-        after: graph.after(at).map(|before| positions[before]).collect(),
-        trigger: match fields.when.value() {
-            Some(when) => when.0.unwrap_or_default(),
-            None if fields.tests_results() => Trigger::AllDone,
-            None => Trigger::default(),
-        },
-        flow: flow(fields, graph, positions)?,
+        name,
+        after,
+        trigger,
+        flow,
         role,
         count,
         program: program.clone(),
@@ -201,20 +227,15 @@ fn task(
     })
 }
 
-fn flow(fields: &TaskFields, graph: &Graph, positions: &[u16]) -> Option<ControlFlow> {
-    // With `when: always`, the task does not wait for its dependencies.
-    let each = fields.after_each.value().filter(|_| fields.when.value().is_none_or(|when| when.0.is_some()));
-    let each = each.into_iter().flatten().map(|name| Some(positions[graph.position(&name.value.0)?]));
+fn flow(fields: &TaskFields) -> Option<ControlFlow> {
     let codes = fields.skip_exit_codes.value().into_iter().flat_map(|codes| &codes.0);
     Some(ControlFlow {
         setup: fields.setup.value().is_some_and(|setup| setup.0),
-        failure_group: fields.failure_group.value().map(|name| name.0.clone()),
-        is_postcondition: fields.is_postcondition.value().is_some_and(|flag| flag.0),
+        fail_fast: fields.fail_fast.value().is_some_and(|flag| flag.0),
         condition: fields.condition.value().map(|condition| condition.0.clone()),
-        after_each: each.collect::<Option<BTreeSet<u16>>>()?.into_iter().collect(),
         allow_failure: fields.allow_failure.value().and_then(|allowed| allowed.0),
-        display_group: fields.display_group.value().map(|name| name.0.clone()),
         skip_exit_codes: codes.map(|code| i32::try_from(code.value.0).ok()).collect::<Option<_>>()?,
+        ..ControlFlow::default()
     })
 }
 
@@ -261,7 +282,13 @@ fn program(fields: &TaskFields) -> Option<ProgramSpec> {
         return Some(ProgramSpec::Transfer(transfer.0.clone()));
     }
     if let Some(wait) = fields.wait.value() {
-        return Some(wait.0.clone());
+        return Some(ProgramSpec::Wait(wait.0.clone()));
+    }
+    if let Some(delay) = fields.delay.value() {
+        return Some(ProgramSpec::Control(Control::Delay(delay.0)));
+    }
+    if let Some(awaited) = fields.wait_for_run.value() {
+        return Some(ProgramSpec::Control(Control::Await(awaited.0.clone())));
     }
     if let Some(remote) = fields.remote.value() {
         return Some(ProgramSpec::Remote(remote.0.clone()));

@@ -22,6 +22,7 @@ pub(crate) fn check(job: &JobFields, reader: &mut Reader<'_>) -> Option<Graph> {
     if let Some(schedule) = job.schedule.valid() {
         schedule::check(job, schedule, reader);
     }
+    schedule::check_concurrency(job, reader);
     check_gaps(job, reader);
     params::check(job, reader);
     let list = job.tasks.value()?;
@@ -33,9 +34,6 @@ pub(crate) fn check(job: &JobFields, reader: &mut Reader<'_>) -> Option<Graph> {
     for (position, task) in list.tasks.iter().enumerate() {
         let upstream = graph.after(position).map(|before| &list.tasks[before].value);
         task::check_partial_success(&task.value, upstream, reader);
-        let each = task.value.after_each.value().into_iter().flatten();
-        let each = each.filter_map(|name| Some(&list.tasks[graph.position(&name.value.0)?].value));
-        task::check_item_conditions(&task.value, each, reader);
     }
     Some(graph)
 }

@@ -14,7 +14,6 @@ use crate::fields::service::entry_layout;
 use crate::limits::{EXPANDED_BYTES_MAX, NODES_MAX};
 use crate::reader::Reader;
 use crate::shape::Shape;
-use crate::shape::duration::resembles_duration;
 use crate::syntax::tree::{Entry, Node, Value};
 
 /// The maps whose keys a task inherits one by one.
@@ -96,12 +95,6 @@ impl Merger<'_> {
 
     fn apply_to_task(&mut self, task: &Arc<Node>, is_service: bool) -> Option<Arc<Node>> {
         let Value::Map(_) = task.value else { return Some(Arc::clone(task)) };
-        // A delay runs on no node, so no default applies to it.
-        if let Some(wait) = task.get("wait")
-            && resembles_duration(wait)
-        {
-            return Some(Arc::clone(task));
-        }
         let mut fields = self.apply_to_lists(task)?;
         let applies = |default: &&Entry| {
             executors(&default.key).iter().any(|executor| task.get(executor).is_some())

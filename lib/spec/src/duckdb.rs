@@ -1,13 +1,14 @@
 //! Rewrites each `duckdb` task as a group of ordinary tasks, before the job is read (`docs/adr/0116`).
 //!
 //! ```text
-//!   NAME-INPUT (transfer to Parquet) ──> NAME-query (python) ──> NAME-load (transfer)
+//!   NAME.INPUT (transfer to Parquet) ──> NAME.query (python) ──> NAME.load (transfer)
 //! ```
 
 use std::sync::Arc;
 
 use berth_types::job_spec::TaskRole;
 use berth_types::job_spec::template::{Piece, Template};
+use berth_types::name::NAME_MAX;
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
@@ -24,14 +25,14 @@ use crate::syntax::tree::{Entry, Node, Scalar, Value};
 const SCRIPT: &str = include_str!("duckdb/query.py");
 const DEFAULT_MEMORY: &str = "1Gi";
 /// The task fields that move to the group.
-const GROUP_FIELDS: [&str; 4] = ["name", "after", "when", "if"];
+const GROUP_FIELDS: [&str; 5] = ["name", "after", "trigger_rule", "if", "allow_failure"];
 /// The task fields that every generated task gets.
 const SHARED_FIELDS: [&str; 6] = ["constraints", "network", "retry", "semaphores", "timeout", "volumes"];
 
 /// Returns the document without `duckdb` tasks, or `None` after reporting an error.
 pub(crate) fn expand(root: &Arc<Node>, reader: &mut Reader<'_>) -> Option<Arc<Node>> {
     let default_memory = root.get("defaults").and_then(|defaults| defaults.get("resources")?.get("memory"));
-    Expander { default_memory, nodes: root.nodes, bytes: root.bytes }.expand_lists(root, false, reader)
+    Expander { default_memory, nodes: root.nodes, bytes: root.bytes }.expand_lists(root, "", false, reader)
 }
 
 struct Expander<'a> {
@@ -42,15 +43,17 @@ struct Expander<'a> {
 }
 
 impl Expander<'_> {
-    /// Expands the lists of tasks of a job or a group. `is_mapped` is true inside a group with `count`.
+    /// Expands the lists of tasks of a job or a group. `scope` has the names of the groups around them, each followed by a
+    /// dot. `is_mapped` is true inside a group with items.
     fn expand_lists(
         &mut self,
         parent: &Arc<Node>,
+        scope: &str,
         is_mapped: bool,
         reader: &mut Reader<'_>,
     ) -> Option<Arc<Node>> {
         let Value::Map(fields) = &parent.value else { return Some(Arc::clone(parent)) };
-        let is_mapped = is_mapped || parent.get("count").is_some();
+        let is_mapped = is_mapped || parent.get("count").or(parent.get("for_each")).is_some();
         let mut fields = fields.clone();
         for field in &mut fields {
             if let Value::List(tasks) = &field.value.value
@@ -58,7 +61,7 @@ impl Expander<'_> {
             {
                 let tasks = tasks.iter().enumerate().map(|(index, task)| {
                     reader.inside(&format!("{}[{index}]", field.key), |reader| {
-                        self.expand_task(task, is_mapped, reader)
+                        self.expand_task(task, scope, is_mapped, reader)
                     })
                 });
                 field.value = field.value.with_value(Value::List(tasks.collect::<Option<_>>()?));
@@ -70,22 +73,26 @@ impl Expander<'_> {
     fn expand_task(
         &mut self,
         task: &Arc<Node>,
+        scope: &str,
         is_mapped: bool,
         reader: &mut Reader<'_>,
     ) -> Option<Arc<Node>> {
         // A missing name is reported when the job is read.
         let (Some(body), Some(name)) = (task.get("duckdb"), task.get("name")) else {
-            return self.expand_lists(task, is_mapped, reader);
+            let name = task.get("name").and_then(|name| name.scalar()).map_or("", |name| &name.text);
+            let name = &name[..name.floor_char_boundary(NAME_MAX)];
+            return self.expand_lists(task, &format!("{scope}{name}."), is_mapped, reader);
         };
         if is_mapped {
-            let diagnostic =
-                reader.invalid_value(name.span, "a `duckdb` task cannot be in a group with `count`");
+            let diagnostic = reader
+                .invalid_value(name.span, "a `duckdb` task cannot be in a group with `count` or `for_each`");
             return reader.reject(diagnostic.help("move it to a child job"));
         }
         check_task_fields(task, reader)?;
         let name = reader.inside("name", |reader| Name::read(name, reader))?.0;
         let fields = reader.inside("duckdb", |reader| DuckDbFields::read(body, reader))?;
-        let builder = Builder { task, span: body.span, dir: format!("${{run.dir}}/duckdb-{name}"), name };
+        let builder =
+            Builder { task, span: body.span, dir: format!("${{run.dir}}/duckdb-{scope}{name}"), name };
         let group = builder.group(&fields, self.default_memory, reader)?;
         self.nodes += group.nodes;
         self.bytes += group.bytes;
@@ -177,7 +184,13 @@ impl Builder<'_> {
     }
 
     fn member(&self, suffix: &str, after: &[&str], mut fields: Vec<Entry>) -> Arc<Node> {
-        let name = |suffix: &str| string(self.span, format!("{}-{}", self.name, suffix.replace('_', "-")));
+        let name = |suffix: &str| {
+            let name = suffix.replace('_', "-");
+            // A member must not hide a task whose outputs the query or its transfers use.
+            let would_hide =
+                self.task.get("duckdb").is_some_and(|body| mentions(body, &format!("${{tasks.{name}.")));
+            string(self.span, if would_hide { format!("{}-{name}", self.name) } else { name })
+        };
         fields.push(self.entry("name", name(suffix)));
         if !after.is_empty() {
             fields
@@ -217,6 +230,14 @@ fn bind(query: &Spanned<&Template>, reader: &mut Reader<'_>) -> Option<Vec<Strin
     Some(variables)
 }
 
+fn mentions(node: &Node, text: &str) -> bool {
+    match &node.value {
+        Value::Scalar(scalar) => scalar.text.contains(text),
+        Value::List(items) => items.iter().any(|item| mentions(item, text)),
+        Value::Map(entries) => entries.iter().any(|entry| mentions(&entry.value, text)),
+    }
+}
+
 fn select<'a>(map: &'a Node, keys: &'a [&str]) -> impl Iterator<Item = Entry> + 'a {
     map.entries().iter().filter(|entry| keys.contains(&entry.key.as_str())).cloned()
 }
@@ -250,12 +271,14 @@ tasks:
         assert!(parsed.warnings.is_empty(), "{:?}", parsed.warnings);
         let graph: Vec<_> =
             parsed.job.tasks.iter().map(|task| (task.name.as_str(), &task.after[..])).collect();
-        let expected: [(&str, &[u16]); 5] = [
-            ("report-orders", &[]),
-            ("report-page-views", &[]),
-            ("report-query", &[0, 1]),
-            ("report-load", &[2]),
-            ("mail", &[3]),
+        let expected: [(&str, &[u16]); 7] = [
+            ("report", &[]),
+            ("report.orders", &[0]),
+            ("report.page-views", &[0]),
+            ("report.query", &[1, 2, 0]),
+            ("report.load", &[3, 0]),
+            ("report", &[1, 2, 3, 4, 0]),
+            ("mail", &[5]),
         ];
         assert_eq!(graph, expected);
         let text = to_yaml(&parsed.job);

@@ -18,8 +18,8 @@ use crate::shape::control::Semaphores;
 use crate::shape::data::{InputShape, OutputShape, WindowShape};
 use crate::shape::job::{ApiVersion, Kind, Labels, NotifyList, Params, TaskList};
 use crate::shape::schedule::{
-    AfterShape, BusinessDaysShape, CatchUpShape, DateTime, DayPosition, DeadlineShape, Expression, Interval,
-    Upstream,
+    AfterShape, BusinessDaysShape, CatchUpShape, ConcurrencyShape, DateTime, DayPosition, DeadlineShape,
+    Expression, Interval, RunCount, Upstream,
 };
 use crate::shape::service::ServiceList;
 use crate::shape::tenancy::{TenancyShape, TenantParams};
@@ -30,14 +30,14 @@ use crate::shape::text::{
 use crate::shape::value::{Literal, ParamDefault};
 use crate::shape::{integer, millis};
 
-pub(crate) use control::{ApprovalFields, ChildJobFields};
+pub(crate) use control::{ApprovalFields, AwaitedRunFields, ChildJobFields};
 pub(crate) use data::{EventsFields, InputFields, OutputFields, WindowFields};
 pub(crate) use defaults::DefaultsFields;
 pub(crate) use duckdb::DuckDbFields;
 pub(crate) use program::{DockerFields, ExecFields, FakeFields, FileFields, RightsFields, VolumeFields};
 pub(crate) use python::{IndexFields, PythonFields};
 pub(crate) use task::{
-    BackoffFields, ResourceFields, RetryFields, SecretFields, SpreadFields, StopAfterFields, TaskFields,
+    BackoffFields, ResourceFields, RetryFields, SpreadFields, StopAfterFields, TaskFields,
 };
 pub(crate) use transfer::{ConditionFields, CsvFields, RemoteFields, SqlFields, TransferFields, WaitFields};
 
@@ -68,11 +68,12 @@ object! {
         optional priority: integer!(PRIORITY) = "50", aka "prio", aka "nice";
         /// Starts runs on a schedule. Without a schedule or another trigger, the job runs only on demand.
         optional schedule: ScheduleFields, aka "trigger", aka "triggers", aka "when";
-        /// Maximum number of runs in progress, whatever started them, including backfills and retries. Other
-        /// runs wait for their turn. No job-wide limit by default.
-        optional max_active_runs: integer!(ACTIVE_RUNS), aka "max_parallel", aka "max_runs", aka "parallelism";
+        /// Maximum number of runs in progress: a number, `unlimited`, or a map that also says what happens to a
+        /// scheduled time at the limit, such as `{ limit: 1, overlap: buffer_all }`.
+        optional concurrency: ConcurrencyShape, aka "max_active_runs", aka "max_parallel", aka "max_runs",
+            aka "parallelism", aka "concurrencypolicy";
         /// Semaphores that each run holds from its start until it has finished: `[deploy]`, or `{ deploy: 2 }` for
-        /// several permits. Unlike `max_active_runs`, they limit the runs of several jobs together.
+        /// several permits. Unlike `concurrency`, they limit the runs of several jobs together.
         optional semaphores: Semaphores, aka "synchronization", aka "mutex", aka "lock", aka "pool";
         /// Channel or list of channels to notify when the job starts failing and when it recovers. Defaults
         /// to the tenant's channels. Use `[]` to disable notifications.
@@ -99,7 +100,7 @@ object! {
         /// Starts the job when files or other events arrive. The run receives its events in
         /// `${params.events}`, one per line.
         optional events: EventsFields, aka "event", aka "on_event", aka "on", aka "watch";
-        /// Datasets that a run reads, as URIs with a time placeholder like `{window:%Y/%m/%d/%H}`. The run
+        /// Datasets that a run reads, as URIs with a time placeholder like `${window:%Y/%m/%d/%H}`. The run
         /// waits until they exist. If another job writes one of them, the two jobs are linked in the lineage
         /// graph.
         optional inputs: OneOrMore<InputShape>, aka "input", aka "reads", aka "inlets";
@@ -218,17 +219,25 @@ object! {
         /// scheduled time if that is shorter.
         optional jitter: millis!(JITTER) = "0s", aka "splay", aka "spread", aka "random_delay",
             aka "randomizeddelaysec";
-        /// Action to take when a run is due while `max_active_runs` runs are in progress, not counting
-        /// backfills and repairs. If that field is not set, the threshold is 1, or 8 for a job that is
-        /// partitioned into time windows. `skip` (default) skips the run. `allow_all` starts it, or queues it
-        /// if the job is at `max_active_runs`. `buffer_one` queues one run. `buffer_all` queues up to 100 runs.
-        /// `cancel_other` cancels the earlier runs. With `catch_up: all`, the default is `buffer_all`.
-        optional overlap: OverlapWord, aka "concurrency", aka "concurrencypolicy";
         /// Handling of scheduled times that were missed while the servers were down. `latest` runs only the
         /// newest one. `skip` runs the newest one only if it is at most five minutes late. `all` runs all from
         /// the last 24 hours, oldest first. Change the limits with `{ policy: all, window: 7d, max: 1000 }`.
         /// Defaults to `all` for a job that is partitioned into time windows.
         optional catch_up: CatchUpShape = "latest", aka "catchup", aka "missed";
+    }
+}
+
+object! {
+    /// How many runs of a job may be in progress. Other runs wait for their turn.
+    ConcurrencyFields, "concurrency" {
+        /// A number, or `unlimited`. It counts all runs, whatever started them. The default is 1 for a job with a
+        /// schedule, 8 if a job has time windows and is started by a schedule or its inputs, and otherwise `unlimited`.
+        /// A default does not count backfills and repairs, which have their own `--max-parallel`.
+        optional limit: RunCount, aka "max", aka "max_active_runs";
+        /// What happens to a scheduled time that is due while `limit` runs are in progress, not counting backfills and
+        /// repairs. `skip` skips it. `buffer_one` queues one run, and `buffer_all` every run. `cancel_other` cancels the
+        /// earlier runs. The default is `skip`, or `buffer_all` with `catch_up: all` or a `roll` to another day.
+        optional overlap: OverlapWord, aka "policy";
     }
 }
 
@@ -315,6 +324,7 @@ pub(crate) fn layouts() -> Vec<Layout> {
         ExceptFields::LAYOUT,
         BusinessDaysFields::LAYOUT,
         CatchUpFields::LAYOUT,
+        ConcurrencyFields::LAYOUT,
         NotifyFields::LAYOUT,
         DeadlineFields::LAYOUT,
         SpreadFields::LAYOUT,
@@ -329,13 +339,10 @@ pub(crate) fn layouts() -> Vec<Layout> {
         CsvFields::LAYOUT,
         SqlFields::LAYOUT,
         DuckDbFields::LAYOUT,
-        PythonFields::LAYOUT,
-        IndexFields::LAYOUT,
         ApprovalFields::LAYOUT,
         ChildJobFields::LAYOUT,
-        FakeFields::LAYOUT,
+        AwaitedRunFields::LAYOUT,
         FileFields::LAYOUT,
-        SecretFields::LAYOUT,
         RightsFields::LAYOUT,
         ResourceFields::LAYOUT,
         RetryFields::LAYOUT,

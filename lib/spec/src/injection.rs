@@ -372,10 +372,10 @@ mod tests {
         let script = "exec: { command: [sh, -c, 'echo DATA'] }";
         assert_eq!(suggestions(script, "params.events"), ["write `\"$BERTH_PARAM_EVENTS\"` in the script"]);
         assert_eq!(
-            suggestions(&format!("count: '${{tasks.up.outputs.file}}', {script}"), "task.value"),
+            suggestions(&format!("for_each: '${{tasks.up.outputs.file}}', {script}"), "task.value"),
             ["add `env: { VALUE: \"${task.value}\" }`, and write `\"$VALUE\"` in the script"]
         );
-        assert!(suggestions(&format!("count: [a, b], {script}"), "task.value").is_empty());
+        assert!(suggestions(&format!("for_each: [a, b], {script}"), "task.value").is_empty());
     }
 
     #[test]

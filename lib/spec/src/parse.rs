@@ -19,6 +19,7 @@ use crate::shape::{Shape, job};
 use crate::syntax::source::{self, Source, Span};
 use crate::syntax::tree::{Node, Value};
 use crate::syntax::yaml::{self, Documents};
+use crate::write::count_field;
 use crate::{defaults, duckdb, injection, jinja};
 
 /// A successfully parsed spec.
@@ -145,16 +146,17 @@ fn read(documents: &Documents, reader: &mut Reader<'_>) -> Option<(JobSpec, Arc<
     Some((job, root))
 }
 
-/// Returns the path from `parent` to a task in one of its lists, or in a group within that list.
+/// Returns the path from `parent` to the task with this full name in one of its lists.
 fn find_task(parent: &Node, list: &str, task: &str) -> Option<String> {
     let Value::List(items) = &parent.get(list)?.value else { return None };
-    items.iter().enumerate().find_map(|(index, item)| {
-        if item.get("name")?.scalar()?.text == task {
-            Some(format!("{list}[{index}]"))
-        } else {
-            find_task(item, "tasks", task).map(|inner| format!("{list}[{index}].{inner}"))
-        }
-    })
+    let (name, member) = task.split_once('.').map_or((task, None), |(group, member)| (group, Some(member)));
+    let index = items.iter().position(|item| {
+        item.get("name").and_then(|name| name.scalar()).is_some_and(|own| own.text == name)
+    })?;
+    match member {
+        None => Some(format!("{list}[{index}]")),
+        Some(member) => Some(format!("{list}[{index}].{}", find_task(&items[index], "tasks", member)?)),
+    }
 }
 
 fn wrong_document(span: Span, what: &str) -> Diagnostic {
@@ -174,7 +176,7 @@ impl Parsed {
     /// Returns an error if the task is an array whose work cannot be divided.
     fn check_sharding(&self, task: &TaskSpec) -> Option<Diagnostic> {
         let why = task.shard_error()?;
-        let path = self.task_path(&task.name, "count").unwrap_or_default();
+        let path = self.task_path(&task.name, count_field(&self.job, &task.count)).unwrap_or_default();
         let message = format!("every task of {} would run the same command", quote(&task.name));
         Some(self.diagnostic_at(Code::IllegalValue, &path, message).why(why))
     }
@@ -184,7 +186,13 @@ impl Parsed {
         let Violation { task, field, message } = self.job.validate().err()?;
         let (path, subject) = match task.map(|position| &self.job.tasks[position]) {
             Some(task) => {
-                let noun = if task.service.is_some() { "service" } else { "task" };
+                let noun = match task.boundary() {
+                    Some(_) => "group",
+                    None if task.service.is_some() => "service",
+                    None => "task",
+                };
+                let field =
+                    if field == "count" { count_field(&self.job, &task.count).to_owned() } else { field };
                 (self.source_path(task, &field), format!("{noun} {} {field}", quote(&task.name)))
             }
             None => (field.clone(), field),

@@ -48,9 +48,10 @@ impl<T> Spanned<T> {
 }
 
 /// The result of reading a field.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) enum Slot<T> {
     /// The field is not set and has no default.
+    #[default]
     Absent,
     /// The field is invalid, and the error has been reported.
     Invalid,

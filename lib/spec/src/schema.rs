@@ -34,15 +34,64 @@ pub fn reference() -> String {
         "# Job spec reference\n\nThis page lists all spec fields and error codes. It is generated \
          from the parser's field definitions. `berth explain` shows the same information in the \
          terminal: `berth explain tasks.retry`, `berth explain {}`. `berth schema` prints a JSON \
-         Schema for completion and validation in editors.\n\n{}## Errors\n\n| Code | Description | \
+         Schema for completion and validation in editors.\n\n{}{}## Errors\n\n| Code | Description | \
          Remedy |\n|---|---|---|\n",
         Code::NeverFits,
-        fields_markdown()
+        fields_markdown(),
+        variables_markdown()
     );
     for (code, title) in catalog() {
         let _ = writeln!(text, "| {code} | {title} | {} |", code.remedy());
     }
     text
+}
+
+/// The template variables, and what each stands for.
+const VARIABLES: [(&str, &str); 27] = [
+    ("tenant", "The tenant's name."),
+    ("job.name", "The job's name."),
+    ("run.id", "The run's ID."),
+    ("run.dir", "A directory that the run's tasks share."),
+    ("run.logical_date", "The run's logical date, as RFC 3339 in UTC."),
+    ("run.date", "The day of the logical date in the run's time zone, such as `2027-01-31`."),
+    ("run.date-1d:%Y%m%d", "Either date with [offsets, truncation or a format](../guides/dates.md)."),
+    (
+        "run.failed_tasks",
+        "In `on_failure` and `finally`, the names of the failed tasks, separated by spaces.",
+    ),
+    ("window.start", "The inclusive start of the run's time window, as RFC 3339 in UTC."),
+    ("window.end", "The exclusive end of the run's time window."),
+    ("window:%Y/%m/%d", "The start of the time window in this format."),
+    ("task.name", "The task's full name, including its groups."),
+    ("task.index", "The task's position in its array, from 0."),
+    ("task.count", "The size of the task's array."),
+    ("task.value", "The task's item of `for_each`."),
+    ("task.value.FIELD", "A field of that item, which must be a JSON object."),
+    ("instance.index", "The index of a service's instance."),
+    ("attempt", "The number of the attempt, from 1."),
+    ("node.name", "The node that runs the attempt."),
+    ("params.NAME", "A parameter."),
+    ("params.NAME[*]", "The items of a list parameter, as separate arguments or lines."),
+    ("tasks.NAME.outputs.KEY", "The values of an upstream task's output, separated by spaces."),
+    ("tasks.NAME.outputs.KEY[2]", "One of those values. `[index]` is the one for this task's own index."),
+    ("tasks.NAME.outputs.KEY[*]", "All of those values, as separate arguments or lines."),
+    ("secrets.NAME", "One of the tenant's secrets. It cannot be part of a command or an address."),
+    (
+        "connections.NAME.host",
+        "A [setting of a connection](../guides/connections.md), which is treated as a secret.",
+    ),
+    (
+        "spec.dir",
+        "The directory that was uploaded with the spec, or else the spec's own. The client replaces it.",
+    ),
+];
+
+fn variables_markdown() -> String {
+    let mut text = "## Variables\n\nWrite a variable as `${NAME}`, and a literal `${` as `$${`.\n\n| Variable | Value |\n|---|---|\n".to_owned();
+    for (name, value) in VARIABLES {
+        let _ = writeln!(text, "| `${{{name}}}` | {value} |");
+    }
+    text + "\n"
 }
 
 /// Returns one Markdown table of fields per layout.
@@ -55,10 +104,10 @@ fn fields_markdown() -> String {
             layout.title,
             layout.summary()
         );
-        for field in layout.fields {
+        for field in layout.public_fields() {
             let default = match (field.presence, field.default) {
                 (Presence::Required, _) => "required".to_owned(),
-                (Presence::Executor, _) => "one executor required".to_owned(),
+                (Presence::Executor | Presence::Hidden, _) => "one executor required".to_owned(),
                 (Presence::Optional, Some("{}")) => "see nested fields".to_owned(),
                 (Presence::Optional, Some(default)) => format!("`{default}`"),
                 (Presence::Optional, None) => String::new(),
@@ -68,4 +117,21 @@ fn fields_markdown() -> String {
         text.push('\n');
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_types::job_spec::template::{PLAIN_VARIABLES, Template};
+
+    use super::VARIABLES;
+
+    #[test]
+    fn reference_lists_the_variables_that_templates_have() {
+        for (name, _) in PLAIN_VARIABLES {
+            assert!(VARIABLES.iter().any(|(listed, _)| *listed == name), "{name}");
+        }
+        for (name, _) in VARIABLES.iter().filter(|(name, _)| *name != "spec.dir") {
+            assert!(Template::parse(&format!("${{{}}}", name.replace("NAME", "a"))).is_ok(), "{name}");
+        }
+    }
 }

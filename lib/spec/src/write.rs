@@ -5,16 +5,16 @@ mod data;
 pub(crate) mod diff;
 mod schedule;
 mod service;
+mod tasks;
 mod tenancy;
 
 use std::fmt::Write;
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    Approval, CatchUp, ChildJob, Container, Control, ControlFlow, Count, Deadline, Events, FailureKind,
-    FakeProgram, FileContent, JobKind, JobSpec, Metadata, Notify, OnDisconnect, Param, Permits, Port,
-    Predicate, ProgramSpec, Python, Retry, SecurityOptions, StopScope, StopSignal, TaskFile, TaskRole,
-    TaskSpec, Trigger, UpstreamJobs, UpstreamResult, VolumeMount,
+    Approval, CatchUp, ChildJob, Container, Control, Deadline, Events, FailureKind, FakeProgram, FileContent,
+    JobKind, JobSpec, Metadata, Notify, OnDisconnect, Param, Permits, Port, ProgramSpec, Python, Retry,
+    SecurityOptions, StopScope, StopSignal, TaskFile, TaskSpec, UpstreamJobs, UpstreamResult, VolumeMount,
 };
 use berth_types::resources::{CPU, MEMORY};
 use berth_types::time::Millis;
@@ -24,6 +24,7 @@ use crate::shape::amount::MEMORY_UNITS;
 use crate::shape::job::API_VERSION;
 
 pub(crate) use data::data_fields;
+pub(crate) use tasks::count_field;
 
 pub use schedule::schedule_fields;
 
@@ -51,8 +52,8 @@ pub fn to_yaml(job: &JobSpec) -> String {
         }
         line(0, &format!("schedule: {}", schedule::flow_map(&fields)));
     }
-    if let Some(max) = job.max_active_runs {
-        line(0, &format!("max_active_runs: {max}"));
+    if let Some(concurrency) = schedule::concurrency(job) {
+        line(0, &format!("concurrency: {concurrency}"));
     }
     if job.depends_on_past {
         line(0, "depends_on_past: true");
@@ -104,17 +105,7 @@ pub fn to_yaml(job: &JobSpec) -> String {
         }
         return text;
     }
-    let (services, tasks): (Vec<_>, Vec<_>) = job.tasks.iter().partition(|task| task.service.is_some());
-    let mut current = None;
-    for task in services.into_iter().chain(tasks) {
-        if current.replace(list_of(task)) != Some(list_of(task)) {
-            line(0, &format!("{}:", list_of(task)));
-        }
-        for (index, (field, value)) in task_fields(job, task).into_iter().enumerate() {
-            let mark = if index == 0 { "-" } else { " " };
-            line(2, &format!("{mark} {}", task_field(task, field, value)));
-        }
-    }
+    tasks::write(job, &mut text);
     text
 }
 
@@ -134,7 +125,7 @@ fn list_of(task: &TaskSpec) -> &'static str {
 fn task_field(task: &TaskSpec, field: &str, value: String) -> String {
     let value = if field == "files" { task.files.iter().map(readable_file).collect() } else { value };
     // Multi-line values, such as `env`, start on the next line.
-    let space = if value.starts_with('\n') { "" } else { " " };
+    let space = if value.is_empty() || value.starts_with('\n') { "" } else { " " };
     format!("{field}:{space}{value}")
 }
 
@@ -151,49 +142,11 @@ fn metadata_fields(
     ]
 }
 
-/// Returns a task's fields as (spec key, YAML value) pairs, as written by [`to_yaml`].
-pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, String)> {
-    let name = |index: u16| job.tasks.get(usize::from(index)).map_or("", |task| task.name.as_str());
-    let some = |field, text: String| Some((field, text));
+/// Returns a task's fields as (spec key, YAML value) pairs, as written by [`to_yaml`]. `flow` holds those that relate it to
+/// other tasks.
+fn task_fields(task: &TaskSpec, flow: Vec<(&'static str, String)>) -> Vec<(&'static str, String)> {
     let stop = task.runtime.stop;
-    let ControlFlow {
-        condition,
-        after_each,
-        allow_failure,
-        skip_exit_codes,
-        setup,
-        failure_group,
-        is_postcondition,
-        display_group,
-    } = &task.flow;
-    [
-        some("name", double_quote(&task.name)),
-        (!task.after.is_empty())
-            .then(|| ("after", list(task.after.iter().map(|&index| double_quote(name(index)))))),
-        (task.trigger != Trigger::default()
-            || task.role != TaskRole::Main
-            || condition.as_ref().is_some_and(Predicate::reads_results))
-        .then(|| ("when", task.trigger.as_str().to_owned())),
-        condition.as_ref().map(|condition| ("if", double_quote(condition.text()))),
-        (!after_each.is_empty())
-            .then(|| ("after_each", list(after_each.iter().map(|&index| double_quote(name(index)))))),
-        display_group.as_ref().map(|name| ("display_group", double_quote(name))),
-        setup.then(|| ("setup", "true".to_owned())),
-        allow_failure.map(|allowed| ("allow_failure", allowed.to_string())),
-        failure_group.as_ref().map(|name| ("failure_group", double_quote(name))),
-        is_postcondition.then(|| ("is_postcondition", "true".to_owned())),
-        (!skip_exit_codes.is_empty())
-            .then(|| ("skip_exit_codes", list(skip_exit_codes.iter().map(i32::to_string)))),
-        match &task.count {
-            Count::Single => None,
-            Count::Fixed(count) => some("count", count.to_string()),
-            Count::Param(name) => some("count", double_quote(&format!("${{params.{name}}}"))),
-            Count::Each(values) => some("count", literals(values)),
-            Count::LengthOf { task, key } => {
-                some("count", double_quote(&format!("${{tasks.{}.outputs.{key}}}", name(*task))))
-            }
-        },
-        task.placement.max_parallel.map(|limit| ("max_parallel", limit.to_string())),
+    let own = [
         (!task.placement.semaphores.is_empty())
             .then(|| ("semaphores", semaphores(&task.placement.semaphores))),
         Some(program(task)),
@@ -238,11 +191,9 @@ pub(crate) fn task_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, 
         task.placement.gang.map(|_| ("gang", "true".to_owned())),
         task.placement.gang.map(|timeout| ("gang_timeout", timeout.to_string())),
         (!task.security.is_default()).then(|| ("security", security(&task.security))),
-    ]
-    .into_iter()
-    .flatten()
-    .chain(task.service.as_deref().into_iter().flat_map(service::process_fields))
-    .collect()
+    ];
+    let of_service = task.service.as_deref().into_iter().flat_map(service::process_fields);
+    flow.into_iter().chain(own.into_iter().flatten()).chain(of_service).collect()
 }
 
 /// Formats a file as a single line.
@@ -345,7 +296,7 @@ fn python_program(python: &Python, args: &[Template]) -> String {
     let index = index.as_ref().map(|index| {
         let username = index.username.as_ref().map(|name| field("username", name));
         let password =
-            index.password_secret.as_ref().map(|name| format!("password: {{ {} }}", field("secret", name)));
+            index.password_secret.as_ref().map(|name| field("password", &format!("${{secrets.{name}}}")));
         map([field("url", &index.url)].into_iter().chain(username).chain(password))
     });
     let (name, value) = entry.field();
@@ -393,7 +344,13 @@ fn program(task: &TaskSpec) -> (&'static str, String) {
                     .chain([format!("role: {role}, on_timeout: {}", on_timeout.as_str())])),
             )
         }
-        ProgramSpec::Control(Control::Delay(delay)) => ("wait", delay.to_string()),
+        ProgramSpec::Control(Control::Delay(delay)) => ("delay", delay.to_string()),
+        ProgramSpec::Control(Control::Await(awaited)) => {
+            let date = awaited.date.iter().map(|date| format!("date: {}", template(date)));
+            ("wait_for_run", map([format!("job: {}", double_quote(&awaited.job))].into_iter().chain(date)))
+        }
+        // `tasks::write` continues with the members.
+        ProgramSpec::Control(Control::Group(_)) => ("tasks", String::new()),
         ProgramSpec::Control(Control::Job(ChildJob { name, params, outputs_from, detached })) => {
             let values =
                 params.iter().map(|(name, value)| format!("{}: {}", double_quote(name), template(value)));

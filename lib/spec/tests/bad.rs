@@ -148,7 +148,7 @@ fn run_limit_in_a_trigger_points_to_the_job_field() {
         for key in ["max_parallel", "max_active_runs", "max_runs"] {
             let text = job_with(&format!("{trigger}, {key}: 2 }}"));
             let report = parse(text.as_bytes(), "job.yaml").unwrap_err().render(false);
-            assert!(report.contains("set `max_active_runs` at the top level"), "{report}");
+            assert!(report.contains("set `concurrency: {"), "{report}");
         }
     }
 }
@@ -167,7 +167,7 @@ fn allow_gaps_requires_a_window_join() {
 #[test]
 fn limits_that_have_an_effect_cause_no_warning() {
     let text = job_with(
-        "max_active_runs: 3\nschedule: { every: 1h, overlap: allow_all, catch_up: { policy: skip, window: 1m } }",
+        "concurrency: { limit: 3, overlap: buffer_all }\nschedule: { every: 1h, catch_up: { policy: skip, window: 1m } }",
     );
     assert!(parse(text.as_bytes(), "job.yaml").unwrap().warnings.is_empty());
 }
@@ -191,17 +191,16 @@ tasks: [{ name: load, exec: { command: [x] } }]
 
 #[test]
 fn overlap_that_discards_missed_times_warns() {
-    for (rules, expected) in [
-        ("catch_up: all, overlap: skip", 1),
-        ("catch_up: { policy: all, window: 7d }, overlap: cancel_other", 1),
-        ("catch_up: all, overlap: buffer_all", 0),
-        ("catch_up: latest, overlap: skip", 0),
-        ("catch_up: all", 0),
-        ("overlap: skip", 0),
+    for (rules, concurrency, expected) in [
+        ("catch_up: all", "{ overlap: skip }", 1),
+        ("catch_up: { policy: all, window: 7d }", "{ overlap: cancel_other }", 1),
+        ("catch_up: all", "{ overlap: buffer_all }", 0),
+        ("catch_up: latest", "{ overlap: skip }", 0),
+        ("catch_up: all", "2", 0),
     ] {
         let text = format!(
             "apiVersion: berth/v1\nkind: Job\nname: orders\nschedule: {{ every: 1h, {rules} }}\n\
-             tasks: [{{ name: load, exec: {{ command: [x] }} }}]\n"
+             concurrency: {concurrency}\ntasks: [{{ name: load, exec: {{ command: [x] }} }}]\n"
         );
         let warnings = parse(text.as_bytes(), "job.yaml").unwrap().warnings;
         assert_eq!(warnings.len(), expected, "{rules}: {warnings:?}");

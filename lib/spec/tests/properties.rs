@@ -103,7 +103,7 @@ fn random_job(rng: &mut Rng) -> JobSpec {
             }
         }),
         semaphores: [].into(),
-        max_active_runs: rng.maybe(|rng| 1 + u32::try_from(rng.below(3)).unwrap()),
+        concurrency_limit: rng.maybe(|rng| 1 + u32::try_from(rng.below(3)).unwrap()),
         timeout: rng.maybe(|rng| rng.millis(1, 86_400_000)),
         queue_timeout: rng.maybe(|rng| rng.millis(1, 86_400_000)),
         cleanup_timeout: rng.maybe(|rng| rng.millis(1, 86_400_000)),
@@ -128,8 +128,8 @@ fn notify(rng: &mut Rng) -> Vec<Notify> {
 }
 
 fn random_schedule(rng: &mut Rng) -> Schedule {
-    const OVERLAPS: [Overlap; 5] =
-        [Overlap::Skip, Overlap::AllowAll, Overlap::BufferOne, Overlap::BufferAll, Overlap::CancelOther];
+    const OVERLAPS: [Overlap; 4] =
+        [Overlap::Skip, Overlap::BufferOne, Overlap::BufferAll, Overlap::CancelOther];
     let cron = [Pattern::Cron, Pattern::Quartz][rng.index(2)];
     Schedule {
         when: Recurrence {
@@ -141,7 +141,7 @@ fn random_schedule(rng: &mut Rng) -> Schedule {
             not_after: rng.maybe(|rng| Timestamp(5_000_000_000_000 + rng.below(1000))),
             business_days: None,
         },
-        overlap: OVERLAPS[rng.index(5)],
+        overlap: OVERLAPS[rng.index(4)],
         catch_up: CatchUp {
             missed: [Missed::Latest, Missed::Skip, Missed::All][rng.index(3)],
             window: rng.maybe(|rng| rng.millis(1, 86_400_000)),
@@ -274,13 +274,14 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
         files: rng.maybe(|rng| vec![random_file(rng, is_exec)]).unwrap_or_default(),
         flow: ControlFlow {
             setup: false,
-            failure_group: None,
+            fail_fast: false,
+            group: None,
             is_postcondition: false,
             condition: rng.maybe(|_| Predicate::parse("run.cause != \"manual\"").unwrap()),
             after_each: Vec::new(),
             allow_failure: rng
                 .maybe(|_| length_of.map_or(AllowFailure::Always, |_| AllowFailure::Percent(5))),
-            display_group: rng.maybe(|_| "stage".to_owned()),
+            outputs: Vec::new(),
             skip_exit_codes: rng.maybe(|_| vec![99, 3]).unwrap_or_default(),
         },
         service: None,
@@ -597,7 +598,7 @@ fn schema_describes_fields_and_defaults() {
     assert_eq!(schema["properties"]["priority"]["default"], 50);
     assert_eq!(task["properties"]["stop_grace"]["default"], "10s");
     assert_eq!(task["properties"]["resources"]["properties"]["cpu"]["default"], "100m");
-    assert_eq!(task["oneOf"].as_array().unwrap().len(), 12);
+    assert_eq!(task["oneOf"].as_array().unwrap().len(), 13);
     assert_eq!(schema["additionalProperties"], false);
     insta::assert_snapshot!("schema", serde_json::to_string_pretty(&whole).unwrap());
 }
@@ -626,7 +627,7 @@ fn cluster_diagnostics_point_into_the_source() {
     let diagnostic = parsed.diagnostic_at(Code::NeverFits, &path, "no node has that much memory");
     assert_eq!(parsed.source.slice(diagnostic.span), "256Mi");
     let defaulted = parsed.locate(&parsed.task_path("merge", "resources.cpu").unwrap());
-    assert_eq!((defaulted.line, defaulted.column), (8, 5));
+    assert_eq!((defaulted.line, defaulted.column), (9, 5));
     assert_eq!(parsed.locate("tenant").line, 4);
     assert_eq!(parsed.task_path("nobody", ""), None);
     insta::assert_snapshot!("added_by_the_cluster", parsed.report([diagnostic]).render(false));

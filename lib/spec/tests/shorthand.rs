@@ -48,8 +48,8 @@ params:
   mode: { type: choice, options: [full, "$${x}"], default: "$${x}" }
   parts: { type: list, default: [a b, 3.10, "$${x}"] }
 tasks:
-  - { name: a, count: "${params.parts}", exec: { command: [x, "${params.parts[*]}", "${run.date - 1M /M}"] } }
-  - { name: b, count: [{ os: { tag: 9 } }], exec: { command: [x, "${task.value.os.tag}"] } }"#;
+  - { name: a, for_each: "${params.parts}", exec: { command: [x, "${params.parts[*]}", "${run.date - 1M /M}"] } }
+  - { name: b, for_each: [{ os: { tag: 9 } }], exec: { command: [x, "${task.value.os.tag}"] } }"#;
     let job = parse(text).unwrap().job;
     assert_eq!(job.params[1].constant_value(None).unwrap(), r#"["a b",3.10,"${x}"]"#);
     assert_eq!(berth_spec::parse(to_yaml(&job).as_bytes(), "job.yaml").unwrap().job, job);
@@ -64,6 +64,17 @@ fn reports_each_error_once() {
         ("defaults: { env: { A: '${params.p}' } }", FAKE, "undefined variable"),
         ("defaults: { stop_signal: SIGINT }", FAKE, "applies to none"),
         ("", "docker: {}", "missing field `image`"),
+        ("max_active_runs: 1", FAKE, "did you mean `concurrency`"),
+        ("schedule: { every: 1h, overlap: skip }", FAKE, "set `concurrency: {"),
+        ("schedule: { every: 1h }\nconcurrency: { overlap: allow_all }", FAKE, "`concurrency: unlimited`"),
+        ("schedule: { every: 1h }\nconcurrency: { limit: unlimited, overlap: skip }", FAKE, "needs a limit"),
+        ("concurrency: { overlap: skip }", FAKE, "only to a schedule"),
+        ("inputs: '/in/${window:%Y%m%d}'\nconcurrency: unlimited", FAKE, "needs a limit"),
+        ("inputs: '/in/{window:%Y%m%d}'", FAKE, "write `${window:...}`"),
+        ("", "env: { A: { secret: a } }, fake: {}", "${secrets.NAME}"),
+        ("", "files: { a: { secret: a } }, fake: {}", "${secrets.NAME}"),
+        ("", "wait: { job: load }", "`wait_for_run: JOB`"),
+        ("", "wait_for_run: { job: load, date: yesterday }", "must be a day"),
         ("labels: { team: a b }", FAKE, "invalid key or value"),
         ("params: { p: { type: choice } }", FAKE, "required for a choice"),
         ("params: { p: { options: [a] } }", FAKE, "requires `type: choice`"),
@@ -73,8 +84,12 @@ fn reports_each_error_once() {
         ("params: { p: { type: integer, default: -1 } }", "count: '${params.p}', fake: {}", "from 0 to"),
         (LIST, "exec: { command: ['${params.p[*]}'] }", "only in the arguments"),
         (LIST, "exec: { command: [x, '${params.p[*]}${params.p[*]}'] }", "once per argument"),
-        (LIST, "count: '${params.p}', exec: { command: [sh, -c, 'x ${task.value.a}'] }", "E209"),
-        ("", "count: [{ a: 1 }, { b: 2 }], exec: { command: ['${task.value.a}'] }", "index 1 has no field"),
+        (LIST, "for_each: '${params.p}', exec: { command: [sh, -c, 'x ${task.value.a}'] }", "E209"),
+        (
+            "",
+            "for_each: [{ a: 1 }, { b: 2 }], exec: { command: ['${task.value.a}'] }",
+            "index 1 has no field",
+        ),
         ("", "exec: { command: ['${run.date-1m}'] }", "`M` for months"),
         ("", "exec: { command: ['${run.date-7}'] }", "the units are"),
         ("", "exec: { command: ['${run.date:YYYY}'] }", "such as `%Y%m%d`"),

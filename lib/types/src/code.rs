@@ -101,7 +101,7 @@ codes! {
          tasks.";
     /// The spec appears to contain a secret in plain text.
     LiteralSecret = "E207", "value looks like a secret",
-        "Store the value with `berth secret set NAME`, and use `{ secret: NAME }` in the spec. This \
+        "Store the value with `berth secret set NAME`, and use `${secrets.NAME}` in the spec. This \
             is only a warning.";
     /// The hard memory limit is lower than the memory request.
     MemoryMax = "E208", "memory limit below the memory request",

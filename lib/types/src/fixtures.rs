@@ -52,7 +52,7 @@ pub fn test_job(name: &str, tasks: Vec<TaskSpec>) -> JobSpec {
         deadline: None,
         upload: None,
         semaphores: [].into(),
-        max_active_runs: None,
+        concurrency_limit: None,
     }
 }
 

@@ -6,6 +6,7 @@ mod control;
 mod data;
 mod dependency;
 mod flow;
+mod group;
 pub mod json;
 pub mod limits;
 mod metadata;
@@ -36,7 +37,9 @@ use crate::time::Millis;
 
 pub use berth_transfer_spec::connection::fields::IN_ENVIRONMENT as CONNECTION_FIELDS;
 pub use builtin::{CONDITIONS_MAX, CONNECTION_PREFIX, Condition, ConditionKind, OPTIONS_MAX, Transfer, Wait};
-pub use control::{Approval, ApprovalTimeout, CONTROL_ARRAY_MAX, ChildJob, Control};
+pub use control::{
+    Approval, ApprovalTimeout, AwaitedRun, CALLED_BY_PATH, CONTROL_ARRAY_MAX, ChildJob, Control,
+};
 pub use data::{
     BACK_MAX, DATA_ITEMS_MAX, Data, EVENTS_PARAM, Events, Input, Output, POLLER_SUFFIXES, Queue, Uri,
 };
@@ -44,6 +47,10 @@ pub use dependency::{
     AFTER_MAX, JoinPolicy, ResultCounts, StepResult, Trigger, TriggerDecision, UpstreamJobs, UpstreamResult,
 };
 pub use flow::{AllowFailure, ControlFlow, DateField, Operand, Predicate, TaskField};
+pub use group::{
+    Boundary, FULL_NAME_MAX, GROUP_DEPTH_MAX, Group, is_full_name, link_groups, local_name, resolve_name,
+    scope_of, scopes_of,
+};
 pub use metadata::{Metadata, ParseSelectorError, Selector};
 pub use notify::{CHANNEL_PREFIX, CHANNELS_MAX, NotificationTrigger, Notify};
 pub use params::{PARAM_BYTES_MAX, PARAMS_MAX, Param, ParamKind, Values, params_error};
@@ -61,9 +68,8 @@ pub use runtime::{
     VOLUMES_MAX, VolumeMount,
 };
 pub use schedule::{
-    BUFFERED_MAX, CATCH_UP_LIMIT, CATCH_UP_MAX, CATCH_UP_WINDOW, Calendar, CatchUp, Deadline, Dst,
-    MISFIRE_GRACE, Missed, Overlap, PATTERN_BYTES_MAX, PATTERNS_MAX, Pattern, Recurrence, Schedule,
-    ScheduleOwner,
+    CATCH_UP_LIMIT, CATCH_UP_MAX, CATCH_UP_WINDOW, Calendar, CatchUp, Deadline, Dst, MISFIRE_GRACE, Missed,
+    Overlap, PATTERN_BYTES_MAX, PATTERNS_MAX, Pattern, Recurrence, RunLimit, Schedule, ScheduleOwner,
 };
 pub use security::{CAPABILITIES, Permission, SECURITY_ITEMS_MAX, SecurityOptions};
 pub use service::{
@@ -139,7 +145,7 @@ pub struct JobSpec {
     /// The [name](upload::name) of the directory that was uploaded with the spec.
     pub upload: Option<String>,
     /// The maximum number of runs in progress, whatever started them. `None` means no job-wide limit.
-    pub max_active_runs: Option<u32>,
+    pub concurrency_limit: Option<u32>,
 }
 
 canonical!(JobSpec {
@@ -152,7 +158,7 @@ canonical!(JobSpec {
     8: after,
     9: timeout,
     10: queue_timeout,
-    11: max_active_runs,
+    11: concurrency_limit,
     12: service,
     19: depends_on_past,
     30: notify,
@@ -169,10 +175,10 @@ canonical!(JobSpec {
 /// The default limit on a task's processes and threads. A JVM with large thread pools needs thousands.
 pub const PROCESSES_DEFAULT: u64 = 4_096;
 
-/// One entry in a job's `tasks`. Each run instantiates it as a step.
+/// One task of a job, or one [`Boundary`] of a group. Each run instantiates it as a step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TaskSpec {
-    /// The task's name, unique within the job.
+    /// The task's full name, such as `load` or `etl.load`. Only the two boundaries of a group have the same one.
     pub name: String,
     /// The upstream tasks, as positions in [`JobSpec::tasks`]. They all precede this task.
     pub after: Vec<u16>,
@@ -423,9 +429,9 @@ impl JobSpec {
         self.tasks.iter().filter_map(TaskSpec::python).any(Python::needs_upload)
     }
 
-    /// Returns the task with this name, and its position in [`JobSpec::tasks`].
+    /// Returns the task with this full name, and its position in [`JobSpec::tasks`]. For a group, that is its exit.
     pub fn task(&self, name: &str) -> Option<(u16, &TaskSpec)> {
-        (0u16..).zip(&self.tasks).find(|(_, task)| task.name == name)
+        (0u16..).zip(&self.tasks).find(|(_, task)| task.name == name && !task.is_entry())
     }
 }
 

@@ -56,6 +56,29 @@ impl Timestamp {
     }
 }
 
+/// A logical date as a user writes it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DayOrTime {
+    /// A day in any time zone, given as its start in UTC.
+    Day(Timestamp),
+    Time(Timestamp),
+}
+
+impl DayOrTime {
+    pub const EXPECTED: &str = "a day such as 2027-01-31, or a timestamp such as 2027-01-31T06:00:00Z";
+
+    /// Returns `None` if the text has another form, or is before the Unix epoch.
+    pub fn parse(text: &str) -> Option<DayOrTime> {
+        let time = |text: &str| {
+            Some(Timestamp(text.parse::<jiff::Timestamp>().ok()?.as_millisecond().try_into().ok()?))
+        };
+        match parse_date(text) {
+            Some(day) => time(&format!("{day}T00:00:00Z")).map(DayOrTime::Day),
+            None => time(text).map(DayOrTime::Time),
+        }
+    }
+}
+
 /// Parses a date that is written exactly as `YYYY-MM-DD`.
 pub(crate) fn parse_date(text: &str) -> Option<jiff::civil::Date> {
     text.parse().ok().filter(|date: &jiff::civil::Date| date.year() >= 0 && date.to_string() == text)

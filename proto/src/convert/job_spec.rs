@@ -13,7 +13,9 @@ mod tenancy;
 
 use berth_types::encoding::{level, stored};
 use berth_types::job_spec::template::Template;
-use berth_types::job_spec::{DEFAULT_REQUESTS, Deadline, JobKind, JobSpec, Metadata, SPEC_BYTES_MAX};
+use berth_types::job_spec::{
+    DEFAULT_REQUESTS, Deadline, JobKind, JobSpec, Metadata, SPEC_BYTES_MAX, link_groups,
+};
 use berth_types::time::Millis;
 
 use super::field::{convert_each, narrow};
@@ -49,6 +51,8 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
             ErrorKind::Invalid("a service must set `service`, and a job must not"),
         ));
     }
+    let mut tasks = convert_each(spec.tasks, "tasks", task::from_proto)?;
+    link_groups(&mut tasks);
     Ok(JobSpec {
         service: spec
             .service
@@ -65,7 +69,7 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
             .map(schedule::from_proto)
             .transpose()
             .map_err(|error| error.in_field("schedule"))?,
-        tasks: convert_each(spec.tasks, "tasks", task::from_proto)?,
+        tasks,
         params: convert_each(spec.params, "params", params::from_proto)?,
         after: spec.after.map(after::from_proto).transpose().map_err(|error| error.in_field("after"))?,
         timeout: spec.timeout_ms.map(Millis),
@@ -83,7 +87,7 @@ pub fn from_proto(spec: v1::JobSpec) -> Result<JobSpec, Error> {
             .deadline
             .map(|deadline| Deadline { after: Millis(deadline.after_ms), cancel: deadline.cancel }),
         upload: Some(spec.upload).filter(|name| !name.is_empty()),
-        max_active_runs: spec.max_active_runs,
+        concurrency_limit: spec.concurrency_limit,
         depends_on_past: spec.depends_on_past,
     })
 }
@@ -125,7 +129,7 @@ pub fn to_proto(spec: &JobSpec) -> v1::JobSpec {
         timeout_ms: spec.timeout.map(|ms| ms.0),
         queue_timeout_ms: spec.queue_timeout.map(|ms| ms.0),
         semaphores: spec.semaphores.clone(),
-        max_active_runs: spec.max_active_runs,
+        concurrency_limit: spec.concurrency_limit,
         depends_on_past: spec.depends_on_past,
         cleanup_timeout_ms: spec.cleanup_timeout.map(|ms| ms.0),
         data: spec.data.as_ref().map(data::to_proto),

@@ -162,12 +162,12 @@ fn length_of_must_refer_to_dependency() {
     let length_of =
         |task| Some(v1::task_spec::Count::LengthOf(v1::LengthOf { task, key: "parts".to_owned() }));
     assert!(checked(|spec| spec.tasks[2].count = length_of(0)).is_ok(), "a transitive dependency is allowed");
-    assert_eq!(error_path(|spec| spec.tasks[1].count = length_of(2)), "tasks[1].count");
+    assert_eq!(error_path(|spec| spec.tasks[1].count = length_of(2)), "tasks[1].for_each");
     let independent = |spec: &mut v1::JobSpec| {
         spec.tasks[2].after = vec![];
         spec.tasks[2].count = length_of(0);
     };
-    assert_eq!(error_path(independent), "tasks[2].count");
+    assert_eq!(error_path(independent), "tasks[2].for_each");
 }
 
 #[test]

@@ -200,13 +200,14 @@ fn task(index: u16) -> impl Strategy<Value = TaskSpec> {
                 files: files(index, in_container),
                 flow: ControlFlow {
                     setup: false,
-                    failure_group: None,
+                    fail_fast: false,
+                    group: None,
                     is_postcondition: false,
                     condition: Predicate::parse("run.day == 1").ok().filter(|_| index == 1),
                     after_each: Vec::new(),
                     allow_failure: (index == 2).then_some(AllowFailure::Always),
                     skip_exit_codes: vec![99],
-                    display_group: Some("stage".to_owned()),
+                    outputs: Vec::new(),
                 },
                 one_per_node: index == 1,
                 service: (index == 2).then(Default::default),
@@ -370,7 +371,7 @@ pub(crate) fn spec() -> impl Strategy<Value = JobSpec> {
             schedule,
             tasks,
             params,
-            (notify, deadline, max_active_runs),
+            (notify, deadline, concurrency_limit),
         )| {
             JobSpec {
                 service: is_service.then(Default::default),
@@ -392,11 +393,11 @@ pub(crate) fn spec() -> impl Strategy<Value = JobSpec> {
                 timeout: None,
                 queue_timeout: None,
                 cleanup_timeout: None,
-                semaphores: max_active_runs
+                semaphores: concurrency_limit
                     .map(|permits| ("deploy".to_owned(), permits))
                     .into_iter()
                     .collect(),
-                max_active_runs,
+                concurrency_limit,
                 data: None,
                 events: None,
                 notify,

@@ -40,12 +40,22 @@ pub fn step_wait_reason(state: &State, handle: StepHandle) -> Option<WaitReason>
         RunState::Waiting(_) if step.waits_for == 0 || step.state == StepState::Open => {
             return state.run_wait_reason(run);
         }
+        RunState::Waiting(_)
+            if let Some(entry) = state.entry_of(step)
+                && step.waits_for == 1
+                && !entry.is_ended() =>
+        {
+            return step_wait_reason(state, run.step(entry.position));
+        }
         RunState::Waiting(_) => return Some(dependency(state, run, step)),
         RunState::Cancelling { .. } | RunState::Ended { .. } => return None,
     }
     if let Some(setup) = run.current_setup().filter(|setup| *setup != step.position && !step.is_ended()) {
         let steps = [state.spec(run.spec).tasks[usize::from(setup)].name.clone()].into();
         return Some(WaitReason::Dependency { steps });
+    }
+    if let Some(entry) = state.entry_of(step).filter(|entry| entry.state == StepState::Waiting) {
+        return step_wait_reason(state, run.step(entry.position));
     }
     match step.state {
         StepState::Waiting if step.awaits_condition => Some(WaitReason::Condition),
@@ -111,10 +121,10 @@ pub fn tasks_ahead(state: &State, tenant: TenantHandle, priority: u8) -> u64 {
 
 fn dependency(state: &State, run: &Run, step: &Step) -> WaitReason {
     let tasks = &state.spec(run.spec).tasks;
-    let after = &tasks[usize::from(step.position)].after;
-    let steps = after
-        .iter()
-        .copied()
+    let after = &state.task_spec(step).after;
+    let steps = state
+        .task_spec(step)
+        .dependencies()
         .filter(|&before| !state.step(run.step(before)).is_settled_for(state.task_spec(step)))
         .chain(state.unfinished_sources(step).filter(|source| !after.contains(source)))
         .map(|before| tasks[usize::from(before)].name.clone())
@@ -125,15 +135,24 @@ fn dependency(state: &State, run: &Run, step: &Step) -> WaitReason {
 /// Explains why the task at `index`, or any blocked task of the step, is not ready.
 fn blocked(state: &State, run: &Run, step: &Step, index: Option<u32>) -> WaitReason {
     let upstream = state.task_spec(step).flow.after_each.iter().map(|at| state.step(run.step(*at)));
-    let unfinished = upstream.filter_map(|upstream| {
-        let name = &state.task_spec(upstream).name;
-        match index {
-            Some(index) => state.item_result(upstream, index).is_none().then(|| format!("{name}[{index}]")),
-            None => (!upstream.is_ended()).then(|| name.clone()),
-        }
-    });
+    let unfinished =
+        upstream.filter(|upstream| !state.task_spec(upstream).is_entry()).filter_map(|upstream| {
+            let name = &state.task_spec(upstream).name;
+            match index {
+                Some(index) => {
+                    state.item_result(upstream, index).is_none().then(|| format!("{name}[{index}]"))
+                }
+                None => (!upstream.is_ended()).then(|| name.clone()),
+            }
+        });
     let steps: Vec<String> = unfinished.collect();
-    if steps.is_empty() { WaitReason::Condition } else { WaitReason::Dependency { steps } }
+    let is_held_back =
+        state.last_admitted_item(step).is_some_and(|last| index.unwrap_or(step.size - 1) > last);
+    match state.group_limit(step) {
+        _ if !steps.is_empty() => WaitReason::Dependency { steps },
+        Some(limit) if is_held_back => WaitReason::MaxParallel { limit },
+        _ => WaitReason::Condition,
+    }
 }
 
 fn ready(state: &State, run: &Run, step: &Step) -> Option<WaitReason> {

@@ -10,8 +10,8 @@ use berth_proto::v1::{self, ErrorCode, RunStatus};
 use berth_state::State;
 use berth_types::command::{Command, MarkTask, RetryRun, split_item};
 use berth_types::id::{RequestId, RunHandle, RunId, StepHandle, TaskHandle};
-use berth_types::job_spec::Count;
-use berth_types::model::TaskState;
+use berth_types::job_spec::{Count, local_name};
+use berth_types::model::{Step, TaskState};
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
 use futures_util::StreamExt as _;
@@ -203,21 +203,23 @@ fn find_replayed_run(state: &State, run: &str, key: Option<RequestId>) -> Option
     (!state.has_run(run)).then_some(run)
 }
 
-/// Returns the run's step with this name, or all steps if the name is empty.
+/// Returns the run's step with this name, the steps of the group with this name, or all steps if the name is empty.
 pub(super) fn find_steps(state: &State, run: RunHandle, name: &str) -> Result<Vec<StepHandle>, Status> {
     let record = state.run(run);
+    let handle = |step: &Step| record.step(step.position);
     if name.is_empty() {
-        return Ok(record.step_handles().collect());
+        return Ok(state.task_steps(record).map(handle).collect());
     }
-    let (position, _) = state.spec(record.spec).task(name).ok_or_else(|| {
-        let names: Vec<&str> =
-            state.spec(record.spec).tasks.iter().map(|task| task.name.as_str()).take(20).collect();
-        error_status(
-            ErrorCode::UnknownTask,
-            format!("task `{name}` not found in this run; available tasks: {}", names.join(", ")),
-        )
+    let (position, task) = state.spec(record.spec).task(name).ok_or_else(|| {
+        let names = || state.task_steps(record).map(|step| state.task_spec(step).name.as_str());
+        let remedy = match names().find(|full| local_name(full) == name) {
+            Some(full) => format!("did you mean `{full}`?"),
+            None => format!("available tasks: {}", Vec::from_iter(names().take(20)).join(", ")),
+        };
+        error_status(ErrorCode::UnknownTask, format!("task `{name}` not found in this run; {remedy}"))
     })?;
-    Ok(vec![record.step(position)])
+    let step = record.step(position);
+    Ok(if task.is_exit() { state.members_of(state.step(step)).map(handle).collect() } else { vec![step] })
 }
 
 /// Returns a page of the tasks of these steps, and the next page token. One pass finds the failed tasks if they

@@ -100,6 +100,10 @@ impl Calendar for Round<'_> {
         self.metered(owner, |cache| cache.next_after(when, owner, after))
     }
 
+    fn start_of(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>, time: Timestamp) -> Timestamp {
+        self.metered(owner, |cache| cache.start_of(when, owner, time))
+    }
+
     fn evaluations(&self) -> u64 {
         self.shared.cache.evaluations()
     }

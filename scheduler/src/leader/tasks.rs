@@ -338,8 +338,9 @@ impl LeaderTasks {
 
     fn start_control_tasks(&mut self, state: &State, now: Millis) -> Option<Command> {
         let is_served = |tenant| !self.control_queues.is_over(state, tenant, now);
-        let control::Starts { starts, examined } =
-            control::starts(state, berth_calendar::format_date, is_served);
+        let control::Starts { starts, examined } = self.calendar.evaluate(state, now, |calendar| {
+            control::starts(state, berth_calendar::format_date, calendar, is_served)
+        });
         for (tenant, queues) in examined {
             self.control_queues.charge(state, tenant, queues, now);
         }

@@ -70,9 +70,9 @@ impl FailureExcerpt {
             let (attempt, reason) = state.last_instance_failure(handle).or_else(latest)?;
             return Some(FailureExcerpt::with_reason(state, attempt, reason));
         }
-        let steps = run.step_handles().filter_map(|step| state.tables().steps.get(step));
-        let tasks = steps
-            .filter(|step| step.failed > 0 && !step.tolerated)
+        let tasks = state
+            .task_steps(run)
+            .filter(|step| step.failed > 0 && !state.is_tolerated(step))
             .flat_map(|step| (0..step.opened).map(|at| step.task(at)));
         let failed = tasks.take(SCANNED_MAX).filter_map(|task| Some((failed_at(state, task)?, task)));
         let (_, task) = failed.min()?;

@@ -12,10 +12,11 @@ use berth_planner::explain::{self, Obstacle, UnschedulableTask};
 use berth_proto::convert::status::detail;
 use berth_proto::v1::{ErrorCode, ErrorDetail, FieldViolation, Severity};
 use berth_state::State;
-use berth_state::apply::after::{find_after_error, find_removed_task};
+use berth_state::apply::after::{find_after_error, find_broken_callers, find_removed_task};
 use berth_state::quota::Quota;
 use berth_types::code::Code;
 use berth_types::id::TenantHandle;
+use berth_types::job_spec::CALLED_BY_PATH;
 use berth_types::job_spec::{CONNECTION_PREFIX, JobSpec, Permission, ProgramSpec};
 use berth_types::resources::MEMORY;
 
@@ -43,6 +44,15 @@ pub(crate) fn violations(state: &State, spec: &JobSpec) -> (Vec<FieldViolation>,
     }
     if let Some(message) = find_removed_task(state, tenant, spec) {
         violations.push(violation("tasks".into(), Code::Cycle, message, "", Severity::Error));
+    }
+    for (caller, message) in find_broken_callers(state, tenant, spec) {
+        violations.push(violation(
+            format!("{CALLED_BY_PATH}{caller}"),
+            Code::Cycle,
+            message,
+            "",
+            Severity::Error,
+        ));
     }
     violations.extend(forbidden(state, spec));
     violations.extend(missing_secret(state, &spec.tenant, spec));

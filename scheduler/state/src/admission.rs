@@ -8,9 +8,9 @@ mod explain;
 mod past;
 
 use berth_types::id::{JobHandle, RunHandle, RunId};
-use berth_types::job_spec::{JoinPolicy, Overlap, UpstreamJobs, UpstreamResult};
-use berth_types::model::{BatchState, PARALLEL_DEFAULT, Run, RunCause, RunState, RunWait};
-use berth_types::reason::SkipReason;
+use berth_types::job_spec::{JoinPolicy, RunLimit, UpstreamJobs, UpstreamResult};
+use berth_types::model::{BatchState, OutcomeKind, Run, RunCause, RunState, RunWait};
+use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::Timestamp;
 
 use crate::State;
@@ -53,10 +53,8 @@ pub enum Hold {
     BatchLimit(u64),
     JobPaused,
     BatchPaused(u64),
-    /// The job has this many runs in progress, which is its `max_active_runs`.
-    MaxActiveRuns(usize),
-    /// The job has as many runs in progress as its schedule's `overlap` policy allows.
-    Overlap(Overlap),
+    /// The job has as many runs in progress as it may have.
+    Concurrency(RunLimit),
     /// One of the run's semaphores has too few free permits.
     Semaphore,
     /// The services of the tenant's other runs, such as this one, leave no room for the run's own.
@@ -77,9 +75,7 @@ impl Hold {
             | Hold::BatchLimit(_) => RunWait::Runs,
             Hold::Inputs(_) => RunWait::Inputs,
             Hold::JobPaused | Hold::BatchPaused(_) => RunWait::Paused,
-            Hold::MaxActiveRuns(_) | Hold::Overlap(_) | Hold::Semaphore | Hold::Services(_) => {
-                RunWait::Queued
-            }
+            Hold::Concurrency(_) | Hold::Semaphore | Hold::Services(_) => RunWait::Queued,
         }
     }
 }
@@ -106,7 +102,7 @@ impl State {
                 _ => None,
             },
             State::upstream_hold,
-            |state, run| state.unmet_past_date(run, &mut 0).map(Hold::Past),
+            |state, run| state.past_hold(run, &mut 0),
             |state, run| state.blocker_of_run(run).map(Hold::Inputs),
             State::same_date_hold,
             |state, run| state.draining_predecessor(run).map(|old| Hold::Predecessor(old.id)),
@@ -125,7 +121,13 @@ impl State {
         match run.cause {
             _ if run.retries.is_some() => false,
             RunCause::Schedule { .. } => succeeded(),
-            RunCause::After(_) => self.joins_on_date(run) && succeeded(),
+            RunCause::After(_) => {
+                let outcome = self.tables.outcomes.get(&(run.job, run.logical_date));
+                let is_same_work = outcome.is_some_and(|outcome| {
+                    matches!(outcome.kind, OutcomeKind::Run(id) if self.has_params(id, run.params.as_deref()))
+                });
+                self.joins_on_date(run) && succeeded() && is_same_work
+            }
             RunCause::Backfill { id, .. } => {
                 let backfill = self.tables.batches.get(&id).and_then(|batch| batch.backfill());
                 backfill.is_some_and(|backfill| !backfill.rerun) && self.is_current(run.job, run.logical_date)
@@ -195,7 +197,7 @@ impl State {
         let upstream = self.job_named(self.job(run.job).tenant, &after.jobs[position]);
         self.required_dates(run, after, position).iter().filter_map(move |&date| {
             let Some(upstream) = upstream else { return Some((date, DateStatus::Missing)) };
-            if self.provides(upstream, date, after) {
+            if self.provides(upstream, date, after) || self.has_own_input(run, upstream, date) {
                 return None;
             }
             let status = self.date_status(upstream, date);
@@ -204,6 +206,16 @@ impl State {
             let allows_missing = (is_evicted && matches!(run.cause, RunCause::After(_)))
                 || (after.allow_gaps && self.is_decided(upstream, date));
             (status != DateStatus::Missing || !allows_missing).then_some((date, status))
+        })
+    }
+
+    /// Returns true if a run has inherited parameters from a successful run of `upstream`. Other runs of that job for the
+    /// same date do different work.
+    fn has_own_input(&self, run: &Run, upstream: JobHandle, date: Timestamp) -> bool {
+        let trigger = run.upstream.filter(|_| run.params.is_some()).and_then(|run| self.tables.runs.get(run));
+        trigger.is_some_and(|trigger| {
+            (trigger.job, trigger.logical_date) == (upstream, date)
+                && matches!(trigger.state, RunState::Ended { reason: EndReason::Succeeded, .. })
         })
     }
 
@@ -232,7 +244,8 @@ impl State {
 
     /// Returns true if no upstream job has produced anything in the interval of a run with `join: window`.
     fn is_interval_empty(&self, run: &Run) -> bool {
-        let (Some(after), Some(interval)) = (self.required_upstream(run), &run.interval) else {
+        let after = self.required_upstream(run).filter(|after| after.join == JoinPolicy::Window);
+        let (Some(after), Some(interval)) = (after, &run.interval) else {
             return false;
         };
         let tenant = self.job(run.job).tenant;
@@ -249,8 +262,8 @@ impl State {
     fn same_date_hold(&self, run: &Run) -> Option<Hold> {
         let covers_date = match run.cause {
             RunCause::Schedule { .. } | RunCause::Backfill { .. } => true,
-            RunCause::After(_) => self.joins_on_date(run),
             // Runs with explicit parameters do different work, for example one for each customer.
+            RunCause::After(_) => self.joins_on_date(run) && run.params.is_none(),
             RunCause::Manual(_) | RunCause::Parent { .. } => {
                 !run.ad_hoc && run.params.is_none() && !run.is_forced_start()
             }
@@ -309,28 +322,14 @@ impl State {
 
     /// Returns the limit that one more run of a job would exceed, if `ahead` queued runs start before it.
     fn limit_reached(&self, job: JobHandle, is_batch: bool, ahead: usize) -> Option<Hold> {
-        let spec = self.spec(self.job(job).spec);
-        let is_reached = |runs: &mut dyn Iterator<Item = RunHandle>, limit: usize| {
-            runs.take(limit).count() + ahead >= limit
-        };
-        let job_limit = spec.max_active_runs.map(|limit| limit as usize);
-        if let Some(limit) =
-            job_limit.filter(|limit| is_reached(&mut self.index.running_runs_of(job), *limit))
-        {
-            return Some(Hold::MaxActiveRuns(limit));
-        }
-        let (overlap, slots) = self.overlap_slots(job).filter(|_| !is_batch)?;
-        is_reached(&mut self.running_outside_batches(job), slots).then_some(Hold::Overlap(overlap))
+        let limit = self.run_limit(job).filter(|limit| !(limit.is_default && is_batch))?;
+        let counts = |run: &RunHandle| !(limit.is_default && self.run(*run).cause.root().is_batch());
+        let running = self.index.running_runs_of(job).filter(counts).take(limit.runs as usize).count();
+        (running + ahead >= limit.runs as usize).then_some(Hold::Concurrency(limit))
     }
 
-    /// Returns a job's overlap policy and the number of runs in progress from which it applies, or `None` if runs
-    /// may overlap freely.
-    pub(crate) fn overlap_slots(&self, job: JobHandle) -> Option<(Overlap, usize)> {
-        let spec = self.spec(self.job(job).spec);
-        let overlap = spec.schedule.as_ref()?.overlap;
-        // Time windows run in parallel by default, so that one whose external input is late does not block others.
-        let default = if spec.data.is_some() { PARALLEL_DEFAULT } else { 1 };
-        (overlap != Overlap::AllowAll).then_some((overlap, spec.max_active_runs.unwrap_or(default) as usize))
+    pub(crate) fn run_limit(&self, job: JobHandle) -> Option<RunLimit> {
+        self.spec(self.job(job).spec).run_limit()
     }
 
     /// Returns a job's runs in progress that no backfill or repair caused, oldest logical date first.
@@ -351,10 +350,10 @@ impl State {
         let times = run.interval.as_ref().map_or(0, |interval| interval.count());
         let inputs =
             run.target.as_ref().map_or(0, |target| self.inputs_of(target.window, target.revision).count());
-        let is_limited = run.cause.batch().is_some() || self.limits_concurrency(run.job);
+        let is_limited = run.cause.batch().is_some() || self.run_limit(run.job).is_some();
         let tasks = self.required_upstream(run).and_then(|after| after.tasks.values().map(Vec::len).max());
         let mut reads = 0;
-        self.unmet_past_date(run, &mut reads);
+        self.past_hold(run, &mut reads);
         self.service_rival(run, &mut reads);
         (upstream + times) * tasks.unwrap_or(1)
             + reads
@@ -364,12 +363,8 @@ impl State {
 
     /// Returns an upper bound on the number of reads that [`State::is_busy`] needs.
     pub(crate) fn busy_cost(&self, job: JobHandle) -> usize {
-        let running = if self.limits_concurrency(job) { self.index.running_runs_of(job).count() } else { 0 };
+        let running = if self.run_limit(job).is_some() { self.index.running_runs_of(job).count() } else { 0 };
         running + self.index.queued_runs_of(job, false).count()
-    }
-
-    fn limits_concurrency(&self, job: JobHandle) -> bool {
-        self.spec(self.job(job).spec).max_active_runs.is_some() || self.overlap_slots(job).is_some()
     }
 
     pub(crate) fn has_too_many_waiting(&self, job: JobHandle) -> bool {

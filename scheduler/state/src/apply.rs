@@ -35,6 +35,7 @@ mod tests;
 pub use job::after;
 pub use job::instances::{Forecast, forecast_instances, instance_error};
 pub use trigger::backfill;
+pub(crate) use trigger::joined_run_id;
 
 use std::collections::BTreeSet;
 use std::ops::Range;

@@ -43,11 +43,15 @@ pub enum Error {
     NoNode,
     #[error("`{what}` exceeds {max} bytes after substitution")]
     InputTooLong { what: &'static str, max: usize },
+    #[error(
+        "cannot wait for `{text}`, which is not a location; use `delay` to pause, or `./{text}` for a file"
+    )]
+    DurationAsLocation { text: String },
     #[error("parameter `{name}` has no value")]
     NoParam { name: String },
     #[error("a parameter's default uses `{variable}`, which has no value before the task is placed")]
     NotPlaced { variable: String },
-    #[error("`task.value` is undefined: the `count` of task `{task}` is not a list")]
+    #[error("`task.value` is undefined: task `{task}` has no `for_each`")]
     NoTaskValue { task: String },
     #[error("`task.value` is not a JSON object with the field `{path}`")]
     NoField { path: String },

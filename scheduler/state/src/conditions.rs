@@ -116,7 +116,7 @@ impl Evaluation<'_> {
     fn value(&mut self, operand: Operand<'_>) -> Result<Option<Value>, Error> {
         Ok(match operand {
             Operand::Param(name) => self.param(name)?,
-            Operand::Task(name, field) => self.task_field(name, field)?,
+            Operand::Task(name, field) => self.task_field(&name.join("."), field)?,
             Operand::ItemIndex => Some(Value::Int(self.index.into())),
             Operand::ItemValue([]) => self.item_value()?.map(Value::String),
             Operand::ItemValue(fields) => {
@@ -184,7 +184,7 @@ impl Evaluation<'_> {
 
     fn task_field(&mut self, name: &str, field: TaskField<'_>) -> Result<Option<Value>, Error> {
         let record = self.state.spec_record(self.run.spec);
-        let Some(position) = record.position_of(name) else { return Ok(None) };
+        let Some(position) = record.resolve(self.state.task_spec(self.step), name) else { return Ok(None) };
         let source = self.state.step(self.run.step(position));
         let item = record.reads_own_item(self.step.position, position).then_some(self.index);
         Ok(match field {
@@ -192,7 +192,11 @@ impl Evaluation<'_> {
                 let result_of = |step: &Step| step.result(self.state.task_spec(step));
                 let result = item.map_or(result_of(source), |index| self.state.item_result(source, index));
                 // A task has not succeeded unless its postconditions hold.
-                let result = match (result, item, self.state.deciding_step(self.run, name)) {
+                let result = match (
+                    result,
+                    item,
+                    self.state.deciding_step(self.run, &self.state.task_spec(source).name),
+                ) {
                     (Some(StepResult::Succeeded), None, Some(check)) => {
                         result_of(self.state.step(self.run.step(check)))
                     }

@@ -1,12 +1,14 @@
 //! Queries over control tasks: which ones the leader should start, and what the live ones wait for.
 
+mod awaited;
+
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
 
 use berth_types::command::{ControlInput, ControlStart};
 use berth_types::encoding::stored::footprint;
 use berth_types::id::{StepHandle, TaskHandle, TenantHandle};
-use berth_types::job_spec::Count;
+use berth_types::job_spec::{Calendar, Count};
 use berth_types::model::{ControlAttempt, ControlSubject, Run, RunState, Step};
 use berth_types::reason::WaitReason;
 
@@ -31,7 +33,12 @@ pub struct Starts {
 
 /// Renders the ready control tasks of the tenants for which `is_served` holds, as many as fit in one command. Top-level
 /// tenants get equal shares, which their descendants divide.
-pub fn starts(state: &State, format_date: DateFormatter, is_served: impl Fn(TenantHandle) -> bool) -> Starts {
+pub fn starts(
+    state: &State,
+    format_date: DateFormatter,
+    calendar: &mut dyn Calendar,
+    is_served: impl Fn(TenantHandle) -> bool,
+) -> Starts {
     let first_from = |tenant: TenantHandle| {
         let first = (tenant, String::new(), QueueKey { tenant, rank: 0, step: StepHandle(0) });
         state.index.control_queue.range(first..).next().map(|(tenant, ..)| *tenant)
@@ -69,6 +76,7 @@ pub fn starts(state: &State, format_date: DateFormatter, is_served: impl Fn(Tena
             let (input, work) = assignment::control_input(state, step, index, format_date);
             let input = input.unwrap_or_else(|error| ControlInput::Failed(error.end_reason()));
             cost += TASK_COST + footprint(&input) + work as u64 / WORK_PER_BYTE;
+            let Some(input) = awaited::resolve(state, step, input, format_date, calendar) else { continue };
             starts.push(ControlStart {
                 task: step.task(index),
                 retried: state.run(step.run).times_retried(),
@@ -176,6 +184,9 @@ impl State {
                         "a user with the {role} role must approve or reject it: `berth run approve {run} {name}{index}`"
                     ),
                 })
+            }
+            ControlSubject::Date { job, date } => {
+                Some(WaitReason::Window { what: awaited::describe(self, *job, *date) })
             }
             ControlSubject::Child { run, .. } => {
                 let child = self.run(self.run_with_id(*run)?);

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 pub use adoption::adoption;
 use decisions::Evaluator;
+pub(crate) use intervals::ScheduledDates;
 pub use intervals::intervals;
 
 use berth_types::command::{Fire, FireDecision, TRANSITIONS_MAX};
@@ -183,7 +184,7 @@ fn fire(
     if !evaluator.supports(&schedule.when, owner) {
         return None;
     }
-    let (decisions, next) = evaluator.decide(schedule, owner, cursor, max);
+    let (decisions, next) = evaluator.decide(schedule, owner, cursor, job.updated, max);
     let has_changes = !decisions.is_empty() || next != cursor.next;
     has_changes.then_some(Fire {
         job: handle,
@@ -208,7 +209,8 @@ fn fire_superseded(
     let (skipped, next) = evaluator.count(when, owner, *expected, *until);
     let decision = skipped.map(|(logical_date, count)| {
         let runs = count == 1 && logical_date + MISFIRE_GRACE >= now;
-        FireDecision { logical_date, skip: (!runs).then_some(SkipReason::Superseded), count }
+        let moved_to = evaluator.run_for(when, owner, logical_date).moved_to;
+        FireDecision { logical_date, skip: (!runs).then_some(SkipReason::Superseded), count, moved_to }
     });
     Fire {
         job,

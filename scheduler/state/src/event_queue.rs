@@ -35,7 +35,7 @@ impl BlockReason {
             BlockReason::Stopped => "the job is stopped; run `berth job apply` to start it again",
             BlockReason::Paused => "the job is paused; run `berth job resume` to resume it",
             BlockReason::Busy => {
-                "earlier runs have not finished; raise `max_active_runs` to allow more concurrent runs"
+                "earlier runs have not finished; raise `concurrency` to allow more concurrent runs"
             }
         }
     }

@@ -186,8 +186,7 @@ fn pending_run(before: &State, after: &State, run: &Run) -> Option<PendingRun> {
         let count = step.ready() + step.blocked + step.backoff + unrecovered.map(|_| 1).sum::<u32>();
         (count > 0 || step.state == StepState::Waiting).then(|| (after.task_spec(step).name.clone(), count))
     };
-    let tasks: Vec<(String, u32)> =
-        run.step_handles().filter_map(|step| starting(after.step(step))).collect();
+    let tasks: Vec<(String, u32)> = after.task_steps(run).filter_map(starting).collect();
     // Steps that are still waiting for upstream tasks cannot have started, so they do not count.
     let starts = match run.state {
         RunState::Active => tasks.iter().any(|(_, count)| *count > 0),

@@ -309,7 +309,9 @@ fn steps_can_progress(state: &State) -> Check {
                     || opens()
             }
             (StepState::Waiting | StepState::Open, RunState::Waiting(_)) => true,
-            (StepState::Waiting, RunState::Cancelling { .. }) => sweeps(),
+            (StepState::Waiting, RunState::Cancelling { .. }) => {
+                sweeps() || (state.task_spec(step).is_exit() && (step.waits_for > 0 || opens()))
+            }
             (StepState::Succeeded | StepState::Failed | StepState::Skipped, _) => true,
             (StepState::Open | StepState::Waiting, RunState::Ended { .. }) => false,
         };

@@ -28,6 +28,7 @@ pub mod control;
 pub mod discovery;
 pub mod due;
 pub mod forecast;
+mod groups;
 pub mod event_queue;
 pub mod kv;
 pub mod lineage;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunId};
-use berth_types::job_spec::{JoinPolicy, TaskRole, UpstreamResult};
+use berth_types::job_spec::{TaskRole, UpstreamJobs, Values};
 use berth_types::model::{OutcomeKind, Run, RunState, StepState, Window};
 use berth_types::time::Timestamp;
 
@@ -60,15 +60,30 @@ impl State {
         run.cause.is_explicit() && run.params.is_some() && shares_date
     }
 
+    /// Returns true if a run was given exactly these parameters. One whose record has expired counts as having none.
+    pub(crate) fn has_params(&self, id: RunId, params: Option<&Values>) -> bool {
+        let own = self.run_with_id(id).and_then(|run| self.run(run).params.as_deref());
+        own == params.filter(|params| !params.is_empty())
+    }
+
     /// Returns true if a date has succeeded, or if its data is fresh because a run for another date produced it.
     pub fn is_done(&self, job: JobHandle, date: Timestamp) -> bool {
         self.date_status(job, date) == DateStatus::Succeeded
             || self.window_of(job, date).is_some_and(|window| self.window_blocker(window).is_none())
     }
 
-    /// Returns true if a date is done, and no upstream job has been rerun for it since.
+    /// Returns true if a date is done, its data was written, and no upstream job has been rerun for it since.
     pub(crate) fn is_current(&self, job: JobHandle, date: Timestamp) -> bool {
-        self.is_done(job, date) && self.tables.outcomes.get(&(job, date)).is_none_or(|outcome| !outcome.stale)
+        self.is_done(job, date)
+            && self.tables.outcomes.get(&(job, date)).is_none_or(|outcome| !outcome.stale)
+            && self.window_of(job, date).is_none_or(|window| self.is_materialized(window))
+    }
+
+    /// Returns true if a task that waits for a job's logical date may read its result.
+    pub(crate) fn is_readable(&self, job: JobHandle, date: Timestamp) -> bool {
+        self.tables.jobs.get(job).is_some_and(|job| !job.deleted)
+            && self.is_current(job, date)
+            && self.window_of(job, date).is_none_or(|window| self.window_blocker(window).is_none())
     }
 
     /// Returns true if a backfill has nothing to do for a date. If only the job's downstream jobs lack a run, the backfill
@@ -77,9 +92,8 @@ impl State {
         let lacks_run = |downstream: JobHandle| {
             let record = self.job(downstream);
             let after = self.spec(record.spec).after.as_ref();
-            after.is_some_and(|after| {
-                after.join == JoinPolicy::SameRun && after.on == UpstreamResult::Succeeded
-            }) && Some(date) > record.evicted_until
+            after.is_some_and(UpstreamJobs::joins_by_date)
+                && Some(date) > record.evicted_until
                 && self.date_status(downstream, date) == DateStatus::Missing
         };
         let has_triggered =
@@ -117,7 +131,7 @@ impl State {
         [self.spec_record(run.spec).position_of(task), self.deciding_step(run, task)].into_iter().all(
             |position| {
                 position.map(|position| self.step(run.step(position))).is_some_and(|step| {
-                    step.state == StepState::Succeeded || (step.tolerated && step.succeeded > 0)
+                    step.state == StepState::Succeeded || (self.is_tolerated(step) && step.succeeded > 0)
                 })
             },
         )
@@ -176,6 +190,14 @@ impl State {
     /// otherwise its nearest upstream jobs that have one, in the order of `after`.
     pub fn scheduled_sources(&self, job: JobHandle) -> Vec<JobHandle> {
         self.ancestors(job).filter(|job| self.spec(self.job(*job).spec).schedule.is_some()).collect()
+    }
+
+    /// Returns a job's [`State::scheduled_sources`] if it runs for exactly the times that they share, and otherwise none.
+    pub(crate) fn date_sources(&self, job: JobHandle) -> Vec<JobHandle> {
+        let keeps_dates = self.ancestors(job).map(|job| self.spec(self.job(job).spec)).all(|spec| {
+            spec.schedule.is_some() || spec.after.as_ref().is_some_and(UpstreamJobs::joins_by_date)
+        });
+        if keeps_dates { self.scheduled_sources(job) } else { Vec::new() }
     }
 
     /// Visits a job and its upstream jobs depth first, without going beyond those that have a schedule.

@@ -9,13 +9,22 @@ use berth_types::model::{Run, Step, StepState, TaskState};
 use berth_types::reason::EndReason;
 
 use crate::State;
+use crate::groups::closed_gate;
 
 impl State {
     /// Applies the trigger rule of a step that has not opened. Returns `None` while unfinished tasks can change the decision.
     pub(crate) fn decide(&self, step: &Step) -> Option<TriggerDecision> {
         let spec = self.task_spec(step);
+        if let Some(entry) = self.entry_of(step).filter(|entry| entry.has_one_result())
+            && let Some(decision) = closed_gate(entry.result(self.task_spec(entry))?)
+        {
+            return Some(decision);
+        }
         let is_settled = |upstream: &Step| upstream.is_settled_for(spec);
-        if !spec.flow.after_each.is_empty() {
+        if spec.is_exit() && spec.flow.after_each.is_empty() {
+            // An exit has no rule. It gets its result when it opens.
+            return (step.waits_for == 0).then_some(TriggerDecision::Start);
+        } else if !spec.flow.after_each.is_empty() {
             let has_opened = |upstream: &Step| {
                 is_settled(upstream)
                     || (upstream.state == StepState::Open && spec.flow.follows_items_of(upstream.position))
@@ -24,13 +33,13 @@ impl State {
                 return None;
             }
             // The rule is then applied to each item.
-            if self.item_upstream_steps(step).any(|upstream| upstream.size > 0) {
+            if spec.is_exit() || self.has_upstream_items(step) {
                 return Some(TriggerDecision::Start);
             }
         } else if step.waits_for > 0 && !self.is_skipped_without_services(step) {
             // A failure in an unfinished array may yet be tolerated.
             let known = self
-                .upstream_steps(step)
+                .dependency_steps(step)
                 .filter(|upstream| is_settled(upstream) || !spec.trigger.forbids_failure());
             return spec.trigger.decide_early(known.map(|upstream| self.results_for(spec, upstream)).sum());
         }
@@ -58,7 +67,7 @@ impl State {
 
     /// Returns true if a user has rejected an approval of this run or of one of its child runs.
     pub(crate) fn has_rejection(&self, run: &Run) -> bool {
-        run.step_handles().map(|step| self.step(step)).any(|step| step.rejected > 0 && step.mark.is_none())
+        self.task_steps(run).any(|step| step.rejected > 0 && step.mark.is_none())
     }
 
     pub(crate) fn upstream_steps<'a>(&'a self, step: &Step) -> impl Iterator<Item = &'a Step> + use<'a> {
@@ -66,7 +75,18 @@ impl State {
         self.task_spec(step).after.iter().map(|position| self.step(run.step(*position)))
     }
 
-    /// Returns the steps in a step's `after_each`.
+    /// Returns the upstream steps that a step's trigger rule counts.
+    fn dependency_steps<'a>(&'a self, step: &Step) -> impl Iterator<Item = &'a Step> + use<'a> {
+        let run = self.run(step.run);
+        self.task_spec(step).dependencies().map(|position| self.step(run.step(position)))
+    }
+
+    /// Returns true if a step follows an array item by item that has a result for each item.
+    pub(crate) fn has_upstream_items(&self, step: &Step) -> bool {
+        self.item_upstream_steps(step).any(|upstream| upstream.size > 0)
+    }
+
+    /// Returns the steps that a step follows item by item.
     pub(crate) fn item_upstream_steps<'a>(&'a self, step: &Step) -> impl Iterator<Item = &'a Step> + use<'a> {
         let run = self.run(step.run);
         self.task_spec(step).flow.after_each.iter().map(|position| self.step(run.step(*position)))
@@ -75,7 +95,7 @@ impl State {
     /// Tallies the results of the finished tasks in a step's upstream steps.
     pub(crate) fn upstream_results(&self, step: &Step) -> ResultCounts {
         let spec = self.task_spec(step);
-        self.upstream_steps(step).map(|upstream| self.results_for(spec, upstream)).sum()
+        self.dependency_steps(step).map(|upstream| self.results_for(spec, upstream)).sum()
     }
 
     /// Tallies the results of a step's finished tasks as the trigger rule of `reader` counts them.
@@ -101,10 +121,20 @@ impl State {
             return ResultCounts { skipped: 0, ..self.results_for(reader, checked) };
         }
         let spec = self.task_spec(step);
-        let counts = step.results(spec);
+        let mut counts = step.results(spec);
+        if spec.is_exit() && counts.overall() != StepResult::Skipped {
+            // A group is skipped only if all of its work is, whether that is divided into tasks or into items.
+            counts.skipped = 0;
+        }
         if reader.role == TaskRole::OnFailure && spec.role == TaskRole::Main && spec.service.is_none() {
             // A failure handler responds to exactly what fails the run, which includes a rejection.
-            let may_be_tolerated = step.tolerated || (!step.is_ended() && spec.flow.allow_failure.is_some());
+            // If a group may tolerate the failure, its exit reports it instead.
+            let is_left_to_group = |exit: &Step| {
+                exit.position != step.position && self.task_spec(exit).flow.allow_failure.is_some()
+            };
+            let may_be_tolerated = step.tolerated
+                || (!step.is_ended() && spec.flow.allow_failure.is_some())
+                || self.exits_of(step).any(is_left_to_group);
             let ResultCounts { succeeded, failed, not_run, rejected, skipped } = counts;
             if may_be_tolerated || step.first_failure.is_none() {
                 ResultCounts {
@@ -127,40 +157,15 @@ impl State {
 
     /// Returns the step whose postconditions a step checks.
     pub(crate) fn checked_step(&self, step: &Step) -> Option<&Step> {
-        if self.task_spec(step).flow.is_postcondition { self.upstream_steps(step).next() } else { None }
+        if self.task_spec(step).flow.is_postcondition { self.dependency_steps(step).next() } else { None }
     }
 
-    /// Returns true if a step's `allow_failure` covers the items that have failed in it, or so far in its
-    /// `failure_group`. Adds the number of records visited to `reads`.
-    pub(crate) fn is_within_failure_limit(&self, step: &Step, reads: &mut usize) -> bool {
-        let flow = &self.task_spec(step).flow;
-        let covers =
-            |failed: u32| flow.allow_failure.is_some_and(|allowed| allowed.covers(failed, step.size));
-        if flow.failure_group.is_none() || !covers(step.failed) {
-            return covers(step.failed);
-        }
-        let run = self.run(step.run);
-        *reads += usize::from(run.steps);
-        let members: Vec<&Step> = run
-            .step_handles()
-            .map(|member| self.step(member))
-            .filter(|member| member.failed > 0 && member.mark.is_none())
-            .filter(|member| self.task_spec(member).flow.failure_group == flow.failure_group)
-            .collect();
-        if covers(members.iter().map(|member| member.failed).fold(0, u32::saturating_add).min(step.size)) {
-            return true;
-        }
-        // The items that a finished member has no records for were abandoned.
-        let finished = members.iter().filter(|member| member.finished() == member.size);
-        let recorded = finished.map(|member| member.opened).fold(step.size, u32::min);
-        let mut failed = vec![false; recorded as usize];
-        for member in members {
-            for (index, has_failed) in (0..member.opened).zip(&mut failed) {
-                *reads += 1;
-                *has_failed |= self.item_end_reason(member, index).is_some_and(EndReason::is_failure);
-            }
-        }
-        covers(step.size - recorded + failed.into_iter().map(u32::from).sum::<u32>())
+    /// Returns true if a step's `allow_failure` covers its failures. It never covers tasks that did not run.
+    pub(crate) fn is_failure_allowed(&self, step: &Step) -> bool {
+        let allowed = self.task_spec(step).flow.allow_failure;
+        allowed.is_some_and(|allowed| allowed.covers(step.failed, step.size))
+            && step.not_run == 0
+            && (step.size > 0 || step.first_failure != Some(EndReason::UpstreamFailed))
     }
 
     /// Returns the result of one task of a step, or `None` if it has none yet.
@@ -181,8 +186,18 @@ impl State {
         Some(spec.classify(ResultCounts::one(reason.result())).overall())
     }
 
+    /// Returns true if a finished item of a step would fail the run. Unlike its result, this tells an approval that was
+    /// rejected from a task that was skipped for lack of one.
+    pub(crate) fn has_item_failed(&self, step: &Step, index: u32) -> bool {
+        if step.has_one_result() || index >= step.opened {
+            return step.state == StepState::Failed
+                && self.item_result(step, index) != Some(StepResult::Skipped);
+        }
+        self.item_end_reason(step, index).is_some_and(EndReason::is_failure)
+    }
+
     /// Returns why the task with an index below `step.opened` ended, or `None` if it has not, or is about to be retried.
-    fn item_end_reason(&self, step: &Step, index: u32) -> Option<&EndReason> {
+    pub(crate) fn item_end_reason(&self, step: &Step, index: u32) -> Option<&EndReason> {
         // Only successful tasks are compacted.
         let Some(task) = self.tables.tasks.get(step.task(index)) else { return Some(&EndReason::Succeeded) };
         let TaskState::Ended(reason) = &task.state else { return None };
@@ -198,7 +213,17 @@ impl State {
             // The rule was met when the step opened.
             return Some(TriggerDecision::Start);
         }
-        let results = self.upstream_steps(step).map(|upstream| {
+        if spec.is_exit() {
+            let has_finished =
+                self.upstream_steps(step).all(|member| self.item_result(member, index).is_some());
+            return has_finished.then_some(TriggerDecision::Start);
+        }
+        if let Some(entry) = self.entry_of(step)
+            && let Some(decision) = closed_gate(self.item_result(entry, index)?)
+        {
+            return Some(decision);
+        }
+        let results = self.dependency_steps(step).map(|upstream| {
             if !spec.flow.follows_items_of(upstream.position) {
                 return upstream.is_settled_for(spec).then(|| self.results_for(spec, upstream));
             }
@@ -210,7 +235,7 @@ impl State {
 
     /// Returns true if `allow_failure: true` lets an item continue after failing in this step. An item that an earlier
     /// step has stopped stays stopped.
-    fn item_continues(&self, step: &Step, index: u32) -> bool {
+    pub(crate) fn item_continues(&self, step: &Step, index: u32) -> bool {
         if step.has_one_result() || index >= step.opened {
             return step.tolerated;
         }

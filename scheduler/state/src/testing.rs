@@ -151,7 +151,9 @@ impl Cluster {
     pub fn start_control_tasks(&mut self) {
         for _ in 0..10_000 {
             self.advance_all();
-            let starts = crate::control::starts(&self.state, assignment::date_in_utc, |_| true).starts;
+            let starts =
+                crate::control::starts(&self.state, assignment::date_in_utc, &mut SimpleCalendar, |_| true)
+                    .starts;
             if starts.is_empty() {
                 return;
             }

@@ -44,11 +44,11 @@ describe("semaphores, approvals and child runs", () => {
   it("sums up a group in a collapsible row, and names its approvals by value", async () => {
     const members = [fake("build"), { name: "ok", after: ["build"], approval: {} }];
     const tasks = [
-      { name: "pause", wait: "200ms" },
-      { name: "shops", after: ["pause"], count: ["de", "fr"], tasks: members },
+      { name: "pause", delay: "200ms" },
+      { name: "shops", after: ["pause"], for_each: ["de", "fr"], tasks: members },
     ];
     const page = await suite.visit(`runs/${await cluster.submit("default/shops", { tasks })}?task=pause`);
-    await waitForText(page, "ok[fr] is waiting for approval");
+    await waitForText(page, "shops.ok[fr] is waiting for approval");
     await waitForText(page, "This task runs on no node");
     const rows = page.getByRole("group", { name: "Tasks" }).getByRole("row");
     await waitForText(rows.filter({ hasText: "shops" }), "2 of 4 succeeded");

@@ -16,7 +16,7 @@ function sales(...extra) {
     params: { broken: { default: "none" } },
     tasks: [
       fake("list", { output: "country=fr\ncountry=de\ncountry=us/east\ncountry=0\n" }),
-      shell("clean", clean, { after: ["list"], count: "${tasks.list.outputs.country}", env }),
+      shell("clean", clean, { after: ["list"], for_each: "${tasks.list.outputs.country}", env }),
       fake("publish", {}, { after: ["clean"] }),
       ...extra,
     ],

@@ -45,7 +45,7 @@ describe("REST", () => {
     await Promise.all([cluster.addTenant("acme", { cpu: 100 }), cluster.addTenant("other")]);
     const job = { schedule: { cron: "0 2 1 1 *" }, tasks: [shell("say", "echo hello")] };
     run = await cluster.waitForRun(await cluster.submit("acme/hello", job));
-    await cluster.submit("acme/hello-data", { outputs: "/hello/{window:%Y/%m/%d}/", tasks: [fake("make")] }, {});
+    await cluster.submit("acme/hello-data", { outputs: "/hello/${window:%Y/%m/%d}/", tasks: [fake("make")] }, {});
     await cluster.submit("acme/hello-events", { events: { names: "order" }, tasks: [fake("take")] }, {});
     await cluster.submit("acme/hello-template", { for_each_tenant: true, tasks: [fake("each")] }, {});
     await cluster.rest("POST", "jobs/acme/hello-data/repair", { window: "2026-03-01" });
@@ -145,7 +145,7 @@ describe("REST", () => {
 
   it("sets a secret that a task can read, and deletes it", async () => {
     await cluster.rest("PUT", "secrets/acme/db%2Fpassword", { value: "hunter2" });
-    const task = shell("check", 'test "$WORD" = hunter2', { env: { WORD: { secret: "db/password" } } });
+    const task = shell("check", 'test "$WORD" = hunter2', { env: { WORD: "${secrets.db/password}" } });
     const checked = await cluster.waitForRun(await cluster.submit("acme/check", { tasks: [task] }));
     assert.equal((await cluster.rest("GET", `runs/${checked}`)).reason.kind, "succeeded");
     await cluster.rest("DELETE", "secrets/acme/db%2Fpassword?force=true");

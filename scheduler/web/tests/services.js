@@ -22,7 +22,7 @@ describe("a service", () => {
       kind: "Service",
       replicas: 2,
       env: { KEY: "${secrets.key}" },
-      health: { command: ["ls", suite.cluster.path(release)], interval: "200ms", timeout: "30s", failures: 1 },
+      health: { command: ["ls", suite.cluster.path(release)], every: "200ms", timeout: "30s", failures: 1 },
       update: { min_healthy: "0s", canary },
       restart: { initial: "100ms" },
     });

@@ -47,6 +47,11 @@ def free_address() -> str:
             return f"127.0.0.1:{port}"
 
 
+def fake(**settings: object) -> dict[str, Any]:
+    """Returns the field of the executor for tests, which the SDK's types leave out."""
+    return {"fake": settings}
+
+
 def shell(name: str, script: str, **fields: Any) -> berth.Job:
     """A job with one task, `work`."""
     job = berth.Job(name)

@@ -110,6 +110,21 @@ def test_operators_order_tasks() -> None:
     assert after == ["", "a", "a", "bca", "d", "e"]
 
 
+def test_names_are_scoped_to_groups_and_never_hide_each_other() -> None:
+    @berth.job
+    def job() -> None:
+        first = same()
+        etl = berth.group("etl", allow_failure=True)(lambda: times(same(first)))
+        times([etl(), etl()])
+
+    tasks = json.loads(job.text)["tasks"]
+    assert [task["name"] for task in tasks] == ["same", "etl", "etl-2", "times-2"]
+    for group in tasks[1:3]:
+        members = [(member["name"], member["after"]) for member in group["tasks"]]
+        assert members == [("same-2", ["same"]), ("times", ["same-2"])]
+    assert tasks[3]["after"] == ["etl", "etl-2"]
+
+
 def test_condition_rejects_items_that_would_never_compare_equal() -> None:
     job = berth.job(lambda: berth.group(lambda item: same.options(if_=item == "GET")()).map(same()))
     files = json.loads(job.text)["tasks"][0]["files"]
@@ -149,7 +164,7 @@ def leaks_item() -> None:
 @pytest.mark.parametrize(
     ("function", "message"),
     [
-        (lambda: same(berth.step("a", fake={})), "has no result"),
+        (lambda: same(berth.step("a", delay="1s")), "has no result"),
         (lambda: same() >> same, "order the calls"),
         (lambda: same(object()), "not supported"),
         (lambda: same("x" * 200_000), "too large"),

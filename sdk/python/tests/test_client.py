@@ -5,7 +5,7 @@ from datetime import UTC, date, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from cluster import Cluster, shell
+from cluster import Cluster, fake, shell
 
 import berth
 from berth._logs import LineSplitter
@@ -37,7 +37,7 @@ def test_invalid_spec_lists_all_errors_with_lines(client: berth.Client) -> None:
 
 def test_server_side_validation(client: berth.Client) -> None:
     job = berth.Job("downstream", after=["absent"])
-    job.add("work", fake={})
+    job.add("work", **fake())
     with pytest.raises(berth.Invalid, match=r"after\.jobs.*absent"):
         client.validate(job)
     with pytest.warns(berth.SpecWarning, match="E207"):
@@ -110,7 +110,7 @@ def test_rejections_raise_specific_errors(client: berth.Client) -> None:
 
 def test_outputs_span_all_pages(client: berth.Client) -> None:
     job = berth.Job("wide")
-    job.add("work", fake={"output": "a=1"}, count=1001, resources={"cpu": "10m", "memory": "16Mi"})
+    job.add("work", count=1001, resources={"cpu": "10m", "memory": "16Mi"}, **fake(output="a=1"))
     assert client.outputs(client.run(job), "work") == {"a": ["1"] * 1001}
 
 
@@ -159,7 +159,7 @@ def test_calendars(client: berth.Client) -> None:
 
 def test_none_parameter_is_omitted(client: berth.Client) -> None:
     job = berth.Job("none", params={"who": {"default": "ann"}})
-    job.add("work", fake={})
+    job.add("work", **fake())
     assert client.run(job, {"who": None}).params == {}
     with pytest.raises(berth.Invalid, match="cannot be set"):
         client.start(job, {"who": {"bo"}})

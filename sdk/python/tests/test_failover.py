@@ -3,7 +3,7 @@ import signal
 from collections.abc import AsyncIterator, Iterator
 
 import pytest
-from cluster import Cluster, free_address, shell, wait_until
+from cluster import Cluster, fake, free_address, shell, wait_until
 from grpclib.const import Status
 from grpclib.exceptions import GRPCError
 
@@ -31,7 +31,7 @@ def test_leader_failover_loses_and_duplicates_nothing(
 ) -> None:
     name = f"fault-{fault}"
     quick = berth.Job(f"{name}-quick")
-    quick.add("work", fake={})
+    quick.add("work", **fake())
 
     async def work() -> None:
         async with berth.AsyncClient(servers, token=cluster.token, timeout=60) as client:

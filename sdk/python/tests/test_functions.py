@@ -79,7 +79,7 @@ def test_branch_selects_tasks_by_name(berth_run: RunJob) -> None:
 
 def test_items_fail_and_are_skipped_on_their_own(berth_run: RunJob) -> None:
     results = berth_run(flows.groups)
-    assert results["invert"] == [0.5, 0.25, 0.125]
+    assert results["each.invert"] == [0.5, 0.25, 0.125]
     assert results["collect"] == [(2, 0.5, 2, 0.5), (4, 0.25, 4, 0.25)]
 
 
@@ -95,7 +95,7 @@ def test_functions_mix_with_other_tasks(berth_run: RunJob, client: berth.Client)
     results = berth_run(flows.steps)
     assert (results["collect"], results["custom"]) == ("a b 2", "hello")
     assert client.result(next(client.runs("child")), "times") == 8
-    assert results["label"] == ["<1>", "<2>"]
+    assert results["labels.label"] == ["<1>", "<2>"]
     assert results["with-dir"] and not results["without-dir"]
     assert not {"logging", "berth._authoring.job", "berth._values.tagged"} & set(results["modules"])
 

@@ -127,7 +127,7 @@ impl Submit {
         self
     }
 
-    /// Starts the run regardless of the job's `max_active_runs`, `overlap` policy and upstream jobs. The run
+    /// Starts the run regardless of the job's `concurrency` and upstream jobs. The run
     /// still waits for its data inputs.
     #[must_use]
     pub fn force(mut self) -> Submit {

@@ -12,12 +12,15 @@ tasks:
     timeout: 4h
   - name: deploy
     after: [build]
-    count: "${tasks.build.outputs.k}"
+    for_each: "${tasks.build.outputs.k}"
     job: { name: graph, params: { size: "${task.value}" }, outputs_from: split }
     retry: { max_attempts: 2, on: [failed] }
   - name: confirm
     approval: {}
   - name: pause
-    wait: 20s
+    delay: 20s
   - name: trigger
     job: { name: graph, wait: false }
+  - name: upstream
+    wait_for_run: { job: graph, date: "${run.date-1d}" }
+    timeout: 1h

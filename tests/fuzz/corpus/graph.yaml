@@ -2,7 +2,7 @@ apiVersion: berth/v1
 kind: Job
 name: graph
 priority: 60
-max_active_runs: 3
+concurrency: 3
 timeout: 2h
 queue_timeout: 1h
 cleanup_timeout: 10m
@@ -32,7 +32,7 @@ tasks:
     on_disconnect: { stop_after: 1m }
   - name: each
     after: [split]
-    count: "${tasks.split.outputs.k}"
+    for_each: "${tasks.split.outputs.k}"
     max_parallel: 2
     env: { VALUE: "${task.value} ${tasks.split.outputs.k[0]} ${params.size} ${run.dir}" }
     spread: { over: rack, shares: { a: 1, b: 2 } }
@@ -48,4 +48,4 @@ tasks:
 on_failure:
   - { name: alert, fake: {} }
 finally:
-  - { name: clean, count: [a, b], fake: {} }
+  - { name: clean, for_each: [a, b], fake: {} }

@@ -25,7 +25,7 @@ tasks:
       on_timeout: skip
   - name: spark
     after: [sensor, copy]
-    when: one_success
+    trigger_rule: one_success
     remote: { kind: livy, url: "https://livy:8998", body: '{"file": "${job.name}"}', every: 20s }
   - name: prune
     sql: { connection: crm, run: ["DELETE FROM orders WHERE day < ${run.date}", "SELECT 1 AS one"] }

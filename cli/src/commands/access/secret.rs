@@ -19,8 +19,8 @@ use crate::output::{terminal, units};
 use crate::session::Session;
 use crate::session::contexts::default_tenant;
 
-/// Secrets are passed to tasks and never displayed. To use one in a spec: `env: { DB_PASSWORD: { secret:
-/// db/password } }`.
+/// Secrets are passed to tasks and never displayed. To use one in a spec: `env: { DB_PASSWORD:
+/// "${secrets.db/password}" }`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Secret {
     /// Create or update a secret; prompts for the value, or reads it from stdin

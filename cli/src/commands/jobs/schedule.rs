@@ -1,6 +1,6 @@
 //! `berth schedule preview`
 
-use berth_calendar::{CompiledSchedule, FireTime, ScheduleDiagnostic};
+use berth_calendar::{ClockChange, CompiledSchedule, ScheduleDiagnostic};
 use berth_types::encoding::canonical::Digested;
 use berth_types::job_spec::{Dst, Pattern, Recurrence, ScheduleOwner};
 use berth_types::time::Timestamp;
@@ -95,6 +95,14 @@ enum DstRule {
     Literal,
 }
 
+#[derive(Debug)]
+struct Fire {
+    at: Timestamp,
+    change: Option<ClockChange>,
+    /// When the run starts, if that is on another day.
+    moved_to: Option<Timestamp>,
+}
+
 impl Schedule {
     pub(crate) async fn run(self, session: &Session) -> Result<Exit, Failure> {
         let Schedule::Preview(preview) = self;
@@ -113,6 +121,10 @@ impl Schedule {
             || {
                 let fires: Vec<String> = fire_times.iter().map(|fire_time| fire_time.at.rfc3339()).collect();
                 let mut json = json!({ "fires": fires });
+                if when.moves_times() {
+                    let starts = fire_times.iter().map(|fire| fire.moved_to.unwrap_or(fire.at).rfc3339());
+                    json["starts"] = starts.collect();
+                }
                 if !warnings.is_empty() {
                     json["warnings"] = warnings.clone().into();
                 }
@@ -158,14 +170,16 @@ impl Preview {
         &self,
         when: &Recurrence,
         calendar: Option<&Digested<BusinessCalendar>>,
-    ) -> Result<Vec<FireTime>, Failure> {
+    ) -> Result<Vec<Fire>, Failure> {
         let (tenant, job) = split_qualified(self.job.as_deref().unwrap_or_default(), &self.tenant);
         let plan =
             CompiledSchedule::new(when, ScheduleOwner { tenant, job, calendar }).map_err(invalid_schedule)?;
         let after = self.after.map(|after| after.0);
         let first = plan.next_after(Timestamp(after.unwrap_or_else(units::now_ms)));
         let fire_times = std::iter::successors(first, |fire_time| plan.next_after(fire_time.at));
-        Ok(fire_times.take(self.count.into()).collect())
+        let fires =
+            fire_times.map(|time| Fire { at: time.at, change: time.change, moved_to: plan.moved(time) });
+        Ok(fires.take(self.count.into()).collect())
     }
 
     fn warnings(&self, when: &Recurrence) -> Vec<String> {
@@ -193,13 +207,14 @@ pub(crate) fn invalid_schedule(diagnostics: Vec<ScheduleDiagnostic>) -> Failure 
 }
 
 /// Renders the fire times in their time zone and in UTC, noting DST transitions.
-fn table(fire_times: &[FireTime], name: &str, zone: &TimeZone) -> String {
+fn table(fire_times: &[Fire], name: &str, zone: &TimeZone) -> String {
     let is_utc = *zone == TimeZone::UTC;
     let in_zone = format!("IN {name}");
     let mut table =
         if is_utc { Table::new([in_zone.as_str()]) } else { Table::new([in_zone.as_str(), "IN UTC", ""]) };
-    for FireTime { at, change } in fire_times {
-        let local = units::in_zone(at.0, zone);
+    for Fire { at, change, moved_to } in fire_times {
+        let moved = moved_to.map(|start| format!(", starts {}", units::in_zone(start.0, zone)));
+        let local = units::in_zone(at.0, zone) + &moved.unwrap_or_default();
         let change = change.map(|change| change.to_string()).unwrap_or_default();
         if is_utc { table.row([local]) } else { table.row([local, at.rfc3339(), change]) }
     }

@@ -56,9 +56,9 @@ pub(crate) enum Run {
     },
     /// Cancel runs
     Cancel(control::Cancel),
-    /// Rerun the failed tasks of finished runs, keeping the successful ones
+    /// Rerun the failed tasks of runs, keeping the successful ones
     Retry(control::Retry),
-    /// Mark a task of a finished run as succeeded or failed, and resume its downstream tasks
+    /// Mark a finished task or item as succeeded or failed, and resume its downstream tasks
     Mark(control::Mark),
     /// Approve a task that is waiting for approval
     Approve(approval::Decide),

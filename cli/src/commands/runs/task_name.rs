@@ -52,6 +52,8 @@ async fn find_index(client: &Client, run: &str, name: &str, item: &str) -> Resul
     while let Some(task) = all.try_next().await? {
         if task.value == item
             && let Some(first) = found.replace(task.index)
+            // Each task of a group has the same items.
+            && first != task.index
         {
             let message =
                 format!("`{name}[{item}]` is ambiguous: indexes {first} and {} have this value", task.index);

@@ -1,10 +1,13 @@
 //! Collects the inputs and outputs declared by a job and its tasks, and adds preconditions that wait for the
 //! inputs.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use berth_types::job_spec::address::{directory, overlaps};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    Condition, DATA_ITEMS_MAX, Data, Events, Input, JobSpec, Output, ProgramSpec, Queue, Uri, Wait,
+    Condition, Count, DATA_ITEMS_MAX, Data, Events, Input, JobSpec, Output, ProgramSpec, Queue, Uri, Wait,
+    scope_of, scopes_of,
 };
 
 use crate::build::implicit_tasks::Conditional;
@@ -35,8 +38,9 @@ pub(crate) fn declared(job: &JobFields) -> Option<Data> {
         }
     }
     let job_level = values(&job.inputs).map(|input| (input.0.clone(), false));
-    let task_level =
-        tasks().flat_map(|task| task_inputs(task).map(|input| (input, task.after.valid().is_some())));
+    let has_upstream =
+        |task: &TaskFields| task.after.valid().is_some() || scope_of(task.full_name()).is_some();
+    let task_level = tasks().flat_map(|task| task_inputs(task).map(move |input| (input, has_upstream(task))));
     for (input, has_upstream) in job_level.chain(task_level) {
         if inputs.len() > DATA_ITEMS_MAX {
             break;
@@ -74,15 +78,36 @@ pub(crate) fn wait_for_inputs(
     let explicit: Vec<Condition> = tasks.iter().flat_map(conditions).cloned().collect();
     let is_new =
         |new: &Condition| !explicit.iter().any(|old| old.kind == new.kind && old.subject == new.subject);
-    for (fields, conditional) in fields.iter().zip(tasks) {
-        let job_level =
-            values(&job.inputs).filter(|_| conditional.task.after.is_empty()).map(|input| input.0.clone());
+    // Preconditions hold for a whole array, so a mapped group waits for the inputs of its members.
+    let mapped_entries: BTreeMap<String, usize> =
+        (tasks.iter().map(|conditional| &conditional.task).zip(0..))
+            .filter(|(task, _)| task.is_entry() && task.count != Count::Single)
+            .map(|(task, at)| (task.name.clone(), at))
+            .collect();
+    for (at, fields) in fields.iter().enumerate() {
+        let task = &tasks[at].task;
+        let job_level = values(&job.inputs).filter(|_| task.after.is_empty()).map(|input| input.0.clone());
         let needed: Vec<Input> = job_level.chain(task_inputs(fields)).collect();
         let needed = data.inputs.iter().filter(|input| needed.iter().any(|other| other.uri == input.uri));
+        let waiting =
+            scopes_of(&task.name).filter_map(|scope| mapped_entries.get(scope)).last().map_or(at, |at| *at);
         for condition in needed.filter_map(Input::condition).filter(is_new) {
-            conditional.before.get_or_insert_with(|| Wait::until(Vec::new())).conditions.push(condition);
+            let conditions =
+                &mut tasks[waiting].before.get_or_insert_with(|| Wait::until(Vec::new())).conditions;
+            if !conditions.contains(&condition) {
+                conditions.push(condition);
+            }
         }
     }
+}
+
+/// Returns the positions in `data.outputs` of the datasets that a task writes, in ascending order.
+pub(crate) fn written_by(task: &TaskFields, data: &Data) -> Vec<u16> {
+    let explicit = values(&task.outputs).map(|output| address(&output.0.uri));
+    let inferred = task.transfer.value().and_then(|transfer| windowed(&transfer.0.to));
+    let own = BTreeSet::from_iter(explicit.chain(inferred.as_ref().map(address)));
+    let outputs = (0u16..).zip(&data.outputs).filter(|_| !own.is_empty());
+    outputs.filter(|(_, output)| own.contains(&address(&output.uri))).map(|(at, _)| at).collect()
 }
 
 pub(crate) fn events(fields: &EventsFields) -> Option<Events> {
@@ -113,7 +138,7 @@ pub(crate) fn check(fields: &JobFields, job: &JobSpec, reader: &mut Reader<'_>) 
     ];
     let declaration = job_level.into_iter().chain(task_level).flatten().next();
     let no_size = (declaration.is_some() && job.data.is_none()).then(|| {
-        "cannot infer the window size; add `{window:%Y/%m/%d}` to a URI, or set `window: day`".to_owned()
+        "cannot infer the window size; add `${window:%Y/%m/%d}` to a URI, or set `window: day`".to_owned()
     });
     let data_error = (no_size.or_else(|| job.data_error()), declaration.or(position(&fields.tasks)));
     let has_stray_encoding = fields

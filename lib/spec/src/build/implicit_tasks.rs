@@ -1,13 +1,18 @@
 //! Generates the tasks that a spec implies: preconditions, postconditions, `on_failure` and `finally`.
 
-use berth_types::job_spec::{AllowFailure, Count, TaskRole, TaskSpec, Trigger, Wait};
+use std::collections::BTreeMap;
+
+use berth_types::job_spec::{
+    AllowFailure, Boundary, Count, FULL_NAME_MAX, TaskRole, TaskSpec, Trigger, Wait, link_groups, local_name,
+    resolve_name, scope_of,
+};
 use berth_types::name::NAME_MAX;
 use berth_types::time::Millis;
 
-use crate::fields::{JobFields, TaskFields};
+use crate::fields::JobFields;
 use crate::reader::{Slot, Spanned};
 use crate::shape::job::TaskList;
-use crate::shape::text::{Name, TriggerWord};
+use crate::shape::text::{TaskName, TriggerWord};
 
 /// A task with its preconditions and postconditions.
 pub(crate) struct Conditional {
@@ -20,25 +25,34 @@ pub(crate) struct Conditional {
 /// also depend on its postconditions.
 pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
     let names: Vec<String> = tasks.iter().map(|conditional| conditional.task.name.clone()).collect();
+    // A group has no volumes or constraints, so the inputs that it waits for are checked where its first task runs.
+    let first_members = Vec::from_iter(tasks.iter().map(|Conditional { task, before, .. }| {
+        let prefix = Some(task)
+            .filter(|task| task.is_entry() && before.is_some())
+            .map(|task| format!("{}.", task.name))?;
+        let mut all = tasks.iter().map(|other| &other.task);
+        all.find(|other| other.name.starts_with(&prefix) && other.executor().is_some()).cloned()
+    }));
     let mut all: Vec<TaskSpec> = Vec::with_capacity(tasks.len());
     // Two indexes for each task in the source: its new index, and the index that its dependents must wait for
     // (that of its postcondition task, if it has one).
     let mut indexes: Vec<(u16, u16)> = Vec::with_capacity(tasks.len());
     let next_index = |all: &[TaskSpec]| u16::try_from(all.len()).unwrap_or(u16::MAX);
-    for Conditional { mut task, before, after } in tasks {
-        for earlier in task.after.iter_mut().chain(&mut task.flow.after_each) {
+    for (Conditional { mut task, before, after }, first_member) in tasks.into_iter().zip(first_members) {
+        for earlier in &mut task.after {
             *earlier = indexes[usize::from(*earlier)].1;
         }
         if let Count::LengthOf { task: earlier, .. } = &mut task.count {
             *earlier = indexes[usize::from(*earlier)].0;
         }
         if let Some(wait) = before {
-            let mut ready = condition_task(&task, &names, "ready", wait);
-            // Items must not wait for whole upstream arrays, so their inputs are awaited from the start of the run.
-            if task.flow.after_each.is_empty() {
-                (ready.after, ready.trigger) =
-                    (std::mem::take(&mut task.after), std::mem::take(&mut task.trigger));
-            }
+            let mut ready = TaskSpec::waiting_for(
+                first_member.as_ref().unwrap_or(&task),
+                unused_name(&task, &names, "ready"),
+                wait,
+            );
+            ready.after = std::mem::take(&mut task.after);
+            ready.trigger = std::mem::take(&mut task.trigger);
             if !task.flow.is_per_item() {
                 ready.flow.condition = task.flow.condition.take();
             }
@@ -47,7 +61,8 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
         }
         let own = next_index(&all);
         let check = after.map(|wait| {
-            let mut check = condition_task(&task, &names, "check", with_default_timeout(wait));
+            let mut check =
+                TaskSpec::waiting_for(&task, unused_name(&task, &names, "check"), with_default_timeout(wait));
             check.after = vec![own];
             check.flow.is_postcondition = true;
             check.flow.setup = task.flow.setup;
@@ -65,6 +80,7 @@ pub(crate) fn expand(tasks: Vec<Conditional>) -> Vec<TaskSpec> {
         indexes.push((own, if check.is_some() { next_index(&all) } else { own }));
         all.extend(check);
     }
+    link_groups(&mut all);
     all
 }
 
@@ -78,21 +94,20 @@ fn with_default_timeout(wait: Wait) -> Wait {
     Wait { timeout: wait.timeout.or(Some(timeout)), ..wait }
 }
 
-/// Creates a uniquely named task that waits for the preconditions or postconditions of `parent`.
-fn condition_task(parent: &TaskSpec, names: &[String], purpose: &str, wait: Wait) -> TaskSpec {
-    let base = &parent.name[..parent.name.len().min(NAME_MAX - purpose.len() - 3)];
+/// Returns a name for the task that waits for the preconditions or postconditions of `parent`, in the same group.
+fn unused_name(parent: &TaskSpec, names: &[String], purpose: &str) -> String {
+    let local = local_name(&parent.name).len();
+    let scope = parent.name.len() - local;
+    let room = NAME_MAX.min(FULL_NAME_MAX.saturating_sub(scope)).saturating_sub(purpose.len() + 3).max(1);
+    let base = &parent.name[..scope + local.min(room)];
     let numbers = std::iter::once(String::new()).chain((2..).map(|number: u32| number.to_string()));
     let name = numbers.map(|number| format!("{base}-{purpose}{number}")).find(|name| !names.contains(name));
-    TaskSpec::waiting_for(
-        parent,
-        name.expect("the sequence of name suffixes is infinite, so one is always unused"),
-        wait,
-    )
+    name.expect("the sequence of name suffixes is infinite, so one is always unused")
 }
 
 /// Moves the `on_failure` and `finally` tasks into `tasks`. A moved task without an `after` field depends on
 /// all tasks in the preceding lists, in the order `tasks`, `on_failure`, `finally`. A task that
-/// depends on a preceding list gets the trigger rule of its own list, unless it sets `when`.
+/// depends on a preceding list gets the trigger rule of its own list, unless it sets `trigger_rule`.
 pub(crate) fn merge_handlers(job: &mut JobFields) {
     let Slot::Valid(tasks) = &mut job.tasks else { return };
     let lists = [
@@ -102,28 +117,32 @@ pub(crate) fn merge_handlers(job: &mut JobFields) {
     for (slot, role, trigger) in lists {
         let Slot::Valid(list) = std::mem::replace(slot, Slot::Absent) else { continue };
         let TaskList { tasks: handlers, complete, .. } = list.value;
-        let before: Vec<Spanned<Name>> =
-            tasks.value.tasks.iter().filter_map(|task| task.value.name.valid().cloned()).collect();
+        let named = tasks.value.tasks.iter().filter(|task| task.value.boundary() != Some(Boundary::Entry));
+        let before = Vec::from_iter(named.filter_map(|task| Some(task.value.name.value()?.0.clone())));
+        let own = Vec::from_iter(handlers.iter().map(|task| task.value.full_name().to_owned()));
+        let is_earlier = BTreeMap::from_iter(
+            own.iter()
+                .map(|name| (name.as_str(), false))
+                .chain(before.iter().map(|name| (name.as_str(), true))),
+        );
         tasks.value.complete &= complete;
-        tasks.value.tasks.extend(handlers.into_iter().map(|task| after_all(task, &before, trigger)));
+        for mut task in handlers {
+            let is_top_level =
+                scope_of(task.value.full_name()).is_none() && task.value.boundary() != Some(Boundary::Exit);
+            if is_top_level && matches!(task.value.after, Slot::Absent) {
+                let names = before.iter().map(|name| task.with(TaskName(name.clone()))).collect();
+                task.value.after = Slot::Valid(task.with(names));
+            }
+            let follows_earlier_list =
+                task.value.after.value().into_iter().flatten().any(|name: &Spanned<TaskName>| {
+                    resolve_name(task.value.full_name(), &name.value.0, |name| is_earlier.get(name))
+                        == Some(&true)
+                });
+            if follows_earlier_list && matches!(task.value.trigger_rule, Slot::Absent) {
+                task.value.trigger_rule = Slot::Valid(task.with(TriggerWord(Some(trigger))));
+            }
+            tasks.value.tasks.push(task);
+        }
         tasks.value.roles.resize(tasks.value.tasks.len(), role);
     }
-}
-
-fn after_all(
-    mut task: Spanned<TaskFields>,
-    before: &[Spanned<Name>],
-    trigger: Trigger,
-) -> Spanned<TaskFields> {
-    if let Slot::Absent = task.value.after {
-        let names = before.iter().map(|name| Spanned { span: task.span, ..name.clone() }).collect();
-        task.value.after = Slot::Valid(task.with(names));
-    }
-    let mut after = task.value.after.value().into_iter().flatten();
-    if matches!(task.value.when, Slot::Absent)
-        && after.any(|name| before.iter().any(|earlier| earlier.value == name.value))
-    {
-        task.value.when = Slot::Valid(task.with(TriggerWord(Some(trigger))));
-    }
-    task
 }

@@ -19,6 +19,7 @@ use crate::fields::service::{
 };
 use crate::reader::object::Object;
 use crate::reader::{Reader, Slot, Spanned};
+use crate::shape::flow::Members;
 use crate::shape::job::TaskList;
 use crate::shape::service::{ServiceEntry, ServiceList};
 use crate::shape::text::FreeText;
@@ -75,16 +76,21 @@ impl Services {
     /// Rejects an `on_failure` or `finally` task that seems to expect a service to be running.
     fn check_handlers(&self, handlers: &TaskList, reader: &mut Reader<'_>) {
         for Spanned { value: task, .. } in &handlers.tasks {
-            let after =
-                task.after.value().filter(|_| matches!(task.when, Slot::Absent)).into_iter().flatten();
+            let after = task
+                .after
+                .value()
+                .filter(|_| matches!(task.trigger_rule, Slot::Absent))
+                .into_iter()
+                .flatten();
             for name in after.filter(|name| self.tasks.contains_key(&name.value.0)) {
                 let message =
                     format!("this task would start only after service `{}` has stopped", name.value.0);
-                let help = "to use the service, move the task to `tasks`; to wait for its end, set `when` explicitly";
+                let help =
+                    "to use the service, move the task to `tasks`; to wait for its end, set `trigger_rule`";
                 reader.report(name.diagnostic(Code::IllegalValue, message).help(help));
             }
-            if let Some(group) = task.tasks.value() {
-                self.check_handlers(&group.0, reader);
+            if let Some(Members::Listed(members)) = task.tasks.value() {
+                self.check_handlers(members, reader);
             }
         }
     }
@@ -136,7 +142,7 @@ fn service_task(fields: &ProcessFields, reader: &mut Reader<'_>) -> Option<Servi
     Some(ServiceTask {
         health: Health {
             check: health_check(health, &ports, reader)?,
-            interval: health.interval.value()?.0,
+            interval: health.every.value()?.0,
             timeout: health.timeout.value()?.0,
             failures: health.failures.value()?.narrow()?,
             start_timeout: health.start_timeout.value()?.0,

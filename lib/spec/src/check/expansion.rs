@@ -1,7 +1,7 @@
 //! Limits what a spec implies without spelling it out. A short document can imply the product of two of its
 //! lists, so these sizes are computed before anything is generated.
 
-use berth_types::job_spec::SPEC_BYTES_MAX;
+use berth_types::job_spec::{Boundary, SPEC_BYTES_MAX, scope_of};
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
@@ -19,7 +19,11 @@ pub(crate) fn check_expansion(job: &JobFields, reader: &mut Reader<'_>) -> Optio
     let mut implied = 0;
     for handlers in [&job.on_failure, &job.finally].into_iter().filter_map(Slot::valid) {
         let list = &handlers.value.tasks;
-        implied += earlier * list.iter().filter(|task| matches!(task.value.after, Slot::Absent)).count();
+        implied += earlier
+            * list
+                .iter()
+                .filter(|task| is_top_level(task) && matches!(task.value.after, Slot::Absent))
+                .count();
         earlier += list.len();
         if implied > IMPLIED_DEPENDENCIES_MAX {
             let message = format!(
@@ -39,8 +43,9 @@ pub(crate) fn check_expansion(job: &JobFields, reader: &mut Reader<'_>) -> Optio
 fn check_preconditions(job: &JobFields, reader: &mut Reader<'_>) -> Option<()> {
     let Some(inputs) = job.inputs.valid() else { return Some(()) };
     let is_first = |task: &&Spanned<TaskFields>| {
-        task.value.after.value().is_none_or(Vec::is_empty)
-            || task.value.when.value().is_some_and(|when| when.0.is_none())
+        is_top_level(task)
+            && (task.value.after.value().is_none_or(Vec::is_empty)
+                || task.value.trigger_rule.value().is_some_and(|rule| rule.0.is_none()))
     };
     let bytes: usize = inputs.value.0.iter().map(|input| input.value.0.uri.to_string().len()).sum();
     if bytes * tasks(&job.tasks).iter().filter(is_first).count() <= SPEC_BYTES_MAX {
@@ -49,6 +54,10 @@ fn check_preconditions(job: &JobFields, reader: &mut Reader<'_>) -> Option<()> {
     let message = "the job is too large, because each task without `after` waits for all of these inputs";
     let diagnostic = Diagnostic::new(Code::TooLarge, inputs.key, message).at_path(&inputs.path);
     reader.reject(diagnostic.help("let the tasks run `after` one first task"))
+}
+
+fn is_top_level(task: &Spanned<TaskFields>) -> bool {
+    scope_of(task.value.full_name()).is_none() && task.value.boundary() != Some(Boundary::Exit)
 }
 
 fn tasks(list: &Slot<TaskList>) -> &[Spanned<TaskFields>] {

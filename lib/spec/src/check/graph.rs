@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 
-use berth_types::job_spec::TaskRole;
+use berth_types::job_spec::{Boundary, GROUP_DEPTH_MAX, TaskRole, resolve_name, scope_of};
 
 use crate::check::task::describe_task;
 use crate::code::Code;
@@ -21,7 +21,7 @@ pub(crate) struct Graph {
     after: Vec<Vec<Edge>>,
     /// The tasks in topological order, with ties broken by source order.
     order: Vec<usize>,
-    /// Position of the first task with each name.
+    /// Position of the first task with each full name. The name of a group stands for its exit.
     positions: BTreeMap<String, usize>,
 }
 
@@ -37,9 +37,10 @@ impl Graph {
     /// cycle.
     pub(crate) fn check(list: &TaskList, reader: &mut Reader<'_>) -> Option<Graph> {
         let positions = positions(list, reader);
-        let after: Vec<Vec<Edge>> =
+        let mut after: Vec<Vec<Edge>> =
             list.tasks.iter().map(|task| edges(list, &task.value, &positions, reader)).collect();
-        let order = topological_sort(&after);
+        let entries = add_group_edges(list, &mut after);
+        let order = topological_sort(&after, &entries);
         if order.len() < after.len() {
             let waiting: BTreeSet<usize> = (0..after.len()).filter(|task| !order.contains(task)).collect();
             for cycle in find_cycles(&after, &waiting) {
@@ -65,9 +66,52 @@ impl Graph {
         self.positions.get(name).copied()
     }
 
-    pub(crate) fn names(&self) -> impl Iterator<Item = &str> {
-        self.positions.keys().map(String::as_str)
+    /// Returns the position of the task that `reader` means by `name`.
+    pub(crate) fn resolve(&self, reader: &TaskFields, name: &str) -> Option<usize> {
+        resolve_name(reader.full_name(), name, |name| self.position(name))
     }
+
+    pub(crate) fn suggest(&self, reader: &TaskFields, name: &str) -> Option<String> {
+        suggest(&self.positions, reader, name)
+    }
+}
+
+/// Suggests a task for a name that means none: one of another group, or one that is spelled similarly.
+fn suggest(positions: &BTreeMap<String, usize>, reader: &TaskFields, name: &str) -> Option<String> {
+    let names = || positions.keys().map(String::as_str);
+    let prefix = scope_of(reader.full_name()).map(|scope| format!("{scope}.")).unwrap_or_default();
+    let in_other_group =
+        names().find(|full| full.strip_suffix(name).is_some_and(|scope| scope.ends_with('.')));
+    let similar = || nearest(name, names().map(|full| full.strip_prefix(&prefix).unwrap_or(full)));
+    in_other_group.or_else(similar).map(did_you_mean)
+}
+
+/// Makes each member depend on the entry of its group, and each exit on its members. Returns the entry of each task's
+/// innermost group, which for an exit is its own.
+fn add_group_edges(list: &TaskList, after: &mut [Vec<Edge>]) -> Vec<Option<usize>> {
+    // The entry of each group around the current task, with the members so far.
+    let mut open: Vec<(usize, Vec<Edge>)> = Vec::new();
+    let mut entries = Vec::with_capacity(list.tasks.len());
+    for (position, task) in list.tasks.iter().enumerate() {
+        let edge = |from| Edge { from, span: task.span };
+        let entry = open.last().map(|(entry, _)| *entry);
+        entries.push(entry);
+        after[position].extend(entry.map(edge));
+        match task.value.boundary() {
+            Some(Boundary::Entry) => {
+                open.push((position, Vec::new()));
+                continue;
+            }
+            Some(Boundary::Exit) => {
+                after[position].extend(open.pop().into_iter().flat_map(|(_, members)| members))
+            }
+            None => {}
+        }
+        if let Some((_, members)) = open.last_mut() {
+            members.push(edge(position));
+        }
+    }
+    entries
 }
 
 /// Reports dependencies that contradict the order `tasks`, `on_failure`, `finally`.
@@ -82,7 +126,12 @@ fn check_roles(list: &TaskList, after: &[Vec<Edge>], reader: &mut Reader<'_>) {
                 diagnostic.at_path(format!("{}.after", task.path)).help(format!("move it to `{later}`")),
             );
         }
-        let always = task.value.when.valid().filter(|when| when.value.0.is_none()).map(|at| at.with("when"));
+        let always = task
+            .value
+            .trigger_rule
+            .valid()
+            .filter(|rule| rule.value.0.is_none())
+            .map(|at| at.with("trigger_rule"));
         let empty = task.value.after.valid().filter(|after| after.value.is_empty() && list.complete);
         if let Some(field) = always.or(empty.map(|at| at.with("after"))).filter(|_| role != TaskRole::Main) {
             let message = format!("{name} is in `{own}`, but would start as soon as the run does");
@@ -96,7 +145,8 @@ fn check_roles(list: &TaskList, after: &[Vec<Edge>], reader: &mut Reader<'_>) {
 fn positions(list: &TaskList, reader: &mut Reader<'_>) -> BTreeMap<String, usize> {
     let mut positions: BTreeMap<String, usize> = BTreeMap::new();
     for (position, task) in list.tasks.iter().enumerate() {
-        let Some(name) = task.value.name.valid() else { continue };
+        let is_entry = task.value.boundary() == Some(Boundary::Entry);
+        let Some(name) = task.value.name.valid().filter(|_| !is_entry) else { continue };
         let Some(&first) = positions.get(&name.value.0) else {
             positions.insert(name.value.0.clone(), position);
             continue;
@@ -122,7 +172,7 @@ fn edges(
     let mut edges: Vec<Edge> = Vec::new();
     for name in task.after.value().into_iter().flatten() {
         let text = &name.value.0;
-        match positions.get(text) {
+        match resolve_name(task.full_name(), text, |name| positions.get(name)) {
             Some(&from) => match edges.iter().find(|edge| edge.from == from) {
                 Some(first) => reader.report(
                     name.diagnostic(Code::TaskName, format!("duplicate task {} in `after`", quote(text)))
@@ -132,7 +182,7 @@ fn edges(
                 None => edges.push(Edge { from, span: name.span }),
             },
             None if list.complete => {
-                let help = nearest(text, positions.keys().map(String::as_str)).map(did_you_mean);
+                let help = suggest(positions, task, text);
                 reader.report(
                     name.diagnostic(Code::TaskName, format!("unknown task {}", quote(text))).maybe_help(help),
                 );
@@ -140,14 +190,15 @@ fn edges(
             None => {}
         }
     }
-    // With `when: always`, the task does not wait for its dependencies.
-    let waits = task.when.value().is_none_or(|when| when.0.is_some());
+    // With `trigger_rule: always`, the task does not wait for its dependencies.
+    let waits = task.trigger_rule.value().is_none_or(|rule| rule.0.is_some());
     if waits { edges } else { Vec::new() }
 }
 
-/// Topological sort (Kahn 1962). A heap of ready tasks breaks ties by source order, so the result is stable.
-/// Tasks in or downstream of a cycle are omitted.
-fn topological_sort(after: &[Vec<Edge>]) -> Vec<usize> {
+/// Topological sort (Kahn 1962). Of the ready tasks, the members of the groups that were entered first come first, and
+/// then source order decides. Printing a job and parsing it again therefore keeps the order. Tasks in or downstream of a
+/// cycle are omitted. `entries` holds the entry of each task's group.
+fn topological_sort(after: &[Vec<Edge>], entries: &[Option<usize>]) -> Vec<usize> {
     let mut in_degree: Vec<usize> = after.iter().map(Vec::len).collect();
     let mut next: Vec<Vec<usize>> = vec![Vec::new(); after.len()];
     for (task, edges) in after.iter().enumerate() {
@@ -155,15 +206,26 @@ fn topological_sort(after: &[Vec<Edge>]) -> Vec<usize> {
             next[edge.from].push(task);
         }
     }
-    let mut ready: BinaryHeap<Reverse<usize>> =
-        (0..after.len()).filter(|&task| in_degree[task] == 0).map(Reverse).collect();
+    // The places in `order` of the entries around a task, outermost first, followed by a larger number for the task itself.
+    let priority = |task: usize, places: &[usize]| {
+        let around = std::iter::successors(entries[task], |entry| entries[*entry]).take(GROUP_DEPTH_MAX);
+        let depth = around.clone().count();
+        let mut key = [0; GROUP_DEPTH_MAX + 1];
+        key[depth] = after.len() + task;
+        (0..depth).rev().zip(around).for_each(|(level, entry)| key[level] = places[entry]);
+        Reverse((key, task))
+    };
+    let mut places = vec![0; after.len()];
+    let mut ready: BinaryHeap<_> =
+        (0..after.len()).filter(|&task| in_degree[task] == 0).map(|task| priority(task, &places)).collect();
     let mut order = Vec::with_capacity(after.len());
-    while let Some(Reverse(task)) = ready.pop() {
+    while let Some(Reverse((_, task))) = ready.pop() {
+        places[task] = order.len();
         order.push(task);
         for &later in &next[task] {
             in_degree[later] -= 1;
             if in_degree[later] == 0 {
-                ready.push(Reverse(later));
+                ready.push(priority(later, &places));
             }
         }
     }

@@ -1,12 +1,13 @@
 //! Checks that tasks only reference the outputs of their upstream tasks.
 
 use berth_types::job_spec::template::{Template, Variable};
+use berth_types::job_spec::{Boundary, scope_of};
 
 use crate::check::graph::Graph;
 use crate::check::task::describe_task;
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
-use crate::diagnostic::wording::{did_you_mean, nearest, quote};
+use crate::diagnostic::wording::quote;
 use crate::fields::TaskFields;
 use crate::reader::Reader;
 use crate::shape::job::TaskList;
@@ -18,6 +19,8 @@ use crate::syntax::source::Span;
 /// A reference to a task's output.
 struct OutputRef<'a> {
     task: &'a str,
+    /// False if `task` has yet to be resolved in the scope of its reader.
+    is_full_name: bool,
     variable: String,
     span: Span,
     path: &'a str,
@@ -25,8 +28,13 @@ struct OutputRef<'a> {
 
 /// Reports references to tasks that do not exist or are not upstream.
 pub(super) fn check(list: &TaskList, graph: &Graph, reader: &mut Reader<'_>) {
+    let is_inherited = |task: &TaskFields| {
+        let group = scope_of(task.full_name()).and_then(|scope| graph.position(scope));
+        task.boundary() == Some(Boundary::Exit)
+            || group.is_some_and(|exit| list.tasks[exit].value.count.valid().is_some())
+    };
     let output_refs: Vec<Vec<OutputRef<'_>>> =
-        list.tasks.iter().map(|task| output_refs(&task.value)).collect();
+        list.tasks.iter().map(|task| output_refs(&task.value, is_inherited(&task.value))).collect();
     if output_refs.iter().all(Vec::is_empty) {
         return;
     }
@@ -34,11 +42,15 @@ pub(super) fn check(list: &TaskList, graph: &Graph, reader: &mut Reader<'_>) {
     for (task, output_refs) in output_refs.iter().enumerate() {
         for reference in output_refs {
             let name = quote(reference.task);
-            let (reason, help) = match graph.position(reference.task) {
+            let fields = &list.tasks[task].value;
+            let source = if reference.is_full_name {
+                graph.position(reference.task)
+            } else {
+                graph.resolve(fields, reference.task)
+            };
+            let (reason, help) = match source {
                 None if !list.complete => continue,
-                None => {
-                    (format!("unknown task {name}"), nearest(reference.task, graph.names()).map(did_you_mean))
-                }
+                None => (format!("unknown task {name}"), graph.suggest(fields, reference.task)),
                 Some(other) if before.is_upstream(other, task) => continue,
                 Some(other) if other == task => (
                     "a task cannot use its own output".to_owned(),
@@ -114,6 +126,9 @@ impl TaskFields {
                 sql.value.0.statements.iter().map(|statement| (statement, sql.span, sql.path.as_str())),
             );
         }
+        if let Some(awaited) = self.wait_for_run.valid() {
+            found.extend(awaited.value.0.date.iter().map(|date| (date, awaited.span, awaited.path.as_str())));
+        }
         if let Some(message) = self.approval.value().and_then(|approval| approval.message.valid()) {
             found.push((&message.value.0, message.span, message.path.as_str()));
         }
@@ -129,28 +144,37 @@ impl TaskFields {
     }
 }
 
-fn output_refs(task: &TaskFields) -> Vec<OutputRef<'_>> {
+/// `is_inherited` is true if the task has the items of its group, which are checked there.
+fn output_refs(task: &TaskFields, is_inherited: bool) -> Vec<OutputRef<'_>> {
     let mut found = Vec::new();
     for (template, span, path) in task.templates() {
         for variable in template.variables() {
             if let Variable::Output { task, .. } = variable {
-                found.push(OutputRef { task, variable: variable.to_string(), span, path });
+                found.push(OutputRef {
+                    task,
+                    is_full_name: false,
+                    variable: variable.to_string(),
+                    span,
+                    path,
+                });
             }
         }
     }
     if let Some(condition) = task.condition.valid() {
         found.extend(condition.value.0.sources().map(|task| OutputRef {
             task,
+            is_full_name: false,
             variable: format!("tasks.{task}"),
             span: condition.span,
             path: &condition.path,
         }));
     }
     if let Some(count) = task.count.valid()
+        && !is_inherited
         && let CountShape::LengthOf { task, key } = &count.value
     {
         let variable = format!("tasks.{task}.outputs.{key}");
-        found.push(OutputRef { task, variable, span: count.span, path: &count.path });
+        found.push(OutputRef { task, is_full_name: true, variable, span: count.span, path: &count.path });
     }
     found
 }

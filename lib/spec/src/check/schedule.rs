@@ -3,6 +3,7 @@
 use berth_calendar::{CompiledSchedule, Part, ScheduleDiagnostic, warnings};
 use berth_types::job_spec::{Missed, Overlap, PATTERNS_MAX, ScheduleOwner};
 
+use crate::build::data;
 use crate::build::schedule::PartialSchedule;
 use crate::code::{Code, Severity};
 use crate::diagnostic::Diagnostic;
@@ -56,7 +57,6 @@ pub(super) fn check(job: &JobFields, schedule: &Spanned<ScheduleFields>, reader:
         }
     }
     warn_ignored_fields(&schedule.value, reader);
-    warn_defeated_catch_up(&schedule.value, reader);
 }
 
 /// Converts a calendar error to a diagnostic with the matching source span.
@@ -77,22 +77,36 @@ fn to_diagnostic(
     Diagnostic::new(error.code, span, error.message).maybe_help(error.help).at_path(path)
 }
 
-/// Warns if an explicit `overlap` policy discards the runs that an explicit `catch_up: all` asks for.
-fn warn_defeated_catch_up(fields: &ScheduleFields, reader: &mut Reader<'_>) {
-    if let (Slot::Valid(catch_up), Slot::Valid(overlap)) = (&fields.catch_up, &fields.overlap)
-        && catch_up.value.0.missed == Missed::All
-        && matches!(overlap.value.0, Overlap::Skip | Overlap::CancelOther)
-    {
-        let message = format!(
-            "with `overlap: {}`, `catch_up: all` may run only one of the missed times, because they are all \
-             due at once",
-            overlap.value.0.as_str()
-        );
-        let diagnostic = Diagnostic::new(Code::IllegalValue, overlap.key, message)
-            .help("set `overlap: buffer_all` to run them in order, or set `catch_up: latest`")
-            .at_path(&overlap.path);
-        reader.report(Diagnostic { severity: Severity::Warning, ..diagnostic });
-    }
+/// Rejects the parts of `concurrency` that cannot apply, and warns if it discards what `catch_up: all` asks for.
+pub(super) fn check_concurrency(job: &JobFields, reader: &mut Reader<'_>) {
+    let Some(at) = job.concurrency.valid() else { return };
+    let has_schedule = !matches!(job.schedule, Slot::Absent);
+    let is_input_triggered = !has_schedule
+        && matches!((&job.after, &job.events), (Slot::Absent, Slot::Absent))
+        && data::declared(job).is_some();
+    let catch_up = job.schedule.value().and_then(|schedule| schedule.catch_up.value());
+    let error = |message: &str, help: &str| at.diagnostic(Code::IllegalValue, message).help(help);
+    reader.report(match at.value.overlap {
+        Some(_) if !has_schedule => {
+            error("`overlap` applies only to a schedule", "remove it; other runs always wait for their turn")
+        }
+        Some(_) if at.value.is_unlimited() => error("`overlap` needs a limit", "remove it, or set a number"),
+        Some(overlap @ (Overlap::Skip | Overlap::CancelOther))
+            if catch_up.is_some_and(|rule| rule.0.missed == Missed::All) =>
+        {
+            let message = format!(
+                "with `overlap: {}`, `catch_up: all` may run only one of the missed times, because they are all \
+                 due at once",
+                overlap.as_str()
+            );
+            let help = "set `overlap: buffer_all` to run them in order, or set `catch_up: latest`";
+            Diagnostic { severity: Severity::Warning, ..error(&message, help) }
+        }
+        None if at.value.is_unlimited() && is_input_triggered => {
+            error("a job that its inputs start needs a limit, because any number of windows can be ready", "set a number")
+        }
+        Some(_) | None => return,
+    });
 }
 
 /// Warns about fields that have no effect under the selected catch-up policy.

@@ -7,6 +7,7 @@ use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::{list, quote, with_separators};
 use crate::fields::{ResourceFields, RetryFields, TaskFields};
+use crate::reader::object::{Object, Presence};
 use crate::reader::{Reader, Slot, Spanned};
 use crate::shape::task::CountShape;
 use crate::shape::template::variable_span;
@@ -15,7 +16,7 @@ use crate::syntax::source::Span;
 pub(super) fn check(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
     check_executor(task, reader);
     check_image(&task.value, reader);
-    check_when(&task.value, reader);
+    check_trigger_rule(&task.value, reader);
     if let Some(resources) = task.value.resources.value() {
         check_memory_max(resources, reader);
     }
@@ -28,16 +29,18 @@ pub(super) fn check(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
     }
 }
 
-/// Reports an error if a task sets `when` (its trigger rule) but has no dependencies.
-fn check_when(task: &TaskFields, reader: &mut Reader<'_>) {
-    let Some(when) =
-        task.when.valid().filter(|when| when.value.0.is_some_and(|rule| rule != Trigger::default()))
+/// Reports an error if a task sets `trigger_rule` but has no dependencies.
+fn check_trigger_rule(task: &TaskFields, reader: &mut Reader<'_>) {
+    let Some(given) = task
+        .trigger_rule
+        .valid()
+        .filter(|given| given.value.0.is_some_and(|rule| rule != Trigger::default()))
     else {
         return;
     };
     if matches!(task.after, Slot::Absent) && !task.incomplete {
-        let message = format!("{} sets `when` but has no dependencies", describe_task(task));
-        let diagnostic = when.diagnostic(Code::IllegalValue, message);
+        let message = format!("{} sets `trigger_rule` but has no dependencies", describe_task(task));
+        let diagnostic = given.diagnostic(Code::IllegalValue, message);
         reader.report(diagnostic.help("list its dependencies: `after: [NAME]`"));
     }
 }
@@ -49,9 +52,9 @@ pub(super) fn check_partial_success<'a>(
     mut upstream: impl Iterator<Item = &'a TaskFields>,
     reader: &mut Reader<'_>,
 ) {
-    let Some(when) = task.when.valid() else { return };
+    let Some(given) = task.trigger_rule.valid() else { return };
     let Some(rule @ (Trigger::AllFailed | Trigger::OneSuccess | Trigger::AllDoneMinOneSuccess)) =
-        when.value.0
+        given.value.0
     else {
         return;
     };
@@ -64,7 +67,7 @@ pub(super) fn check_partial_success<'a>(
             describe_task(array)
         );
         let help = "move the postconditions to a separate `wait` task";
-        reader.report(when.diagnostic(Code::IllegalValue, message).help(help));
+        reader.report(given.diagnostic(Code::IllegalValue, message).help(help));
     }
 }
 
@@ -79,25 +82,6 @@ fn check_image(task: &TaskFields, reader: &mut Reader<'_>) {
     }
 }
 
-/// Rejects preconditions and postconditions between arrays that are connected item by item.
-pub(super) fn check_item_conditions<'a>(
-    task: &'a TaskFields,
-    mut upstream: impl Iterator<Item = &'a TaskFields>,
-    reader: &mut Reader<'_>,
-) {
-    if let Some(conditions) =
-        upstream.find_map(|upstream| upstream.postconditions.valid().or(task.preconditions.valid()))
-    {
-        let message = format!(
-            "these conditions apply to a whole array, but {} starts item by item",
-            describe_task(task)
-        );
-        reader.report(
-            conditions.diagnostic(Code::IllegalValue, message).help("move them to a separate `wait` task"),
-        );
-    }
-}
-
 fn check_gang(task: &TaskFields, reader: &mut Reader<'_>) {
     let size = match task.count.value() {
         Some(CountShape::Fixed(count)) => *count as usize,
@@ -108,7 +92,7 @@ fn check_gang(task: &TaskFields, reader: &mut Reader<'_>) {
         (Some(gang), _) if size > GANG_MAX as usize => {
             let diagnostic = gang.diagnostic(
                 Code::IllegalValue,
-                format!("a gang can have at most {GANG_MAX} tasks, but `count` is {size}"),
+                format!("a gang can have at most {GANG_MAX} tasks, but the array has {size}"),
             );
             reader.report(diagnostic.help("use fewer tasks with more resources each"));
         }
@@ -132,7 +116,7 @@ fn check_max_parallel(task: &TaskFields, reader: &mut Reader<'_>) {
     }
 }
 
-/// Reports an error if a task uses `${task.value}` but its `count` is not a list of values.
+/// Reports an error if a task uses `${task.value}` without `for_each`.
 fn check_task_value(task: &TaskFields, reader: &mut Reader<'_>) {
     let count = task.count.valid().map(|count| &count.value);
     if matches!(count, Some(CountShape::Each(_) | CountShape::LengthOf { .. } | CountShape::Param(_)))
@@ -143,12 +127,11 @@ fn check_task_value(task: &TaskFields, reader: &mut Reader<'_>) {
     for (template, span, path) in task.templates() {
         if template.variables().any(Variable::is_task_value) {
             let span = variable_span(reader, span, "task.value");
-            let diagnostic = Diagnostic::new(
-                Code::Variable,
-                span,
-                "`task.value` is undefined because `count` is not a list",
+            let diagnostic =
+                Diagnostic::new(Code::Variable, span, "`task.value` is undefined without `for_each`");
+            reader.report(
+                diagnostic.at_path(path).help("set `for_each` to a list of values, such as [de, fr]"),
             );
-            reader.report(diagnostic.at_path(path).help("set `count` to a list of values, such as [de, fr]"));
         }
     }
 }
@@ -173,6 +156,9 @@ fn check_executor(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
         present(&fields.docker, "docker"),
         present(&fields.transfer, "transfer"),
         present(&fields.wait, "wait"),
+        present(&fields.wait_for_run, "wait_for_run"),
+        present(&fields.delay, "delay"),
+        present(&fields.tasks, "tasks"),
         present(&fields.remote, "remote"),
         present(&fields.sql, "sql"),
         present(&fields.duckdb, "duckdb"),
@@ -183,9 +169,7 @@ fn check_executor(task: &Spanned<TaskFields>, reader: &mut Reader<'_>) {
     .into_iter()
     .flatten()
     .collect();
-    let names = list([
-        "exec", "python", "docker", "transfer", "wait", "remote", "sql", "duckdb", "approval", "job", "fake",
-    ]);
+    let names = list(TaskFields::LAYOUT.names(Presence::Executor));
     if given.is_empty() && !fields.incomplete {
         let span = fields.name.valid().map_or(task.span, |name| name.span);
         let message = format!("{} has no executor", describe_task(fields));

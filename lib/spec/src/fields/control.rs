@@ -5,7 +5,7 @@ use berth_types::job_spec::{Approval, ChildJob};
 use crate::reader::object::object;
 use crate::shape::control::ChildParams;
 use crate::shape::template::TemplateText;
-use crate::shape::text::{ApprovalTimeoutWord, ApproverWord, Flag, Name};
+use crate::shape::text::{ApprovalTimeoutWord, ApproverWord, Flag, Name, TaskName};
 
 object! {
     /// Waits until a user runs `berth run approve` or `berth run reject`. Its outputs are `approver` and `comment`.
@@ -37,9 +37,20 @@ object! {
         /// Parameter values by name. Variables are expanded.
         optional params: ChildParams, aka "parameters", aka "arguments", aka "conf", aka "with";
         /// Task of that job whose outputs become the outputs of this task.
-        optional outputs_from: Name, aka "outputs", aka "output", aka "result";
+        optional outputs_from: TaskName, aka "outputs", aka "output", aka "result";
         /// Whether to wait for the run's result. If false, the task succeeds as soon as the run is created.
         optional wait: Flag = "true", aka "wait_for_completion", aka "detach", aka "async";
+    }
+}
+
+object! {
+    /// The run that a task waits for.
+    AwaitedRunFields, "wait_for_run" {
+        /// Name of a job in the same tenant.
+        required job: Name, aka "name", aka "external_dag_id";
+        /// A day or an RFC 3339 timestamp, such as `${run.date-1d}`. It stands for the job's last scheduled time until
+        /// then. For a job without scheduled times, it is the exact logical date. Defaults to this run's logical date.
+        optional date: TemplateText, aka "logical_date", aka "as_of", aka "execution_date", aka "execution_delta";
     }
 }
 
@@ -69,8 +80,8 @@ mod tests {
     }
 
     #[test]
-    fn wait_is_a_delay_only_if_it_is_a_duration() {
-        assert_eq!(parse("wait: 1m30s").unwrap().tasks[0].control(), Some(&Control::Delay(Millis(90_000))));
+    fn wait_takes_a_file_that_does_not_look_like_a_duration() {
+        assert_eq!(parse("delay: 1m30s").unwrap().tasks[0].control(), Some(&Control::Delay(Millis(90_000))));
         for file in ["./20s", "2026.done", "{ exists: 20s }", "'${params.p}/s'"] {
             assert_eq!(parse(&format!("wait: {file}")).unwrap().tasks[0].control(), None);
         }
@@ -85,27 +96,18 @@ mod tests {
     }
 
     #[test]
-    fn group_does_not_tolerate_a_rejected_approval() {
-        let job = parse(
-            "allow_failure: true, tasks: [{ name: a, approval: {} }, { name: b, after: [a], fake: {} }]",
-        );
-        let tolerated: Vec<_> =
-            job.unwrap().tasks.iter().map(|task| task.flow.allow_failure.is_some()).collect();
-        assert_eq!(tolerated, [false, true]);
-    }
-
-    #[test]
     fn reports_errors() {
         for (task, expected) in [
-            ("wait: 20", "a duration with a unit"),
-            ("wait: 1.5 hours", "a duration with a unit"),
-            ("wait: '${params.p}s'", "a duration with a unit"),
+            ("wait: 20s", "use a task with `delay: 20s`"),
+            ("delay: 20", "a duration with a unit"),
+            ("delay: 1.5 hours", "a duration with a unit"),
+            ("delay: '${params.p}'", "a duration with a unit"),
             ("wait: { for: 20s }", "a duration is not a condition"),
             ("fake: {}, preconditions: 20s", "a duration is not a condition"),
-            ("wait: 20s, timeout: 1s", "cannot be used with `wait: DURATION`"),
-            ("wait: 20s, resources: { cpu: 1 }", "runs on no node"),
-            ("wait: 20s, if: run.weekday == 0", "not between 1 and 7"),
-            ("wait: 20s, if: run.date == '20261229'", "not a date"),
+            ("delay: 20s, timeout: 1s", "cannot be used with `delay`"),
+            ("delay: 20s, resources: { cpu: 1 }", "runs on no node"),
+            ("delay: 20s, if: run.weekday == 0", "not between 1 and 7"),
+            ("delay: 20s, if: run.date == '20261229'", "not a date"),
             ("approval: { timeout: 1h }", "`timeout` is a field of the task"),
             ("job: { name: c, wait: false, outputs_from: x }", "cannot be used with `wait: false`"),
             ("job: { name: c, wait: false }, timeout: 1h", "cannot be used with `wait: false`"),

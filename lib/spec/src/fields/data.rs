@@ -21,7 +21,7 @@ object! {
 object! {
     /// A dataset that a run reads.
     InputFields, "input" {
-        /// Location of the data, such as `az://lake/raw/{window:%Y/%m/%d/%H}/*.json`.
+        /// Location of the data, such as `az://lake/raw/${window:%Y/%m/%d/%H}/*.json`.
         required uri: UriText, aka "url", aka "path";
         /// Tenant that produces the data, if it is not this job's tenant. The producer's output must list
         /// this tenant in `readers`.
@@ -36,7 +36,7 @@ object! {
 object! {
     /// A dataset that a run writes.
     OutputFields, "output" {
-        /// Location of the data, such as `az://lake/clean/{window:%Y/%m/%d}/`.
+        /// Location of the data, such as `az://lake/clean/${window:%Y/%m/%d}/`.
         required uri: UriText, aka "url", aka "path";
         /// Other tenants whose jobs may depend on this output. They can see when its windows are
         /// materialized, but are not granted access to the store.

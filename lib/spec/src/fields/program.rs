@@ -111,12 +111,10 @@ object! {
 }
 
 object! {
-    /// A file created in the task's working directory, from `text`, `secret`, `output`, `outputs`, or `url` and `checksum`.
+    /// A file created in the task's working directory, from `text`, `output`, `outputs`, or `url` and `checksum`.
     FileFields, "file" {
         /// File contents. Variables are expanded.
         optional text: AnyText, aka "content", aka "data";
-        /// Name of a secret whose value becomes the file's contents.
-        optional secret: FreeText;
         /// One value of an output, such as `tasks.train.outputs.model` or `task.value`. The file gets its text,
         /// or its contents if it was written as `KEY<PATH`.
         optional output: OutputReference;

@@ -1,8 +1,8 @@
 //! Field definitions for the `python` task.
 
-use super::SecretFields;
 use crate::reader::Spanned;
 use crate::reader::object::object;
+use crate::shape::secret::SecretReference;
 use crate::shape::template::AnyText;
 use crate::shape::text::FreeText;
 
@@ -35,7 +35,7 @@ object! {
         required url: FreeText;
         /// User name for HTTP basic authentication.
         optional username: FreeText, aka "user";
-        /// Password or token, as `{ secret: NAME }`. The task's program does not receive it.
-        optional password: SecretFields, aka "token";
+        /// Password or token, as `${secrets.NAME}`. The task's program does not receive it.
+        optional password: SecretReference, aka "token";
     }
 }

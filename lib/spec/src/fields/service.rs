@@ -37,7 +37,7 @@ const TASK_FIELDS: [&str; 18] = [
     "security",
 ];
 /// The fields of a task that only a run-scoped service also has.
-const STEP_FIELDS: [&str; 6] = ["name", "after", "when", "if", "count", "display_group"];
+const STEP_FIELDS: [&str; 5] = ["name", "after", "trigger_rule", "if", "count"];
 
 /// Returns the named fields of a layout, with the descriptions that they have in a service.
 fn borrow(layout: &Layout, names: &[&str]) -> Vec<Field> {
@@ -108,6 +108,7 @@ pub(crate) fn misuse_hint(key: &str, layout: &Layout) -> Option<String> {
         _ if !is_document && !is_entry => return None,
         "retry" => "a service is restarted whenever it exits; `restart` sets the delay".to_owned(),
         "tasks" if is_document => "a service has one task; move its fields to the top level".to_owned(),
+        "when" if is_entry => return None,
         "count" => "use `replicas`".to_owned(),
         "replicas" => "use `count`".to_owned(),
         _ if is_in(ServiceFields::LAYOUT) => format!("`{key}` applies only to `kind: Service`; remove it"),
@@ -175,7 +176,7 @@ object! {
         /// Name of the port for `http` or `tcp`. Defaults to the first port.
         optional port: Literal;
         /// Time between checks.
-        optional interval: millis!(CHECK_PERIOD) = "2s", aka "every", aka "period", aka "periodseconds";
+        optional every: millis!(CHECK_PERIOD) = "2s", aka "interval", aka "period", aka "periodseconds";
         /// Maximum duration of a check.
         optional timeout: millis!(CHECK_PERIOD) = "2s";
         /// Number of consecutive failed checks after which the instance is unready and stops receiving traffic.

@@ -1,6 +1,6 @@
 //! Field definitions for tasks, resource requests and retries.
 
-use berth_types::job_spec::StopOptions;
+use berth_types::job_spec::{Boundary, StopOptions};
 
 use super::{
     ApprovalFields, ChildJobFields, DockerFields, DuckDbFields, ExecFields, FakeFields, RightsFields, Timeout,
@@ -8,9 +8,10 @@ use super::{
 use crate::reader::Spanned;
 use crate::reader::object::object;
 use crate::shape::amount::{Amount, Cpu, Memory};
-use crate::shape::builtin::{RemoteShape, SqlShape, TransferShape, WaitProgram, WaitShape};
+use crate::shape::builtin::{RemoteShape, SqlShape, TransferShape, WaitShape};
 use crate::shape::collection::OneOrMore;
 use crate::shape::connections::Connections;
+use crate::shape::control::AwaitedRunShape;
 use crate::shape::control::Semaphores;
 use crate::shape::data::{InputShape, OutputShape};
 use crate::shape::duration::DisconnectTimeout;
@@ -18,9 +19,9 @@ use crate::shape::flow::{AllowFailureShape, Members, PredicateText};
 use crate::shape::number::Factor;
 use crate::shape::program::{Env, FileMap, VolumeList};
 use crate::shape::python::PythonShape;
-use crate::shape::task::{Attribute, Causes, ConstraintText, CountShape, Shares};
+use crate::shape::task::{Attribute, Causes, ConstraintText, CountShape, ForEachShape, Shares};
 use crate::shape::text::{
-    DistinctWord, Flag, FreeText, Name, NetworkWord, StopScopeWord, StopSignalWord, TriggerWord,
+    DistinctWord, Flag, Name, NetworkWord, StopScopeWord, StopSignalWord, TaskName, TriggerWord,
 };
 use crate::shape::{OnDisconnectShape, integer, millis};
 
@@ -33,45 +34,39 @@ pub(crate) type Grace = millis!(STOP_GRACE);
 object! {
     /// A named step of the job. Each task has exactly one executor.
     TaskFields, "task" {
-        /// Task name, unique within the job.
+        /// Task name, unique within its group or job. Outside its group, a task is called `GROUP.NAME`.
         required name: Name, aka "id", aka "task";
-        /// Upstream tasks that must finish first. They must succeed, unless `when` sets a different rule.
-        optional after: Vec<Spanned<Name>>, aka "depends_on", aka "dependson", aka "depends", aka "needs", aka "requires",
+        /// Upstream tasks or groups that must finish first. They must succeed, unless `trigger_rule` says otherwise.
+        optional after: Vec<Spanned<TaskName>>, aka "depends_on", aka "dependson", aka "depends", aka "needs", aka "requires",
             aka "dependencies", aka "upstream";
-        /// Trigger rule that decides whether this task starts, based on the results of the tasks in `after`.
-        /// The rules have the same names as in Airflow. Defaults to `all_success`. If the rule can no longer
-        /// be met, the task is skipped, or fails if the rule required a success.
-        optional when: TriggerWord, aka "trigger_rule", aka "on_failure";
+        /// Decides whether this task starts, based on the results of the tasks in `after`. The rules have the same
+        /// names as in Airflow. Defaults to `all_success`. If the rule is not met, the task is skipped, or fails if an
+        /// upstream failure is the cause.
+        optional trigger_rule: TriggerWord, aka "when", aka "on_failure";
         /// Condition in CEL, such as `params.full && int(tasks.count.outputs.rows) > 0`. It is evaluated once
-        /// `when` is met, and the task is skipped if it is false. If it tests a result, as in `tasks.a.failed`,
-        /// `when` defaults to `all_done`.
+        /// `trigger_rule` is met, and the task is skipped if it is false.
         optional condition as "if": PredicateText, aka "condition", aka "only_if", aka "run_if";
-        /// Upstream arrays with the same `count` that this array follows item by item: each of its tasks waits
-        /// only for the tasks with the same index, and sees only their outputs. Implied in a group with `count`.
-        optional after_each: Vec<Spanned<Name>>, aka "aftercorr";
-        /// Failures that neither fail the run nor block downstream tasks: `true`, or for an array, a number of
-        /// tasks or a percentage such as `5%`.
+        /// Failures that neither fail the run nor block the tasks after this task or group: `true`, or with `count` or
+        /// `for_each`, a number of items or a percentage such as `5%`.
         optional allow_failure: AllowFailureShape, aka "continue_on_error", aka "continue-on-error", aka "continueon",
             aka "ignore_errors", aka "allow_failures";
-        /// Makes the arrays with the same name here share their `allow_failure`, which then counts the items that
-        /// failed in any of them. Implied by a limit on a group.
-        optional failure_group: Name;
-        /// Marks this task as the check of the task before it, which has not succeeded until this one has. Implied
-        /// for the task that `postconditions` generates.
-        optional is_postcondition: Flag;
+        /// Starts no further item of `count` or `for_each` once more have failed than `allow_failure` covers. Items that
+        /// have started can finish.
+        optional fail_fast: Flag, aka "stop_on_failure", aka "any_errors_fatal";
         /// Marks a task that creates what `finally` removes. `berth run retry` repeats it before it retries a task
         /// downstream of it, and keeps the downstream tasks that succeeded.
         optional setup: Flag, aka "is_setup", aka "as_setup";
         /// Exit codes with which the task ends as skipped instead of failed.
         optional skip_exit_codes: OneOrMore<integer!(RETRY_EXIT_CODE)>, aka "skip_on_exit_code";
-        /// Makes the task an array, with an index for each instance. Accepts a number, a list of values
-        /// (`[de, fr]`), an integer or list parameter (`"${params.n}"`) or an upstream task's output
-        /// (`"${tasks.split.outputs.parts}"`). A list creates one instance per value, which is available as
-        /// `${task.value}`. If the value is a map or a JSON object, `${task.value.NAME}` is one of its fields.
-        optional count: CountShape, aka "parallelism", aka "replicas", aka "instances", aka "array", aka "completions",
-            aka "for_each", aka "foreach", aka "matrix", aka "with_items", aka "items", aka "expand";
-        /// Maximum number of the array's tasks that run at the same time, in each run. A task that is waiting
-        /// for a retry does not count. No limit by default. Requires `count`, and cannot be used with `gang`.
+        /// Makes the task an array of this many items, which `${task.index}` tells apart. Accepts a number, or an
+        /// integer parameter (`"${params.n}"`).
+        optional count: CountShape, aka "parallelism", aka "replicas", aka "instances", aka "array", aka "completions";
+        /// Makes the task an array with one item per value, which is available as `${task.value}`. Accepts a list
+        /// (`[de, fr]`), a list parameter (`"${params.regions}"`) or an upstream task's output
+        /// (`"${tasks.split.outputs.parts}"`). If the value is a map or a JSON object, `${task.value.NAME}` is one of its fields.
+        optional for_each: ForEachShape, aka "foreach", aka "matrix", aka "with_items", aka "items", aka "expand";
+        /// Maximum number of items in progress, in each run. In an array, a task that is waiting for a retry counts
+        /// only with `fail_fast`. In a group, an item counts until all of its tasks have finished. No limit by default.
         optional max_parallel: integer!(ARRAY_SIZE), aka "concurrency", aka "max_concurrency", aka "throttle",
             aka "max_active_tis_per_dagrun";
         /// Semaphores that each attempt holds while it runs: `[db]`, or `{ db: 2 }` for several permits. They apply
@@ -87,8 +82,12 @@ object! {
         executor transfer: TransferShape, aka "copy", aka "cp", aka "sync";
         /// Waits for conditions (a sensor), using minimal resources. Accepts a location that must exist, such
         /// as `az://lake/in/_SUCCESS`, a list of conditions, or a map with `for` and `timeout`.
-        /// A duration such as `20s` is a delay, which runs on no node.
-        executor wait: WaitProgram, aka "sleep", aka "delay", aka "sensor", aka "wait_for", aka "until";
+        executor wait: WaitShape, aka "sensor", aka "wait_for", aka "until";
+        /// Waits until a job has succeeded for a logical date: `load`, or `{ job: load, date: "${run.date-1d}" }`. It runs on
+        /// no node and holds no resources.
+        executor wait_for_run: AwaitedRunShape, aka "external_task_sensor", aka "wait_for_job";
+        /// Succeeds after a duration, such as `20m`. It runs on no node and holds no resources.
+        executor delay: Timeout, aka "sleep", aka "pause";
         /// Runs a job on an external system over HTTP. Berth submits it once, reports its progress and
         /// cancels it if the task is stopped.
         executor remote: RemoteShape, aka "http_job", aka "submit", aka "external";
@@ -101,12 +100,10 @@ object! {
         /// Runs another job of the tenant and waits for it. The task runs on no node and holds no resources.
         executor job: ChildJobFields, aka "trigger_dag_id", aka "templateref", aka "workflow", aka "uses";
         /// Simulates work, for testing. Runs only on nodes that enable this executor.
-        executor fake: FakeFields;
-        /// Makes this entry a group of tasks, which `after` can refer to by its name. A group can set `after`,
-        /// `when`, `if`, `allow_failure` and `count`. With `count`, each item moves through the tasks on its own.
+        hidden fake: FakeFields;
+        /// Makes this entry a group, which has a result of its own. It can set `after`, `trigger_rule`, `if`, `allow_failure`,
+        /// `count`, `for_each`, `max_parallel` and `fail_fast`. Each item moves through the tasks on its own.
         executor tasks: Members, aka "group", aka "steps";
-        /// Name under which the web UI lists the task. The default is the outermost group that contains it.
-        optional display_group: Name, aka "task_group";
         /// Resource requests and limits for each instance of the task.
         optional resources: ResourceFields = "{}", aka "resource", aka "limits", aka "requests";
         /// Environment variables. `${...}` variables in strings are expanded, and numbers are passed exactly
@@ -171,7 +168,7 @@ object! {
         /// only this task waits for it to exist.
         optional inputs: OneOrMore<InputShape>, aka "input", aka "reads", aka "inlets";
         /// Datasets that the task writes. They are added to the job's `outputs`. A transfer's inputs and
-        /// outputs are inferred if `from` and `to` contain a `{window:...}` placeholder.
+        /// outputs are inferred if `from` and `to` contain a `${window:...}` placeholder.
         optional outputs: OneOrMore<OutputShape>, aka "writes", aka "outlets";
         /// Conditions that must hold before the task starts, in the same format as `wait`. A generated task,
         /// `NAME-ready`, waits for them.
@@ -183,9 +180,14 @@ object! {
 }
 
 impl TaskFields {
-    /// Returns true if `if` tests the result of a task.
-    pub(crate) fn tests_results(&self) -> bool {
-        self.condition.value().is_some_and(|condition| condition.0.reads_results())
+    /// Returns `None` for a real task. Groups have been flattened.
+    pub(crate) fn boundary(&self) -> Option<Boundary> {
+        if let Some(Members::Boundary(boundary)) = self.tasks.value() { Some(*boundary) } else { None }
+    }
+
+    /// Returns the task's name, or an empty string if it is invalid. It is the full name once groups are flattened.
+    pub(crate) fn full_name(&self) -> &str {
+        self.name.value().map_or("", |name| &name.0)
     }
 
     pub(crate) fn stop_options(&self) -> StopOptions {
@@ -204,14 +206,6 @@ object! {
         /// Relative weight of each attribute value. Nodes with unlisted values are used last. By default, all
         /// values have equal weight.
         optional shares: Shares, aka "targets", aka "target", aka "percent", aka "weights";
-    }
-}
-
-object! {
-    /// A reference to one of the tenant's secrets.
-    SecretFields, "secret" {
-        /// Secret name, such as `db/password`.
-        required secret: FreeText, aka "name", aka "key";
     }
 }
 

@@ -4,15 +4,20 @@ use std::collections::BTreeMap;
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
-use crate::diagnostic::wording::{did_you_mean, list, nearest, quote};
+use crate::diagnostic::wording::{closest, did_you_mean, list, nearest, quote};
 use crate::fields::{
     ApprovalFields, ChildJobFields, EventsFields, JobFields, ScheduleFields, TaskFields, service,
 };
+use crate::fields::{ConditionFields, FileFields};
 use crate::reader::object::{Field, Layout, Object, Presence};
 use crate::reader::{Reader, Slot, Spanned};
 use crate::shape::Shape;
+use crate::shape::secret;
 use crate::syntax::source::Span;
 use crate::syntax::tree::{Entry, Node, Value};
+
+/// A message lists at most this many fields.
+const LISTED_FIELDS_MAX: usize = 10;
 
 /// A map whose keys have been validated.
 #[derive(Debug)]
@@ -30,7 +35,7 @@ impl Reader<'_> {
     /// Checks that a node is a map with no unknown, duplicate or missing keys.
     pub(crate) fn open<'n>(&mut self, node: &'n Node, layout: &Layout) -> Option<CheckedMap<'n>> {
         let Value::Map(entries) = &node.value else {
-            let why = format!("valid fields for {}: {}", self.context(layout), list(layout.all_names()));
+            let why = format!("valid fields for {}: {}", self.context(layout), first_names(layout));
             return self.reject(self.type_error(node, "a map").why(why));
         };
         let mut map = CheckedMap {
@@ -153,7 +158,8 @@ impl Reader<'_> {
     }
 
     fn report_unknown_field(&mut self, entry: &Entry, layout: &Layout, map: &CheckedMap<'_>) {
-        let misuse = service::misuse_hint(&entry.key, layout);
+        let misuse =
+            replacement_hint(&entry.key, layout).or_else(|| service::misuse_hint(&entry.key, layout));
         let suggested = layout.suggest(&entry.key).filter(|name| !map.fields.contains_key(name));
         let executors: Vec<&str> = layout.names(Presence::Executor).collect();
         let is_executor = misuse.is_none()
@@ -169,8 +175,15 @@ impl Reader<'_> {
                 .why(format!("expected one of {}", list(executors.iter().copied())))
         } else {
             let message = format!("unknown field {} in {context}", quote(&entry.key));
-            Diagnostic::new(Code::UnknownField, entry.key_span, message)
-                .why(format!("expected one of {}", list(layout.all_names())))
+            let diagnostic = Diagnostic::new(Code::UnknownField, entry.key_span, message);
+            if layout.all_names().nth(LISTED_FIELDS_MAX).is_none() {
+                diagnostic.why(format!("expected one of {}", list(layout.all_names())))
+            } else if misuse.is_none() && suggested.is_none() {
+                let closest = list(closest(&entry.key, layout.all_names()));
+                diagnostic.why(format!("the closest names are {closest}; `berth explain` lists all fields"))
+            } else {
+                diagnostic
+            }
         };
         let help = if entry.key == "<<" {
             Some(
@@ -183,7 +196,7 @@ impl Reader<'_> {
         } else if is_task_field_in_control(&entry.key, layout) {
             Some(format!("{} is a field of the task; move it up one level", quote(&entry.key)))
         } else if is_run_limit_in_trigger(&entry.key, layout) {
-            Some("to limit concurrent runs, set `max_active_runs` at the top level of the job".to_owned())
+            Some("set `concurrency: { limit: N, overlap: POLICY }` at the top level of the job".to_owned())
         } else {
             suggested
                 .or_else(|| nearest(&entry.key, executors.iter().copied().filter(|_| is_executor)))
@@ -206,10 +219,33 @@ impl Reader<'_> {
     }
 }
 
+fn first_names(layout: &Layout) -> String {
+    let has_more = layout.all_names().nth(LISTED_FIELDS_MAX).is_some();
+    list(layout.all_names().take(LISTED_FIELDS_MAX)) + if has_more { " and more" } else { "" }
+}
+
+/// Explains how to get the effect of a field that specs no longer have.
+fn replacement_hint(key: &str, layout: &Layout) -> Option<String> {
+    let hint = match key {
+        "secret" if layout.title == FileFields::LAYOUT.title => secret::REFERENCE_HELP,
+        "job" | "external_dag_id" if layout.title == ConditionFields::LAYOUT.title => {
+            "to wait for another job, use a task with `wait_for_run: JOB`"
+        }
+        _ if layout.title != TaskFields::LAYOUT.title => return None,
+        "after_each" => "put both tasks in a group with `for_each` or `count`, and connect them with `after`",
+        "failure_group" => "put the tasks in a group, and set `allow_failure` on it",
+        "display_group" | "task_group" => "put the tasks in a group: `{ name: NAME, tasks: [...] }`",
+        "is_postcondition" => "set `postconditions` on the task that is checked",
+        _ => return None,
+    };
+    Some(hint.to_owned())
+}
+
 /// Returns true if `key` looks like a limit on concurrent runs, set on a trigger instead of the job.
 fn is_run_limit_in_trigger(key: &str, layout: &Layout) -> bool {
     [ScheduleFields::LAYOUT.title, EventsFields::LAYOUT.title].contains(&layout.title)
-        && (key == "max_active_runs" || JobFields::LAYOUT.suggest(key) == Some("max_active_runs"))
+        && (["concurrency", "overlap"].contains(&key)
+            || JobFields::LAYOUT.suggest(key) == Some("concurrency"))
 }
 
 /// Returns true if `key` is a field of a task, such as `timeout`, set inside its `approval` or `job`.

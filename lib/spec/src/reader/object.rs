@@ -29,6 +29,8 @@ pub(crate) enum Presence {
     Optional,
     /// The field selects an executor. Exactly one such field must be set.
     Executor,
+    /// An executor for Berth's own tests, which the schema, the reference and messages omit.
+    Hidden,
 }
 
 /// The fields of one kind of map.
@@ -88,7 +90,11 @@ impl Layout {
     }
 
     pub(crate) fn all_names(&self) -> impl Iterator<Item = &'static str> {
-        self.fields.iter().map(|field| field.name)
+        self.public_fields().map(|field| field.name)
+    }
+
+    pub(crate) fn public_fields(&self) -> impl Iterator<Item = &'static Field> + use<> {
+        self.fields.iter().filter(|field| field.presence != Presence::Hidden)
     }
 
     /// Returns true if the layout allows extra keys and `key` does not look like a misspelled field.
@@ -102,8 +108,7 @@ impl Layout {
         let lower = key.to_lowercase();
         let also_known = self.fields.iter().find(|field| field.aka.contains(&lower.as_str())).map(|f| f.name);
         let candidates = self
-            .fields
-            .iter()
+            .public_fields()
             .filter(|field| self.other.is_none() || field.name.len() >= 5 || field.name == lower);
         also_known.or_else(|| nearest(key, candidates.map(|field| field.name)))
     }
@@ -124,7 +129,7 @@ impl Layout {
 
     pub(crate) fn schema(&self) -> Value {
         let properties: serde_json::Map<String, Value> =
-            self.fields.iter().map(|field| (field.name.to_owned(), field.schema())).collect();
+            self.public_fields().map(|field| (field.name.to_owned(), field.schema())).collect();
         let mut schema = json!({
             "type": "object",
             "description": self.summary(),
@@ -168,7 +173,7 @@ macro_rules! object {
         }
     ) => {
         $(#[doc = $about])+
-        #[derive(Debug)]
+        #[derive(Debug, Default)]
         #[allow(dead_code, reason = "some fields are only validated, and few maps allow extra keys")]
         pub(crate) struct $name {
             $($(#[doc = $doc])+ pub(crate) $field: $crate::reader::Slot<$shape>,)+
@@ -224,6 +229,7 @@ macro_rules! object {
     (@other) => { $crate::shape::Nothing };
     (@presence required) => { $crate::reader::object::Presence::Required };
     (@presence optional) => { $crate::reader::object::Presence::Optional };
+    (@presence hidden) => { $crate::reader::object::Presence::Hidden };
     (@presence executor) => { $crate::reader::object::Presence::Executor };
 }
 

@@ -2,20 +2,18 @@
 
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    CONDITIONS_MAX, Condition, ConditionKind, Control, OPTIONS_MAX, ProgramSpec, Remote, Sql, Transfer, Wait,
+    CONDITIONS_MAX, Condition, ConditionKind, OPTIONS_MAX, Remote, Sql, Transfer, Wait,
 };
 use berth_types::time::Millis;
 use serde_json::{Value, json};
 
 use crate::diagnostic::wording::quote;
-use crate::fields::{
-    ConditionFields, CsvFields, RemoteFields, SqlFields, Timeout, TransferFields, WaitFields,
-};
+use crate::fields::{ConditionFields, CsvFields, RemoteFields, SqlFields, TransferFields, WaitFields};
 use crate::reader::object::Object;
 use crate::reader::{Reader, Slot};
 use crate::shape::Shape;
 use crate::shape::collection::OneOrMore;
-use crate::shape::data::read_windowed_template;
+use crate::shape::data::read_location;
 use crate::shape::duration::{DurationIn, resembles_duration};
 use crate::shape::template::TemplateText;
 use crate::shape::text::FreeText;
@@ -27,7 +25,7 @@ pub(crate) struct Location(pub(crate) Template);
 
 impl Shape for Location {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let location = read_windowed_template(node, reader)?;
+        let location = read_location(node, reader)?;
         let error = match reader.field() {
             "to" => Transfer::destination_error(&location),
             _ => Transfer::location_error(&location),
@@ -185,11 +183,11 @@ impl Shape for ConditionShape {
         if resembles_duration(node) {
             let error = reader.invalid_value(node.span, "a duration is not a condition");
             return reader.reject(
-                error.help("for a delay, add a task with `wait: 20s`; for a file, use `{ exists: PATH }`"),
+                error.help("to pause, use a task with `delay: 20s`; for a file, use `{ exists: PATH }`"),
             );
         }
         if !matches!(node.value, tree::Value::Map(_)) {
-            let subject = read_windowed_template(node, reader)?;
+            let subject = read_location(node, reader)?;
             return validate_condition(node, reader, ConditionKind::Exists, subject, Vec::new());
         }
         let fields = ConditionFields::read(node, reader)?;
@@ -222,7 +220,7 @@ impl Shape for ConditionShape {
         let settings = settings.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
         let mut subject = subject.value()?.0.clone();
         if let ConditionKind::Exists | ConditionKind::Absent = kind {
-            subject = read_windowed_template(node.get(kind.as_str())?, reader)?;
+            subject = read_location(node.get(kind.as_str())?, reader)?;
         }
         validate_condition(node, reader, kind, subject, settings.collect())
     }
@@ -278,24 +276,6 @@ impl Shape for WaitShape {
     fn schema() -> Value {
         let list = json!({ "type": "array", "items": ConditionShape::schema(), "maxItems": CONDITIONS_MAX });
         json!({ "oneOf": [TemplateText::schema(), ConditionFields::schema(), WaitFields::schema(), list] })
-    }
-}
-
-/// The `wait` field: a delay, or conditions.
-#[derive(Debug, Clone)]
-pub(crate) struct WaitProgram(pub(crate) ProgramSpec);
-
-impl Shape for WaitProgram {
-    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        Some(WaitProgram(if resembles_duration(node) {
-            ProgramSpec::Control(Control::Delay(Timeout::read(node, reader)?.0))
-        } else {
-            ProgramSpec::Wait(WaitShape::read(node, reader)?.0)
-        }))
-    }
-
-    fn schema() -> Value {
-        WaitShape::schema()
     }
 }
 

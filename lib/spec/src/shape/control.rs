@@ -1,9 +1,11 @@
 //! The semaphores of a task or a job, and the parameters of a child job.
 
+use berth_types::job_spec::AwaitedRun;
 use berth_types::job_spec::Permits;
 use serde_json::{Value, json};
 
 use crate::diagnostic::wording::quote;
+use crate::fields::AwaitedRunFields;
 use crate::reader::{Reader, Spanned};
 use crate::shape::collection::OneOrMore;
 use crate::shape::template::ParamText;
@@ -57,5 +59,24 @@ impl Shape for ChildParams {
 
     fn schema() -> Value {
         json!({ "type": "object", "additionalProperties": ParamText::schema() })
+    }
+}
+
+/// The `wait_for_run` field: `load`, or `{ job: load, date: "${run.date-1d}" }`.
+#[derive(Debug, Clone)]
+pub(crate) struct AwaitedRunShape(pub(crate) AwaitedRun);
+
+impl Shape for AwaitedRunShape {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        if node.scalar().is_some() {
+            return Some(AwaitedRunShape(AwaitedRun { job: Name::read(node, reader)?.0, date: None }));
+        }
+        let fields = AwaitedRunFields::read(node, reader)?;
+        let date = fields.date.value().map(|date| date.0.clone());
+        Some(AwaitedRunShape(AwaitedRun { job: fields.job.value()?.0.clone(), date }))
+    }
+
+    fn schema() -> Value {
+        json!({ "oneOf": [Name::schema(), AwaitedRunFields::schema()] })
     }
 }

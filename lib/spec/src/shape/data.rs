@@ -1,5 +1,6 @@
 //! Inputs, outputs and windows. Each has a short string form and a map form with more options.
 
+use berth_types::job_spec::template::Piece;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{Input, Output, Uri};
 use berth_types::time::window::Size;
@@ -10,19 +11,18 @@ use crate::diagnostic::wording::quote;
 use crate::fields::{InputFields, OutputFields, WindowFields};
 use crate::reader::Reader;
 use crate::shape::Shape;
-use crate::shape::template::{TemplateText, parse};
+use crate::shape::template::TemplateText;
 use crate::shape::text::SizeWord;
 use crate::syntax::tree::{self, Node};
 
-/// Reads a template in which `{window:...}` may be written without the `$`.
-pub(crate) fn read_windowed_template(node: &Node, reader: &mut Reader<'_>) -> Option<Template> {
-    match node.scalar().filter(|scalar| scalar.text.contains("{window:")) {
-        Some(scalar) => {
-            let text = scalar.text.replace("${window:", "{window:").replace("{window:", "${window:");
-            parse(&text, node, reader)
-        }
-        None => TemplateText::read(node, reader).map(|text| text.0),
+/// Reads a location. A window variable that lacks its `$` is rejected, because it would silently be part of the name.
+pub(crate) fn read_location(node: &Node, reader: &mut Reader<'_>) -> Option<Template> {
+    let TemplateText(template) = TemplateText::read(node, reader)?;
+    if template.pieces().iter().filter_map(Piece::text).any(|text| text.contains("{window:")) {
+        let error = reader.invalid_value(node.span, "a variable starts with `$`");
+        return reader.reject(error.help("write `${window:...}`"));
     }
+    Some(template)
 }
 
 #[derive(Debug, Clone)]
@@ -30,13 +30,11 @@ pub(crate) struct UriText(pub(crate) Uri);
 
 impl Shape for UriText {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let uri = Uri(read_windowed_template(node, reader)?);
+        let uri = Uri(read_location(node, reader)?);
         let text = uri.to_string();
         let has_braces = uri.format("", "").contains('{');
         let braces = || {
-            has_braces.then(|| {
-                "contains braces that are not a window placeholder; use `{window:%Y/%m/%d}`".to_owned()
-            })
+            has_braces.then(|| "contains braces that are not a variable; use `${window:%Y/%m/%d}`".to_owned())
         };
         match uri.validation_error().or_else(braces) {
             Some(error) => {

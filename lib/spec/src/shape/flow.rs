@@ -1,6 +1,6 @@
 //! Control flow values of a task: conditions, tolerated failures and the members of a group.
 
-use berth_types::job_spec::{AllowFailure, COUNT_MAX, Predicate, Trigger};
+use berth_types::job_spec::{AllowFailure, Boundary, COUNT_MAX, GROUP_DEPTH_MAX, Predicate, Trigger};
 use serde_json::{Value, json};
 
 use crate::diagnostic::wording::{escape, list, quote};
@@ -11,9 +11,18 @@ use crate::shape::Shape;
 use crate::shape::job::TaskList;
 use crate::syntax::tree::{self, Node};
 
-const GROUP_FIELDS: [&str; 7] = ["name", "after", "when", "if", "count", "allow_failure", "tasks"];
-/// Groups are read recursively.
-const GROUP_DEPTH_MAX: usize = 4;
+const GROUP_FIELDS: [&str; 10] = [
+    "name",
+    "after",
+    "trigger_rule",
+    "if",
+    "allow_failure",
+    "count",
+    "for_each",
+    "max_parallel",
+    "fail_fast",
+    "tasks",
+];
 
 /// The `if` field.
 #[derive(Debug, Clone)]
@@ -35,7 +44,7 @@ impl Shape for PredicateText {
         } else if Trigger::ALL.iter().any(|trigger| trigger.as_str() == text) {
             reader
                 .invalid_value(node.span, format!("`{text}` is a trigger rule"))
-                .help(format!("use `when: {text}`"))
+                .help(format!("use `trigger_rule: {text}`"))
         } else {
             match Predicate::parse(text) {
                 Ok(predicate) => return Some(PredicateText(predicate)),
@@ -77,7 +86,11 @@ impl Shape for AllowFailureShape {
 
 /// The `tasks` field of a group.
 #[derive(Debug)]
-pub(crate) struct Members(pub(crate) TaskList);
+pub(crate) enum Members {
+    Listed(TaskList),
+    /// The members have moved to the job's list, and this entry of it is one of the two nodes of their group.
+    Boundary(Boundary),
+}
 
 impl Shape for Members {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
@@ -88,7 +101,7 @@ impl Shape for Members {
         if matches!(&node.value, tree::Value::List(items) if items.is_empty()) {
             return reader.reject(reader.invalid_value(node.span, "the group has no tasks"));
         }
-        TaskList::read(node, reader).map(Members)
+        TaskList::read(node, reader).map(Members::Listed)
     }
 
     fn schema() -> Value {

@@ -155,7 +155,7 @@ impl Shape for TaskList {
         if items.len() > TASKS_MAX {
             let (given, max) = (with_separators(items.len() as u64), with_separators(TASKS_MAX as u64));
             let message = format!("the job has {given} tasks, but the limit is {max}");
-            let help = "use `count` for tasks that differ only in their input, or split the job";
+            let help = "use `for_each` for tasks that differ only in their input, or split the job";
             return reader.reject(Diagnostic::new(Code::TooLarge, node.span, message).help(help));
         }
         if items.is_empty() && !node.truncated {

@@ -6,7 +6,7 @@ use berth_types::name::{RESERVED_ENV_PREFIX, is_env_name};
 use serde_json::{Value, json};
 
 use crate::diagnostic::wording::quote;
-use crate::fields::{FileFields, SecretFields, VolumeFields};
+use crate::fields::{FileFields, VolumeFields};
 use crate::reader::{Reader, Spanned};
 use crate::shape::template::{self, AnyText, OutputReference};
 use crate::shape::{Shape, secret};
@@ -84,11 +84,9 @@ impl Shape for Env {
 
 impl Shape for EnvValue {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        if matches!(node.value, tree::Value::Map(_)) {
-            return secret::read_reference(node, reader).map(EnvValue);
-        }
         let Some(scalar) = node.scalar() else {
-            return reader.reject(reader.type_error(node, "a string or a number"));
+            let help = node.get("secret").map(|_| secret::REFERENCE_HELP.to_owned());
+            return reader.reject(reader.type_error(node, "a string or a number").maybe_help(help));
         };
         if scalar.kind() == ScalarKind::Null {
             return reader
@@ -98,7 +96,7 @@ impl Shape for EnvValue {
     }
 
     fn schema() -> Value {
-        json!({ "oneOf": [{ "type": ["string", "number", "boolean"] }, SecretFields::schema()] })
+        json!({ "type": ["string", "number", "boolean"] })
     }
 }
 
@@ -164,16 +162,11 @@ fn read_file(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<TaskFil
     }
     let fields = FileFields::read(node, reader)?;
     let (executable, unpack) = (fields.executable.value()?.0, fields.unpack.value()?.0);
-    let secret = match fields.secret.value() {
-        Some(name) => Some(secret::template_for(&name.0, node, reader)?),
-        None => None,
-    };
     let output = |reference: &OutputReference, directory| FileContent::Output {
         reference: reference.0.clone(),
         directory,
     };
     let sources = [
-        secret.map(FileContent::Text),
         fields.text.value().map(|text| FileContent::Text(text.0.clone())),
         fields.output.value().map(|reference| output(reference, false)),
         fields.outputs.value().map(|reference| output(reference, true)),
@@ -184,6 +177,7 @@ fn read_file(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<TaskFil
         ([], Some(url), Some(checksum)) => {
             FileContent::Download { url: url.0.clone(), sha256: checksum.0.clone(), unpack }
         }
+        ([], None, None) if fields.incomplete => return None,
         ([], Some(_), None) => {
             let diagnostic = reader.invalid_value(node.span, "a downloaded file requires a `checksum`");
             return reader.reject(diagnostic.help("run `sha256sum FILE` and set `checksum: \"sha256:...\"`"));
@@ -193,7 +187,7 @@ fn read_file(path: &str, node: &Node, reader: &mut Reader<'_>) -> Option<TaskFil
                 reader
                     .invalid_value(
                         node.span,
-                        "a file must have exactly one source: `text`, `secret`, `output`, `outputs`, or `url` with `checksum`",
+                        "a file must have exactly one source: `text`, `output`, `outputs`, or `url` with `checksum`",
                     )
                     .help(FILES_HELP),
             );

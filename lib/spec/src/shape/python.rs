@@ -65,7 +65,7 @@ impl IndexFields {
         Some(PackageIndex {
             url: text(&self.url)?,
             username: text(&self.username),
-            password_secret: self.password.value().and_then(|password| text(&password.secret)),
+            password_secret: self.password.value().map(|password| password.0.clone()),
         })
     }
 }
@@ -96,7 +96,7 @@ mod tests {
         for (python, needs_upload) in [
             ("code: 'print(f\"${1}\")', args: ['${run.date}']", false),
             ("module: a.b, dependencies: c/pyproject.toml", true),
-            ("script: a.py, index: { url: 'https://a', username: b, password: { secret: c } }", true),
+            ("script: a.py, index: { url: 'https://a', username: b, password: '${secrets.c}' }", true),
         ] {
             let job = job(python).unwrap();
             assert_eq!(job.needs_upload(), needs_upload);

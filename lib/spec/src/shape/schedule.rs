@@ -1,7 +1,7 @@
 //! Values that determine when a job runs: schedules, catch-up policies, deadlines and upstream jobs.
 
 use berth_types::job_spec::limits::INTERVAL;
-use berth_types::job_spec::{CatchUp, Deadline, JoinPolicy, PATTERN_BYTES_MAX, UpstreamResult};
+use berth_types::job_spec::{CatchUp, Deadline, JoinPolicy, Overlap, PATTERN_BYTES_MAX, UpstreamResult};
 use berth_types::time::business::BusinessDays;
 use berth_types::time::{Millis, Timestamp};
 use serde_json::{Value, json};
@@ -9,11 +9,13 @@ use serde_json::{Value, json};
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::quote;
-use crate::fields::{AfterFields, BusinessDaysFields, CatchUpFields, DeadlineFields, Timeout};
+use crate::fields::{
+    AfterFields, BusinessDaysFields, CatchUpFields, ConcurrencyFields, DeadlineFields, Timeout,
+};
 use crate::reader::{Reader, Slot, Spanned};
-use crate::shape::Shape;
 use crate::shape::duration::{self, PATTERN};
 use crate::shape::text::{MissedWord, Name};
+use crate::shape::{Shape, integer};
 use crate::syntax::tree::{self, Node};
 
 /// A schedule interval, from one second to 366 days.
@@ -166,6 +168,56 @@ impl Shape for CatchUpShape {
 
     fn schema() -> Value {
         json!({ "oneOf": [MissedWord::schema(), CatchUpFields::schema()] })
+    }
+}
+
+/// A limit on the runs in progress. `None` is `unlimited`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RunCount(pub(crate) Option<u32>);
+
+impl Shape for RunCount {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        if node.scalar().is_some_and(|scalar| scalar.text == "unlimited") {
+            return Some(RunCount(None));
+        }
+        let runs = <integer!(ACTIVE_RUNS)>::read(node, reader)?;
+        Some(RunCount(Some(u32::try_from(runs.0).ok()?)))
+    }
+
+    fn schema() -> Value {
+        json!({ "oneOf": [<integer!(ACTIVE_RUNS)>::schema(), { "const": "unlimited" }] })
+    }
+}
+
+/// The `concurrency` field: `2`, `unlimited`, or `{ limit: 2, overlap: buffer_all }`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ConcurrencyShape {
+    pub(crate) limit: Option<RunCount>,
+    pub(crate) overlap: Option<Overlap>,
+}
+
+impl ConcurrencyShape {
+    pub(crate) fn is_unlimited(self) -> bool {
+        matches!(self.limit, Some(RunCount(None)))
+    }
+}
+
+impl Shape for ConcurrencyShape {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        if !matches!(node.value, tree::Value::Map(_)) {
+            return Some(ConcurrencyShape { limit: Some(RunCount::read(node, reader)?), overlap: None });
+        }
+        if node.get("overlap").and_then(|word| word.scalar()).is_some_and(|word| word.text == "allow_all") {
+            let error = reader.invalid_value(node.span, "`allow_all` is not an overlap policy");
+            return reader.reject(error.help("to let runs overlap freely, set `concurrency: unlimited`"));
+        }
+        let fields = ConcurrencyFields::read(node, reader)?;
+        let overlap = fields.overlap.value().map(|word| word.0);
+        Some(ConcurrencyShape { limit: fields.limit.value().copied(), overlap })
+    }
+
+    fn schema() -> Value {
+        json!({ "oneOf": [RunCount::schema(), ConcurrencyFields::schema()] })
     }
 }
 

@@ -1,16 +1,17 @@
 //! Secret references, and heuristics that detect plaintext secrets in environment variables.
 
-use berth_types::job_spec::template::Template;
+use berth_types::job_spec::template::{Piece, Template, Variable};
 use berth_types::name::is_secret_name as is_valid_name;
 use serde_json::{Value, json};
 
 use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::quote;
-use crate::fields::SecretFields;
 use crate::reader::Reader;
 use crate::shape::Shape;
 use crate::syntax::tree::{Entry, Node};
+
+pub(crate) const REFERENCE_HELP: &str = "refer to a secret as \"${secrets.NAME}\"";
 
 /// Words in a variable's name that suggest that its value is a secret.
 const SECRET_WORDS: [&str; 14] = [
@@ -54,20 +55,23 @@ impl Shape for SecretName {
     }
 }
 
-/// Reads `{ secret: NAME }`, a reference to one of the tenant's secrets.
-pub(crate) fn read_reference(node: &Node, reader: &mut Reader<'_>) -> Option<Template> {
-    let fields = SecretFields::read(node, reader)?;
-    template_for(&fields.secret.value()?.0, node, reader)
-}
+/// A value that is exactly `${secrets.NAME}`. It holds the name.
+#[derive(Debug, Clone)]
+pub(crate) struct SecretReference(pub(crate) String);
 
-/// Returns a template that expands to the named secret.
-pub(crate) fn template_for(name: &str, node: &Node, reader: &mut Reader<'_>) -> Option<Template> {
-    let template = Template::parse(&format!("${{secrets.{name}}}")).ok();
-    if template.is_none() {
-        let message = format!("invalid secret name {}; expected a name such as `db/password`", quote(name));
-        reader.report(reader.invalid_value(node.span, message));
+impl Shape for SecretReference {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let template = node.scalar().and_then(|scalar| Template::parse(&scalar.text).ok());
+        if let Some([Piece::Variable(Variable::Secret(name))]) = template.as_ref().map(Template::pieces) {
+            return Some(SecretReference(name.clone()));
+        }
+        let error = reader.invalid_value(node.span, "expected a reference to a secret");
+        reader.reject(error.help(REFERENCE_HELP).mask(node.span))
     }
-    template
+
+    fn schema() -> Value {
+        json!({ "type": "string", "pattern": r"^\$\{secrets\..+\}$" })
+    }
 }
 
 /// Warns if a variable's name or value looks like a secret. The value is masked in all diagnostics.
@@ -81,7 +85,7 @@ pub(crate) fn check(entry: &Entry, value: &Template, reader: &mut Reader<'_>) {
             .why(why)
             .why("specs are stored unencrypted and are visible to everyone who can view the job")
             .help(format!(
-                "store it with `berth secret set NAME`, then use `{}: {{ secret: NAME }}`",
+                "store it with `berth secret set NAME`, then use `{}: \"${{secrets.NAME}}\"`",
                 entry.key
             ))
             .mask(entry.value.span),

@@ -34,19 +34,48 @@ pub(crate) enum CountShape {
 
 const OUTPUT_SYNTAX: &str = "\"${tasks.NAME.outputs.KEY}\"";
 
-impl Shape for CountShape {
+/// The values of `for_each`. Flattening the groups moves them to `count`.
+#[derive(Debug)]
+pub(crate) struct ForEachShape(pub(crate) CountShape);
+
+impl Shape for ForEachShape {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
         if let Some(scalar) = node.scalar().filter(|scalar| scalar.text.contains("${")) {
             let template = template::parse(&scalar.text, node, reader)?;
             if let [Piece::Variable(Variable::Param(name))] = template.pieces() {
-                return Some(CountShape::Param(name.clone()));
+                return Some(ForEachShape(CountShape::Param(name.clone())));
             }
-            return read_output_ref(&template, node, reader);
+            return read_output_ref(&template, node, reader).map(ForEachShape);
         }
         if let tree::Value::List(_) = &node.value {
-            return read_values(node, reader);
+            return read_values(node, reader).map(ForEachShape);
         }
-        let number = read_integer(node, reader, &format!("an integer, a list of values or {OUTPUT_SYNTAX}"))?;
+        let is_number = node.scalar().is_some_and(|scalar| scalar.kind() == ScalarKind::Number);
+        let error = reader.type_error(node, &format!("a list of values or {OUTPUT_SYNTAX}"));
+        reader.reject(error.maybe_help(is_number.then(|| "for a number of items, use `count`".to_owned())))
+    }
+
+    fn schema() -> Value {
+        json!({ "anyOf": [
+            { "type": "array", "items": Item::schema(), "minItems": 1, "maxItems": COUNT_MAX },
+            { "type": "string", "pattern": "^\\$\\{(tasks\\..+\\.outputs|params)\\.[^.]+\\}$" },
+        ] })
+    }
+}
+
+impl Shape for CountShape {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let text = node.scalar().map(|scalar| &scalar.text).filter(|text| text.contains("${"));
+        if let Some(text) = text
+            && let [Piece::Variable(Variable::Param(name))] = template::parse(text, node, reader)?.pieces()
+        {
+            return Some(CountShape::Param(name.clone()));
+        }
+        if text.is_some() || matches!(node.value, tree::Value::List(_)) {
+            let error = reader.invalid_value(node.span, "`count` takes a number or an integer parameter");
+            return reader.reject(error.help("for one item per value, use `for_each`"));
+        }
+        let number = read_integer(node, reader, "an integer")?;
         match number.map(u32::try_from) {
             Some(Ok(count @ 1..=COUNT_MAX)) => return Some(CountShape::Fixed(count)),
             Some(Ok(0)) => {
@@ -76,8 +105,6 @@ impl Shape for CountShape {
     fn schema() -> Value {
         json!({ "anyOf": [
             { "type": "integer", "minimum": 1, "maximum": COUNT_MAX },
-            { "type": "array", "items": Item::schema(), "minItems": 1, "maxItems": COUNT_MAX },
-            { "type": "string", "pattern": "^\\$\\{tasks\\.[^.]+\\.outputs\\.[^.]+\\}$" },
             { "type": "string", "pattern": "^\\$\\{params\\.[^.]+\\}$" },
         ] })
     }
@@ -88,7 +115,7 @@ fn read_values(node: &Node, reader: &mut Reader<'_>) -> Option<CountShape> {
     let mut strings = Vec::with_capacity(values.len());
     for Spanned { value: Item(value), span, .. } in values {
         let Some(text) = value.to_literal() else {
-            let message = "the values of `count` cannot contain variables";
+            let message = "the values of `for_each` cannot contain variables";
             let help = format!(
                 "move the variable to where the value is used, or reference an output: {OUTPUT_SYNTAX}"
             );
@@ -108,14 +135,13 @@ fn read_output_ref(template: &Template, node: &Node, reader: &mut Reader<'_>) ->
             return Some(CountShape::LengthOf { task: task.clone(), key: key.clone() });
         }
         if *element != Element::All {
-            let message = "`count` must reference a whole output, not one of its elements";
+            let message = "`for_each` must reference a whole output, not one of its elements";
             let help = format!("use \"${{tasks.{task}.outputs.{key}}}\"");
             return reader.reject(Diagnostic::new(Code::Variable, node.span, message).help(help));
         }
     }
-    let message = format!(
-        "`count` must be a number, a list of values, a parameter, or exactly one output: {OUTPUT_SYNTAX}"
-    );
+    let message =
+        format!("`for_each` must be a list of values, a parameter, or exactly one output: {OUTPUT_SYNTAX}");
     reader.reject(Diagnostic::new(Code::Variable, node.span, message))
 }
 

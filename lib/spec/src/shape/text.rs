@@ -3,8 +3,8 @@
 use std::convert::identity;
 
 use berth_types::job_spec::{
-    Approval, ApprovalTimeout, Dst, JoinPolicy, Missed, Network, NotificationTrigger, Overlap, ParamKind,
-    Protocol, Remote, StopScope, StopSignal, Trigger, UpstreamResult,
+    Approval, ApprovalTimeout, Dst, FULL_NAME_MAX, JoinPolicy, Missed, Network, NotificationTrigger, Overlap,
+    ParamKind, Protocol, Remote, StopScope, StopSignal, Trigger, UpstreamResult, is_full_name,
 };
 use berth_types::model::Role;
 use berth_types::name::{NAME_MAX, NameKind};
@@ -20,6 +20,25 @@ use crate::syntax::tree::{Entry, Node, ScalarKind};
 /// A tenant, job or task name: lowercase letters, digits, `-` and `_`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Name(pub(crate) String);
+
+/// A reference to a task or a group: `load`, or `etl.load`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct TaskName(pub(crate) String);
+
+impl Shape for TaskName {
+    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
+        let text = reader.string(node, "a name")?;
+        if is_full_name(text) {
+            Some(TaskName(text.to_owned()))
+        } else {
+            Name::read(node, reader).map(|name| TaskName(name.0))
+        }
+    }
+
+    fn schema() -> Value {
+        json!({ "type": "string", "pattern": "^[a-z0-9][a-z0-9_.-]*$", "maxLength": FULL_NAME_MAX })
+    }
+}
 
 /// An arbitrary string, without variable expansion.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -115,7 +134,7 @@ word!(DstWord(Dst), [Dst::Vixie, Dst::Literal], Dst::as_str);
 word!(MissedWord(Missed), [Missed::Latest, Missed::Skip, Missed::All], Missed::as_str);
 word!(
     OverlapWord(Overlap),
-    [Overlap::Skip, Overlap::AllowAll, Overlap::BufferOne, Overlap::BufferAll, Overlap::CancelOther],
+    [Overlap::Skip, Overlap::BufferOne, Overlap::BufferAll, Overlap::CancelOther],
     Overlap::as_str
 );
 

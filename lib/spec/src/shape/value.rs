@@ -24,7 +24,7 @@ impl Shape for Literal {
     }
 }
 
-/// An item of `count`: a template or a map.
+/// An item of `for_each`: a template or a map.
 #[derive(Debug)]
 pub(crate) struct Item(pub(crate) Template);
 

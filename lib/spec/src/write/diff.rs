@@ -1,12 +1,15 @@
 //! Computes the differences between a spec and the version that is currently registered.
 
+use std::collections::BTreeMap;
+
 use berth_types::job_spec::{JobSpec, Notify, Param, Schedule, TaskSpec, UpstreamResult};
 use berth_types::time::Millis;
 use serde_json::{Value, json};
 use unicode_segmentation::UnicodeSegmentation;
 
 use crate::width::{cluster_columns, truncate};
-use crate::write::{data_fields, kind, list_of, metadata_fields, schedule_fields, service, task_fields};
+use crate::write::tasks::Tasks;
+use crate::write::{data_fields, kind, list_of, metadata_fields, schedule_fields, service};
 
 /// Maximum displayed width of a value, in terminal columns.
 const VALUE_COLUMNS_MAX: usize = 60;
@@ -112,7 +115,7 @@ pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
             before.depends_on_past.to_string(),
             after.depends_on_past.to_string(),
         ),
-        Change::between("max_active_runs", max_active_runs(before), max_active_runs(after)),
+        Change::between("concurrency", concurrency(before), concurrency(after)),
         Change::between(
             "semaphores",
             super::semaphores(&before.semaphores),
@@ -153,28 +156,24 @@ pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
     let path = |task: &TaskSpec| {
         format!("{}.{}", if task.service.is_some() { "services" } else { "tasks" }, task.name)
     };
-    for task in &after.tasks {
+    let old = Tasks::of(before);
+    let new = Tasks::of(after);
+    let mut unmatched = BTreeMap::from_iter(old.listed().map(|(position, task)| (&task.name, position)));
+    for (position, task) in new.listed() {
         let name = path(task);
-        match before.task(&task.name) {
+        match unmatched.remove(&task.name) {
             None => changes.push(Change::new(ChangeKind::Added, name)),
-            Some((_, old)) => {
-                let (from, to) = (list_of(old), list_of(task));
-                changes.extend(Change::between(&name, format!("in {from}"), format!("in {to}")));
-                compare(&name, &fields(before, old), &fields(after, task), &mut changes);
+            Some(old_position) => {
+                let from = list_of(&before.tasks[old_position]);
+                changes.extend(Change::between(&name, format!("in {from}"), format!("in {}", list_of(task))));
+                // The order of dependencies is not significant.
+                compare(&name, &old.fields(old_position, true), &new.fields(position, true), &mut changes);
             }
         }
     }
-    let removed = before.tasks.iter().filter(|task| after.task(&task.name).is_none());
-    changes.extend(removed.map(|task| Change::new(ChangeKind::Removed, path(task))));
+    let removed = old.listed().filter(|(_, task)| unmatched.contains_key(&task.name));
+    changes.extend(removed.map(|(_, task)| Change::new(ChangeKind::Removed, path(task))));
     changes
-}
-
-/// Returns a task's serialized fields, normalized for comparison.
-fn fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, String)> {
-    // The order of dependencies is not significant.
-    let mut task = task.clone();
-    task.after.sort_by_key(|&index| job.tasks.get(usize::from(index)).map(|task| &task.name));
-    task_fields(job, &task)
 }
 
 /// Compares two maps recursively, reporting each change at the most deeply nested field that differs.
@@ -207,8 +206,8 @@ fn schedule(schedule: Option<&Schedule>) -> String {
     fields.collect::<Vec<_>>().join(", ")
 }
 
-fn max_active_runs(job: &JobSpec) -> String {
-    job.max_active_runs.map_or_else(|| "none".to_owned(), |max| max.to_string())
+fn concurrency(job: &JobSpec) -> String {
+    super::schedule::concurrency(job).unwrap_or_else(|| "default".to_owned())
 }
 
 fn notify(notify: Option<&[Notify]>) -> String {
@@ -315,7 +314,7 @@ kind: Job
 name: orders
 tenant: acme
 priority: 80
-schedule: { every: 10m, overlap: skip }
+schedule: { every: 10m }
 notify: [ops-mail, { channel: chat, on: [failed] }]
 tasks:
   - name: split
@@ -337,7 +336,8 @@ tasks:
         let lines: Vec<String> = changes(&job(BEFORE), &job(AFTER)).iter().map(Change::line).collect();
         insta::assert_snapshot!(lines.join("\n"), @r#"
         ~ priority: 50 -> 80
-        ~ schedule: on demand -> every: 10m, overlap: skip
+        ~ schedule: on demand -> every: 10m
+        ~ concurrency: default -> { overlap: skip }
         ~ notify: tenant default -> ops-mail, chat on failed
         ~ tasks.split.exec.command: ["a"] -> ["c"]
         ~ tasks.split.resources.cpu: 100m -> 200m
@@ -352,7 +352,7 @@ tasks:
     fn shortens_long_values_to_the_difference() {
         let with = |to: &str| {
             let command = format!("[\"copy\", \"{}\", \"{to}\", \"{}\"]", "x".repeat(80), "y".repeat(80));
-            let env = format!("env: {{ PASSWORD: {{ secret: db/{to} }} }}");
+            let env = format!("env: {{ PASSWORD: '${{secrets.db/{to}}}' }}");
             BEFORE.replace("{ command: [\"a\"] }", &format!("{{ command: {command} }}\n    {env}"))
         };
         let lines: Vec<String> =

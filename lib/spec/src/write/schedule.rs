@@ -1,4 +1,4 @@
-use berth_types::job_spec::{CatchUp, Dst, Pattern, Recurrence, Schedule};
+use berth_types::job_spec::{CatchUp, Dst, JobSpec, Overlap, Pattern, Recurrence, Schedule};
 use berth_types::time::Millis;
 use berth_types::time::business::BusinessDays;
 
@@ -8,9 +8,10 @@ use super::{double_quote, list, map};
 const KINDS: [&str; 5] = ["every", "at", "cron", "iso", "calendar"];
 
 /// Returns a schedule's fields as (spec key, YAML value) pairs, as written by [`super::to_yaml`]. Fields at
-/// their default are omitted, except `overlap`.
+/// their default are omitted.
 pub fn schedule_fields(schedule: &Schedule) -> Vec<(&'static str, String)> {
-    let Schedule { when, overlap, catch_up, jitter, count } = schedule;
+    // The policy is written with `concurrency`.
+    let Schedule { when, overlap: _, catch_up, jitter, count } = schedule;
     let Recurrence { patterns: included, except, timezone, dst, not_before, not_after, business_days } = when;
     let is_quartz = included.iter().chain(except).any(|pattern| matches!(pattern, Pattern::Quartz(_)));
     let mut fields = patterns(included);
@@ -24,11 +25,23 @@ pub fn schedule_fields(schedule: &Schedule) -> Vec<(&'static str, String)> {
         not_after.map(|at| ("not_after", double_quote(&at.rfc3339()))),
         count.map(|count| ("count", count.to_string())),
         (*jitter != Millis(0)).then(|| ("jitter", jitter.to_string())),
-        Some(("overlap", overlap.as_str().to_owned())),
         (*catch_up != CatchUp::default()).then(|| ("catch_up", format_catch_up(catch_up))),
     ];
     fields.extend(others.into_iter().flatten());
     fields
+}
+
+/// Returns the value of a job's `concurrency`, or `None` if the job has neither a limit of its own nor a schedule.
+pub(super) fn concurrency(job: &JobSpec) -> Option<String> {
+    let overlap = job.schedule.as_ref().map(|schedule| schedule.overlap);
+    Some(match (job.concurrency_limit, overlap) {
+        (None, None) => return None,
+        (Some(limit), None) => limit.to_string(),
+        (None, Some(Overlap::AllowAll)) => "unlimited".to_owned(),
+        (None, Some(overlap)) => format!("{{ overlap: {} }}", overlap.as_str()),
+        (Some(limit), Some(Overlap::AllowAll)) => format!("{{ limit: {limit}, overlap: buffer_all }}"),
+        (Some(limit), Some(overlap)) => format!("{{ limit: {limit}, overlap: {} }}", overlap.as_str()),
+    })
 }
 
 /// Formats fields as a flow mapping.

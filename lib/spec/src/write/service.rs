@@ -19,7 +19,7 @@ pub(super) fn document_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static s
         Replicas::Auto(scaling) => autoscaling(scaling),
     };
     let mut fields = vec![("replicas", replicas)];
-    fields.extend(task_fields(job, task).into_iter().filter(|(field, _)| *field != "name"));
+    fields.extend(task_fields(task, Vec::new()));
     let UpdatePolicy { max_parallel, min_healthy, canary, overlap, auto_revert } = update;
     let update = [
         format!("max_parallel: {max_parallel}, min_healthy: {min_healthy}, canary: {canary}"),
@@ -70,7 +70,7 @@ fn port(ServicePort { name, port, protocol, publish }: &ServicePort) -> String {
 fn health_check(
     Health { check, interval, timeout, failures, start_timeout, replace_after }: &Health,
 ) -> String {
-    let polling = format!("interval: {interval}, timeout: {timeout}, failures: {failures}");
+    let polling = format!("every: {interval}, timeout: {timeout}, failures: {failures}");
     let check = match check {
         HealthCheck::Running => None,
         HealthCheck::Tcp { port } => Some(format!("tcp: true, port: {}, {polling}", double_quote(port))),

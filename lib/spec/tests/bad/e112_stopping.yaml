@@ -7,4 +7,4 @@ tasks:
 on_failure:
   - { name: undo, after: [], exec: { command: [./undo] } }
 finally:
-  - { name: clean, when: always, exec: { command: [./clean] } }
+  - { name: clean, trigger_rule: always, exec: { command: [./clean] } }

@@ -5,5 +5,5 @@ tasks:
   - name: load
     exec: { command: ["sh", "load.sh", "${task.value}"] }
   - name: report
-    count: [de, "${tenant}"]
+    for_each: [de, "${tenant}"]
     exec: { command: ["sh", "report.sh", "${task.value}"] }

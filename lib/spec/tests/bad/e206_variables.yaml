@@ -6,7 +6,7 @@ tasks:
     exec: { command: ["split", "${run.di}", "${tasks.merge.outputs.x}", "${tasks.split.outputs.y}"] }
   - name: count
     after: [split]
-    count: "${tasks.split.outputs.parts[0]}"
+    for_each: "${tasks.split.outputs.parts[0]}"
     exec: { command: ["wc", "${tasks.splt.outputs.parts[index]}", "${tasks.split.output.parts}", "${HOME}", "${run.id"] }
     env:
       ALL: "${run.logical_date} ${window} ${task.idx}"

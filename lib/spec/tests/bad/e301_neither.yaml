@@ -1,5 +1,5 @@
 apiVersion: berth/v1
 kind: Job
 name: orders
-schedule: { overlap: skp }
+schedule: { dst: vixi }
 tasks: [{ name: load, exec: { command: [x] } }]

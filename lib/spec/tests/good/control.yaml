@@ -12,7 +12,7 @@ tasks:
     timeout: 4h
   - name: deploy
     after: [sign-off]
-    count: "${tasks.build.outputs.region}"
+    for_each: "${tasks.build.outputs.region}"
     job: { name: deploy, params: { region: "${task.value}", replicas: 3 }, outputs_from: push }
     retry: { max_attempts: 2, on: [failed] }
   - name: confirm

@@ -13,7 +13,6 @@ schedule:
   not_after: "2030-01-01T00:00:00Z"
   count: 1000
   jitter: 5m
-  overlap: buffer_one
   catch_up: { policy: all, window: 7d }
-max_active_runs: 2
+concurrency: { limit: 2, overlap: buffer_one }
 tasks: [{ name: load, exec: { command: [x] } }]

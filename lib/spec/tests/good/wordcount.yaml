@@ -3,7 +3,8 @@ kind: Job
 name: wordcount
 tenant: acme
 priority: 70
-schedule: { every: 10m, overlap: allow_all }
+schedule: { every: 10m }
+concurrency: unlimited
 tasks:
   - name: merge
     after: [count]
@@ -14,7 +15,7 @@ tasks:
     env: { MODE: fast, LEVEL: 3, DEBUG: no, RATIO: 1.50 }
   - name: count
     after: [split]
-    count: "${tasks.split.outputs.parts}"
+    for_each: "${tasks.split.outputs.parts}"
     docker: { image: "counter:3", command: ["count", "${tasks.split.outputs.parts[index]}"] }
     resources: { cpu: "1", memory: 512Mi, memory_max: 1Gi }
     retry: { max_attempts: 3, backoff: { initial: 10s, factor: 1.5, max: 5m } }

@@ -4,6 +4,7 @@ use crate::encoding::canonical::canonical;
 use crate::id::{RunId, TaskHandle};
 use crate::job_spec::Values;
 use crate::reason::EndReason;
+use crate::time::Timestamp;
 
 /// The start of a ready control task. The leader renders its templates, because they can depend on time zones.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,13 +24,15 @@ pub enum ControlInput {
     Message(String),
     /// The parameters of a child run.
     Params(Values),
+    /// The logical date that a `wait_for_run` task waits for.
+    Date(Timestamp),
     /// A delay has no templates.
     Delay,
     /// The templates could not be rendered.
     Failed(EndReason),
 }
 
-canonical!(enum ControlInput { 1: Message(message), 2: Params(params), 3: Failed(reason), 165: Delay });
+canonical!(enum ControlInput { 1: Message(message), 2: Params(params), 3: Failed(reason), 4: Date(date), 165: Delay });
 
 /// A user's decision on a task that is waiting for approval.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -15,7 +15,7 @@ pub struct Fire {
     pub expected: Timestamp,
     /// The decisions, oldest first. All of their scheduled times are after `expected`.
     pub decisions: Vec<FireDecision>,
-    /// The next scheduled time after the last decision, if any.
+    /// When the next scheduled time after the last decision is due, if there is one.
     pub next: Option<Timestamp>,
 }
 
@@ -30,9 +30,18 @@ pub struct FireDecision {
     /// The number of consecutive scheduled times that this decision covers, ending at `logical_date`. It
     /// exceeds 1 only when several are skipped together.
     pub count: u32,
+    /// When the run starts, if a business calendar has moved it to another day.
+    pub moved_to: Option<Timestamp>,
 }
 
-canonical!(FireDecision { 1: logical_date, 2: skip, 3: count });
+canonical!(FireDecision { 1: logical_date, 2: skip, 3: count, 4: moved_to });
+
+impl FireDecision {
+    /// Returns the earliest time at which the decision can be applied. A run that is postponed is created on time, and waits.
+    pub fn due(self) -> Timestamp {
+        self.moved_to.map_or(self.logical_date, |start| start.min(self.logical_date))
+    }
+}
 
 /// The interval that the leader computed for a waiting run.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -341,7 +341,11 @@ impl Wait {
             initial: Millis::from_secs(1),
             factor_milli: 1000,
             max: Millis::from_secs(1),
-            not_on: [64, 77, TIMED_OUT].map(FailureKind::Exit).into(),
+            not_on: [64, 77, TIMED_OUT]
+                .map(FailureKind::Exit)
+                .into_iter()
+                .chain([FailureKind::StartFailed])
+                .collect(),
             ..Retry::default()
         }
     }
@@ -364,10 +368,7 @@ impl TaskSpec {
             name,
             after: Vec::new(),
             trigger: Trigger::default(),
-            flow: super::ControlFlow {
-                display_group: other.flow.display_group.clone(),
-                ..Default::default()
-            },
+            flow: super::ControlFlow::default(),
             count: Count::Single,
             program: ProgramSpec::Wait(wait),
             resources: Wait::default_resources(),

@@ -1,24 +1,30 @@
-//! Control tasks: approvals, child jobs and delays. The servers carry them out, so they need no node (`docs/adr/0102`).
+//! Control tasks: approvals, child jobs, delays and waits for a run. The servers carry them out, so they need no node (`docs/adr/0102`).
 
 use crate::encoding::canonical::canonical;
-use crate::job_spec::JobSpec;
 use crate::job_spec::template::Template;
+use crate::job_spec::{Boundary, JobSpec};
 use crate::model::Role;
 use crate::time::Millis;
 
 /// The maximum size of an array of control tasks.
 pub const CONTROL_ARRAY_MAX: u32 = 10_000;
 
+/// The start of the path of a violation that is about a job which calls the spec's job. That job's name follows.
+pub const CALLED_BY_PATH: &str = "called_by.";
+
 /// The workload of a control task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Control {
     Approval(Approval),
     Job(ChildJob),
+    Await(AwaitedRun),
     /// Succeeds after this time.
     Delay(Millis),
+    /// Gets its result from the state machine, without an attempt.
+    Group(Boundary),
 }
 
-canonical!(enum Control { 1: Approval(approval), 2: Job(job), 165: Delay(duration) });
+canonical!(enum Control { 1: Approval(approval), 2: Job(job), 3: Group(boundary), 4: Await(run), 165: Delay(duration) });
 
 impl Control {
     /// Returns the name of the field in a spec.
@@ -26,7 +32,9 @@ impl Control {
         match self {
             Control::Approval(_) => "approval",
             Control::Job(_) => "job",
-            Control::Delay(_) => "wait",
+            Control::Await(_) => "wait_for_run",
+            Control::Delay(_) => "delay",
+            Control::Group(_) => "tasks",
         }
     }
 
@@ -34,7 +42,8 @@ impl Control {
         match self {
             Control::Approval(approval) => vec![&approval.message],
             Control::Job(job) => job.params.iter().map(|(_, value)| value).collect(),
-            Control::Delay(_) => Vec::new(),
+            Control::Await(run) => run.date.iter().collect(),
+            Control::Delay(_) | Control::Group(_) => Vec::new(),
         }
     }
 }
@@ -82,6 +91,29 @@ impl ApprovalTimeout {
     }
 }
 
+/// Waits until a job of the same tenant has succeeded for a logical date.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AwaitedRun {
+    pub job: String,
+    /// A day or an RFC 3339 timestamp, which stands for the job's last scheduled time until then. `None` is the logical
+    /// date of the waiting run.
+    pub date: Option<Template>,
+}
+
+canonical!(AwaitedRun { 1: job, 2: date });
+
+impl JobSpec {
+    /// Returns the names of the other jobs that tasks run or wait for.
+    pub fn called_jobs(&self) -> impl Iterator<Item = &String> {
+        let names = self.tasks.iter().filter_map(|task| match task.control()? {
+            Control::Job(child) => Some(&child.name),
+            Control::Await(awaited) => Some(&awaited.job),
+            Control::Approval(_) | Control::Delay(_) | Control::Group(_) => None,
+        });
+        names.filter(|name| **name != self.name)
+    }
+}
+
 /// Runs another job of the same tenant.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChildJob {
@@ -97,7 +129,7 @@ pub struct ChildJob {
 canonical!(ChildJob { 1: name, 2: params, 3: outputs_from, 4: detached });
 
 impl ChildJob {
-    /// Returns an error message if the names of the parameters or `outputs_from` do not fit the job's spec.
+    /// Returns an error message if the parameters, as far as they are literal, or `outputs_from` do not fit the job's spec.
     pub fn mismatch(&self, job: &JobSpec) -> Option<String> {
         let given = || self.params.iter().map(|(name, _)| name);
         if let Some(name) = given().find(|name| job.params.iter().all(|param| param.name != **name)) {
@@ -107,7 +139,16 @@ impl ChildJob {
         if let Some(param) = required.find(|param| given().all(|name| *name != param.name)) {
             return Some(format!("its parameter `{}` is required, but `params` does not set it", param.name));
         }
-        let source = self.outputs_from.as_ref().filter(|source| job.task(source).is_none())?;
+        for (name, value) in &self.params {
+            let literal = value.to_literal();
+            if let Some(expected) = literal.and_then(|value| job.param(name)?.mismatch(&value)) {
+                return Some(format!("its parameter `{name}` must be {expected}"));
+            }
+        }
+        let source = self
+            .outputs_from
+            .as_ref()
+            .filter(|source| job.task(source).is_none_or(|(_, task)| task.is_exit()))?;
         Some(format!("it has no task `{source}` for `outputs_from`"))
     }
 }

@@ -123,7 +123,7 @@ impl Uri {
         };
         if let Some(variable) = self.0.variables().find(|variable| !is_fixed(variable)) {
             return Some(format!(
-                "uses `{variable}`; only `{{window:%Y/%m/%d}}`, `${{tenant}}` and `${{job.name}}` \
+                "uses `{variable}`; only `${{window:%Y/%m/%d}}`, `${{tenant}}` and `${{job.name}}` \
                  are allowed"
             ));
         }
@@ -359,7 +359,7 @@ impl JobSpec {
     pub fn poller(&self) -> Option<JobSpec> {
         let events = self.events.as_ref()?;
         let (suffix, condition) = events.polled()?;
-        let first = self.tasks.iter().find(|task| task.service.is_none())?;
+        let first = self.tasks.iter().find(|task| task.service.is_none() && task.boundary().is_none())?;
         let wait = Wait { every: events.every, ..Wait::until(vec![condition]) };
         Some(JobSpec {
             service: None,
@@ -383,7 +383,7 @@ impl JobSpec {
             upload: None,
             // Each run continues from the checkpoint of the previous one.
             semaphores: [].into(),
-            max_active_runs: events.queue.as_ref().map(|_| 1),
+            concurrency_limit: events.queue.as_ref().map(|_| 1),
         })
     }
 

@@ -241,6 +241,11 @@ pub struct UpstreamJobs {
 canonical!(UpstreamJobs { 1: jobs, 2: join, 3: on, 4: allow_gaps, 5: tasks });
 
 impl UpstreamJobs {
+    /// Returns true if the job runs for the logical dates for which all upstream jobs have succeeded.
+    pub fn joins_by_date(&self) -> bool {
+        self.on == UpstreamResult::Succeeded && self.join == JoinPolicy::SameRun
+    }
+
     /// Creates dependencies with the default options from entries of the form `JOB` or `JOB.TASK`.
     pub fn from_entries(entries: impl IntoIterator<Item = impl AsRef<str>>) -> UpstreamJobs {
         let mut after = UpstreamJobs::default();

@@ -5,7 +5,7 @@ use std::fmt;
 
 use berth_expression::{Expression, Path};
 
-use super::{ProgramSpec, ResultCounts, StepResult, TaskSpec};
+use super::{Group, ProgramSpec, ResultCounts, StepResult, TaskSpec};
 use crate::encoding::canonical::canonical;
 use crate::reason::{EndReason, SkipReason};
 
@@ -13,19 +13,22 @@ use crate::reason::{EndReason, SkipReason};
 pub struct ControlFlow {
     /// The task is skipped unless this holds.
     pub condition: Option<Predicate>,
-    /// The subset of [`TaskSpec::after`] that the array depends on item by item, in ascending order.
+    /// The innermost group around the task. Set by [`super::link_groups`].
+    pub group: Option<Group>,
+    /// The subset of [`TaskSpec::after`] that is in the same mapped group, in ascending order. The array depends on
+    /// those item by item. Set by [`super::link_groups`].
     pub after_each: Vec<u16>,
     pub allow_failure: Option<AllowFailure>,
+    /// No further item starts once more have failed than `allow_failure` covers.
+    pub fail_fast: bool,
     /// The exit codes with which the task ends as skipped.
     pub skip_exit_codes: Vec<i32>,
     /// A retry of the run repeats this task before it retries any task downstream of it.
     pub setup: bool,
-    /// The arrays with the same name here share their `allow_failure`, which counts the items that failed in any of them.
-    pub failure_group: Option<String>,
-    /// The task checks the postconditions of the task before it, which is its only upstream task.
+    /// The task checks the postconditions of the task before it, which is its only dependency.
     pub is_postcondition: bool,
-    /// The group under which the task is displayed. It has no effect on scheduling.
-    pub display_group: Option<String>,
+    /// The datasets that the task writes, as positions in [`super::Data::outputs`], in ascending order.
+    pub outputs: Vec<u16>,
 }
 
 canonical!(ControlFlow {
@@ -34,15 +37,18 @@ canonical!(ControlFlow {
     3: allow_failure,
     4: skip_exit_codes,
     5: setup,
-    6: failure_group,
+    6: group,
     7: is_postcondition,
-    8: display_group
+    8: fail_fast,
+    9: outputs
 });
 
 impl ControlFlow {
     /// Returns true if the array's tasks become ready one by one, instead of all when the step opens.
     pub fn is_per_item(&self) -> bool {
-        !self.after_each.is_empty() || self.condition.as_ref().is_some_and(|condition| condition.reads_item)
+        !self.after_each.is_empty()
+            || self.fail_fast
+            || self.condition.as_ref().is_some_and(|condition| condition.reads_item)
     }
 
     /// Returns true if each task depends on the task with the same index in the array at `position`.
@@ -76,7 +82,7 @@ impl TaskSpec {
 /// How many of a step's tasks may fail without failing the run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AllowFailure {
-    /// Any number. Unlike the other variants, this also lets a failed item continue through `after_each`.
+    /// Any number. In a mapped group, the failed item then continues with the next tasks.
     Always,
     Count(u32),
     Percent(u32),
@@ -141,7 +147,7 @@ impl Predicate {
         for path in expression.paths() {
             match Operand::of(path)? {
                 Operand::Task(name, field) => {
-                    predicate.sources.insert(name.to_owned());
+                    predicate.sources.insert(name.join("."));
                     predicate.reads_results |= matches!(field, TaskField::Is(_));
                 }
                 Operand::ItemIndex | Operand::ItemValue(_) => predicate.reads_item = true,
@@ -155,7 +161,7 @@ impl Predicate {
         &self.text
     }
 
-    /// Returns the names of the tasks whose outputs or results are read.
+    /// Returns the names of the tasks whose outputs or results are read, as they are written.
     pub fn sources(&self) -> impl Iterator<Item = &str> {
         self.sources.iter().map(String::as_str)
     }
@@ -175,7 +181,8 @@ impl Predicate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operand<'a> {
     Param(&'a str),
-    Task(&'a str, TaskField<'a>),
+    /// A field of the task whose name has these parts.
+    Task(&'a [String], TaskField<'a>),
     ItemIndex,
     /// The item, or the field with this path if the item is a JSON object.
     ItemValue(&'a [String]),
@@ -222,14 +229,15 @@ impl Operand<'_> {
     /// Returns a message that lists the alternatives if the path is not a variable.
     pub fn of(path: &Path) -> Result<Operand<'_>, String> {
         let unknown = |remedy: &str| Err(format!("unknown variable `{path}`; {remedy}"));
+        let task = |field_parts: usize, field| Operand::Task(&path.0[1..path.0.len() - field_parts], field);
         Ok(match path.0.iter().map(String::as_str).collect::<Vec<_>>()[..] {
             ["params", name] => Operand::Param(name),
-            ["tasks", name, "succeeded"] => Operand::Task(name, TaskField::Is(StepResult::Succeeded)),
-            ["tasks", name, "failed"] => Operand::Task(name, TaskField::Is(StepResult::Failed)),
-            ["tasks", name, "rejected"] => Operand::Task(name, TaskField::Is(StepResult::Rejected)),
-            ["tasks", name, "skipped"] => Operand::Task(name, TaskField::Is(StepResult::Skipped)),
-            ["tasks", name, "outputs", key] => Operand::Task(name, TaskField::Output(key)),
-            ["tasks", name, "values", key] => Operand::Task(name, TaskField::Values(key)),
+            ["tasks", _, .., "outputs", key] => task(2, TaskField::Output(key)),
+            ["tasks", _, .., "values", key] => task(2, TaskField::Values(key)),
+            ["tasks", _, .., "succeeded"] => task(1, TaskField::Is(StepResult::Succeeded)),
+            ["tasks", _, .., "failed"] => task(1, TaskField::Is(StepResult::Failed)),
+            ["tasks", _, .., "rejected"] => task(1, TaskField::Is(StepResult::Rejected)),
+            ["tasks", _, .., "skipped"] => task(1, TaskField::Is(StepResult::Skipped)),
             ["task", "index"] => Operand::ItemIndex,
             ["task", "value", ..] => Operand::ItemValue(&path.0[2..]),
             ["run", "cause"] => Operand::Cause,

@@ -219,7 +219,9 @@ impl PlacementOptions {
     /// Returns an error message if a task of this kind cannot set `max_parallel`.
     pub fn max_parallel_error(is_array: bool, is_gang: bool) -> Option<&'static str> {
         if !is_array {
-            Some("`max_parallel` limits the tasks of an array; add `count`, or remove `max_parallel`")
+            Some(
+                "`max_parallel` limits the tasks of an array; add `count` or `for_each`, or remove `max_parallel`",
+            )
         } else if is_gang {
             Some("the tasks of a gang all start together; remove `gang` or `max_parallel`")
         } else {

@@ -119,7 +119,7 @@ impl PackageIndex {
         if authority.is_empty() || !is_line(&self.url) || self.url.contains([' ', '{']) {
             Some("`index.url` must be an HTTP or HTTPS URL without variables")
         } else if authority.contains('@') {
-            Some("`index.url` must not contain credentials; use `username` and `password: { secret: NAME }`")
+            Some("`index.url` must not contain credentials; use `username` and `password: ${secrets.NAME}`")
         } else if !self.username.as_deref().is_none_or(is_line) {
             Some("`index.username` must be one line of text")
         } else if !self.password_secret.as_deref().is_none_or(is_secret_name) {

@@ -8,21 +8,24 @@ mod control;
 mod flow;
 mod graph;
 mod program;
+mod reachability;
 mod service;
 mod task;
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display};
 
+use super::Control;
 use super::limits::{self, Bounds};
 use super::metadata::{LABEL_RULE, is_label};
 use super::params::values_error;
 use super::template::{Template, Variable};
 use super::upload::parse_name;
 use super::{
-    AFTER_MAX, CHANNELS_MAX, Data, Events, ForEachTenant, JobSpec, JoinPolicy, Metadata, NotificationTrigger,
-    Notify, PARAM_BYTES_MAX, PARAMS_MAX, PATTERN_BYTES_MAX, PATTERNS_MAX, Param, ParamKind, Pattern, Permits,
-    SEMAPHORES_MAX, Schedule, TASKS_MAX, TaskSpec, Tenancy, UpstreamJobs, UpstreamResult,
+    AFTER_MAX, CHANNELS_MAX, Data, Events, FULL_NAME_MAX, ForEachTenant, GROUP_DEPTH_MAX, JobSpec,
+    JoinPolicy, Metadata, NotificationTrigger, Notify, PARAM_BYTES_MAX, PARAMS_MAX, PATTERN_BYTES_MAX,
+    PATTERNS_MAX, Param, ParamKind, Pattern, Permits, SEMAPHORES_MAX, Schedule, TASKS_MAX, TaskSpec, Tenancy,
+    UpstreamJobs, UpstreamResult, is_full_name,
 };
 use crate::name::{NAME_MAX, NameKind};
 use crate::time::Millis;
@@ -99,13 +102,13 @@ impl JobSpec {
             notify,
             deadline,
             upload,
-            max_active_runs,
+            concurrency_limit,
         } = self;
         valid_name("tenant", tenant, NameKind::Object)?;
         valid_name("name", name, NameKind::Object)?;
         check_metadata(metadata)?;
         in_range("priority", Some(*priority), limits::PRIORITY)?;
-        in_range("max_active_runs", *max_active_runs, limits::ACTIVE_RUNS)?;
+        in_range("concurrency", *concurrency_limit, limits::ACTIVE_RUNS)?;
         duration("timeout", *timeout, limits::TIMEOUT)?;
         duration("queue_timeout", *queue_timeout, limits::TIMEOUT)?;
         check_permits(semaphores)?;
@@ -132,6 +135,7 @@ impl JobSpec {
         for (position, task) in tasks.iter().enumerate() {
             task::check(task, params)
                 .and_then(|()| check_self_deadlock(self, task))
+                .and_then(|()| check_written_outputs(self, task))
                 .map_err(|violation| Violation { task: Some(position), ..violation })?;
         }
         graph::check(tasks)?;
@@ -184,7 +188,22 @@ fn check_self_deadlock(job: &JobSpec, task: &TaskSpec) -> Checked {
         "semaphores",
         held.map(|name| format!("the run already holds `{name}`; remove it from the task or from the job")),
     )?;
+    let awaits_itself =
+        matches!(task.control(), Some(Control::Await(run)) if run.job == job.name && run.date.is_none());
+    ensure(
+        "wait_for_run.job",
+        !awaits_itself,
+        "a run cannot wait for itself; set `date`, or use `depends_on_past`",
+    )?;
     ensure("job.name", task.child_job().is_none_or(|child| child.name != job.name), "a job cannot run itself")
+}
+
+fn check_written_outputs(job: &JobSpec, task: &TaskSpec) -> Checked {
+    let declared = job.data.as_ref().map_or(0, |data| data.outputs.len());
+    let written = &task.flow.outputs;
+    let are_valid =
+        written.is_sorted_by(|a, b| a < b) && written.iter().all(|at| usize::from(*at) < declared);
+    ensure("outputs", are_valid, "must be positions in the job's outputs, in ascending order")
 }
 
 fn check_schedule(Schedule { when, overlap: _, catch_up, jitter, count }: &Schedule) -> Checked {
@@ -225,7 +244,7 @@ fn check_upstream_jobs(after: &UpstreamJobs) -> Checked {
     jobs.iter().try_for_each(|job| valid_name("after.jobs", job, NameKind::Object))?;
     distinct("after.jobs", jobs)?;
     at_most("after.jobs", after.entries().len(), AFTER_MAX)?;
-    tasks.values().flatten().try_for_each(|task| valid_name("after.jobs", task, NameKind::Object))?;
+    tasks.values().flatten().try_for_each(|task| valid_task_name("after.jobs", task))?;
     tasks.values().try_for_each(|tasks| distinct("after.jobs", tasks))?;
     let awaits_success = tasks.is_empty() || *on == UpstreamResult::Succeeded;
     ensure("after.on", awaits_success, "must be `succeeded` if `after` names a task")?;
@@ -339,6 +358,15 @@ fn at_most(field: impl Display, len: usize, max: usize) -> Checked {
 fn valid_name(field: impl Display, text: &str, kind: NameKind) -> Checked {
     let shown = &text[..text.floor_char_boundary(NAME_MAX + 1)];
     ensure(field, kind.is_valid(text), format_args!("invalid name `{shown}`: expected {}", kind.rule()))
+}
+
+/// Checks the name of a task, which may start with those of its groups.
+fn valid_task_name(field: &str, text: &str) -> Checked {
+    text.split('.').try_for_each(|part| valid_name(field, part, NameKind::Object))?;
+    let too_long = format_args!(
+        "with the names of its groups, a task's name can have at most {FULL_NAME_MAX} characters and {GROUP_DEPTH_MAX} dots"
+    );
+    ensure(field, is_full_name(text), too_long)
 }
 
 fn distinct<T: Ord + Copy + Display>(field: impl Display, values: impl IntoIterator<Item = T>) -> Checked {

@@ -3,8 +3,10 @@
 use std::fmt;
 use std::sync::Arc;
 
+use super::JobSpec;
 use crate::encoding::canonical::{Digested, canonical};
-use crate::time::business::{BusinessCalendar, BusinessDays};
+use crate::model::PARALLEL_DEFAULT;
+use crate::time::business::{BusinessCalendar, BusinessDays, Roll};
 use crate::time::{Millis, Timestamp};
 
 /// The maximum number of patterns, and of exceptions, per schedule.
@@ -103,17 +105,17 @@ pub enum Dst {
 
 canonical!(enum Dst { 0: Vixie, 1: Literal });
 
-/// The policy for a scheduled time that is due while earlier runs are in progress. Backfills and repairs do not
-/// count, and the policy applies from the first run, or from `max_active_runs` runs if that is set.
+/// The policy for a scheduled time that is due while the job is at its [`super::JobSpec::run_limit`]. Backfills and
+/// repairs do not count.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Overlap {
     /// Skip the scheduled time and record the skip.
     Skip,
-    /// Start the new run concurrently.
+    /// The job has no default limit. With a limit of its own, this is the same as `BufferAll`.
     AllowAll,
     /// Queue one run until an earlier one finishes, and skip any others.
     BufferOne,
-    /// Queue up to [`BUFFERED_MAX`] runs and start them in order.
+    /// Queue every run, and start them in order.
     BufferAll,
     /// Cancel the earlier runs, and start the new one when they have finished.
     CancelOther,
@@ -121,8 +123,27 @@ pub enum Overlap {
 
 canonical!(enum Overlap { 1: Skip, 2: AllowAll, 3: BufferOne, 4: BufferAll, 5: CancelOther });
 
-/// The maximum number of queued runs per job.
-pub const BUFFERED_MAX: usize = 100;
+/// The number of runs that a job may have in progress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RunLimit {
+    pub runs: u32,
+    /// A default leaves out backfills and repairs, which have a limit of their own.
+    pub is_default: bool,
+}
+
+impl JobSpec {
+    /// Returns the limit in `concurrency`, or else its default. `None` means that there is no limit.
+    pub fn run_limit(&self) -> Option<RunLimit> {
+        let has_default = match &self.schedule {
+            Some(schedule) => schedule.overlap != Overlap::AllowAll,
+            None => self.data.is_some() && self.is_input_triggered(),
+        };
+        // Time windows run in parallel, so that one whose external input is late does not block others.
+        let runs = if self.data.is_some() { PARALLEL_DEFAULT } else { 1 };
+        let own = self.concurrency_limit.map(|runs| RunLimit { runs, is_default: false });
+        own.or(has_default.then_some(RunLimit { runs, is_default: true }))
+    }
+}
 
 /// The policy for scheduled times that were missed during an outage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -170,6 +191,11 @@ impl Recurrence {
             not_after: None,
             business_days: None,
         }
+    }
+
+    /// Returns true if a run starts on a business day other than that of its scheduled time.
+    pub fn moves_times(&self) -> bool {
+        self.business_days.as_ref().is_some_and(|rule| rule.roll != Roll::Skip)
     }
 
     /// Returns the name of the business calendar that the times depend on.
@@ -276,6 +302,11 @@ pub trait Calendar {
         owner: ScheduleOwner<'_>,
         after: Timestamp,
     ) -> Option<Timestamp>;
+
+    /// Returns when the run for a scheduled time starts, which differs only if [`Recurrence::moves_times`].
+    fn start_of(&mut self, _when: &Recurrence, _owner: ScheduleOwner<'_>, time: Timestamp) -> Timestamp {
+        time
+    }
 
     /// Returns the number of pattern evaluations so far. One call can take anywhere from one to 200,000 of them.
     fn evaluations(&self) -> u64;

@@ -60,7 +60,7 @@ pub enum Variable {
     InstanceIndex,
     /// `task.count`: the size of the task's array.
     TaskCount,
-    /// `task.value`: the element of `count` at the task's index.
+    /// `task.value`: the element of `for_each` at the task's index.
     TaskValue,
     /// `task.value.PATH`: a field of `task.value`, which must be a JSON object.
     TaskField(String),
@@ -76,7 +76,7 @@ pub enum Variable {
     Secret(String),
     /// `connections.NAME.FIELD`: a part of a tenant's connection. It is treated as a secret.
     Connection { name: String, field: String },
-    /// `tasks.NAME.outputs.KEY`, or one element of it with `[N]` or `[index]`.
+    /// `tasks.NAME.outputs.KEY`, or one element of it with `[N]` or `[index]`. See [`super::resolve_name`].
     Output { task: String, key: String, element: Element },
 }
 
@@ -350,14 +350,14 @@ impl Variable {
                 None => word(param).then(|| Variable::Param(param.to_owned())),
             };
         }
-        let (task, key) = name.strip_prefix("tasks.")?.split_once(".outputs.")?;
+        let (task, key) = name.strip_prefix("tasks.")?.rsplit_once(".outputs.")?;
         let (key, element) = match key.strip_suffix(']').and_then(|key| key.split_once('[')) {
             Some((key, "index")) => (key, Element::OwnIndex),
             Some((key, "*")) => (key, Element::Each),
             Some((key, index)) => (key, Element::At(index.parse().ok()?)),
             None => (key, Element::All),
         };
-        (word(task) && word(key)).then(|| Variable::Output {
+        (task.split('.').all(word) && word(key)).then(|| Variable::Output {
             task: task.to_owned(),
             key: key.to_owned(),
             element,

@@ -1,7 +1,7 @@
 //! Records of control tasks: approvals, child jobs and delays.
 
 use crate::encoding::canonical::canonical;
-use crate::id::RunId;
+use crate::id::{JobHandle, RunId};
 use crate::reason::EndReason;
 use crate::time::Timestamp;
 
@@ -32,9 +32,14 @@ pub enum ControlSubject {
         /// Why and how the child run is being stopped.
         stop: Option<(EndReason, ChildStop)>,
     },
+    /// The task waits until a job has succeeded for a logical date.
+    Date {
+        job: JobHandle,
+        date: Timestamp,
+    },
 }
 
-canonical!(enum ControlSubject { 1: None, 2: Approval { 1: message, 2: decision }, 3: Child { 1: run, 2: stop } });
+canonical!(enum ControlSubject { 1: None, 2: Approval { 1: message, 2: decision }, 3: Child { 1: run, 2: stop }, 4: Date { 1: job, 2: date } });
 
 /// A user's response to an approval. The attempt's result shows whether it was approved.
 #[derive(Debug, Clone, PartialEq, Eq)]

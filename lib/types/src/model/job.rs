@@ -10,7 +10,7 @@ use crate::encoding::stored::{self, Error, Reader, Stored, Writer};
 use crate::id::{ClassHandle, JobHandle, RunHandle, RunId, SpecHandle, TenantHandle};
 use crate::job_spec::rules::TaskSet;
 use crate::job_spec::template::{Template, Variable};
-use crate::job_spec::{Count, JobSpec, Predicate, Recurrence, RunServices, TaskSpec, Values};
+use crate::job_spec::{Count, JobSpec, Predicate, Recurrence, RunServices, TaskSpec, Values, resolve_name};
 use crate::model::{Author, FailureStreak, JobSource};
 use crate::reason::SkipReason;
 use crate::time::Timestamp;
@@ -256,7 +256,7 @@ pub struct SpecRecord {
     item_edges: Arc<[(u16, u16)]>,
     /// The `(upstream, downstream)` pairs of `after_each`, in ascending order.
     each_edges: Arc<[(u16, u16)]>,
-    /// The positions of the tasks, ordered by name. Derived from `spec`.
+    /// The positions of the tasks and of the exits of groups, ordered by name. Derived from `spec`.
     by_name: Arc<[u16]>,
     /// The request class (interned placement requirements) of each task.
     pub classes: Digested<Vec<ClassHandle>>,
@@ -287,6 +287,7 @@ impl SpecRecord {
         let (output_edges, input_edges) = (edges.into_iter().collect(), reversed.into_iter().collect());
         let memory = SpecRecord::memory_of(&spec);
         let mut by_name: Vec<u16> = (0..=u16::MAX).take(spec.tasks.len()).collect();
+        by_name.retain(|position| !spec.tasks[usize::from(*position)].is_entry());
         by_name.sort_by_key(|position| &spec.tasks[usize::from(*position)].name);
         SpecRecord {
             services: RunServices::of(&spec).map(Arc::new),
@@ -304,10 +305,15 @@ impl SpecRecord {
         }
     }
 
-    /// Returns the position of the task with this name, in logarithmic time.
+    /// Like [`JobSpec::task`], in logarithmic time.
     pub fn position_of(&self, name: &str) -> Option<u16> {
         let name_at = |position: &u16| self.spec.tasks[usize::from(*position)].name.as_str();
         Some(self.by_name[self.by_name.binary_search_by_key(&name, name_at).ok()?])
+    }
+
+    /// Returns the position of the task that a template or the condition of `reader` means by `name`.
+    pub fn resolve(&self, reader: &TaskSpec, name: &str) -> Option<u16> {
+        resolve_name(&reader.name, name, |name| self.position_of(name))
     }
 
     /// Returns the positions of the tasks that read the outputs of the task at `source`.
@@ -385,20 +391,23 @@ impl stored::sampled::Sampled for SpecRecord {
 
 fn output_edges_of(spec: &JobSpec) -> BTreeSet<(u16, u16)> {
     let mut edges = BTreeSet::new();
-    let mut positions: BTreeMap<&str, u16> = BTreeMap::new();
+    let mut positions: Option<BTreeMap<&str, u16>> = None;
     for (reader, task) in (0u16..).zip(&spec.tasks) {
         if let Count::LengthOf { task: source, .. } = task.count {
             edges.insert((source, reader));
         }
-        for variable in task.templates().flat_map(Template::variables) {
-            if let Variable::Output { task: source, .. } = variable {
-                edges.extend(positions.get(source.as_str()).map(|source| (*source, reader)));
-            }
+        let in_templates =
+            task.templates().flat_map(Template::variables).filter_map(|variable| match variable {
+                Variable::Output { task: source, .. } => Some(source.as_str()),
+                _ => None,
+            });
+        for name in in_templates.chain(task.flow.condition.iter().flat_map(Predicate::sources)) {
+            // The exit of a group follows its entry, and therefore replaces it here.
+            let positions = positions
+                .get_or_insert_with(|| spec.tasks.iter().map(|task| task.name.as_str()).zip(0..).collect());
+            let source = resolve_name(&task.name, name, |name| positions.get(name).copied());
+            edges.extend(source.filter(|source| *source < reader).map(|source| (source, reader)));
         }
-        for source in task.flow.condition.iter().flat_map(Predicate::sources) {
-            edges.extend(positions.get(source).map(|source| (*source, reader)));
-        }
-        positions.insert(&task.name, reader);
     }
     edges
 }

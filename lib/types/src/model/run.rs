@@ -24,6 +24,8 @@ pub struct Run {
     pub started_by: Option<Arc<String>>,
     /// The scheduled time, or the time of the request for a manual run.
     pub logical_date: Timestamp,
+    /// When the run is meant to start, if a business calendar has moved it, or the run that caused it, to another day.
+    pub moved_to: Option<Arc<Timestamp>>,
     /// The IANA time zone in which the logical date is formatted, or `None` for UTC.
     pub timezone: Option<Arc<String>>,
     pub created: Timestamp,
@@ -70,7 +72,7 @@ pub struct Run {
     pub pinned: bool,
     /// The logical date is only the time at which a user or an event requested the run.
     pub ad_hoc: bool,
-    /// What a run with `join: window` depends on. `None` until the leader has computed it.
+    /// What a run with `join: window` or `depends_on_past` depends on. `None` until the leader has computed it.
     pub interval: Option<Arc<Interval>>,
 }
 
@@ -101,6 +103,7 @@ canonical!(Run {
     24: pinned,
     25: interval,
     26: ad_hoc,
+    27: moved_to,
     30: output_memory,
     40: target,
     56: started_by,
@@ -110,7 +113,7 @@ canonical!(Run {
 
 /// The scheduled times of a run's upstream jobs between the previous scheduled time of its own job and its
 /// logical date.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Interval {
     /// The start of the interval, exclusive.
     pub from: Timestamp,
@@ -118,9 +121,11 @@ pub struct Interval {
     pub times: Vec<Vec<Timestamp>>,
     /// Set if there were more than [`Interval::TIMES_MAX`] scheduled times, or if finding them was too expensive.
     pub overflowed: bool,
+    /// For `depends_on_past`, the scheduled time before the logical date, if that date is itself a scheduled time.
+    pub previous: Option<Timestamp>,
 }
 
-canonical!(Interval { 1: from, 2: times, 3: overflowed });
+canonical!(Interval { 1: from, 2: times, 3: overflowed, 4: previous });
 
 impl Interval {
     /// The maximum number of scheduled times in an interval, summed over all upstream jobs.
@@ -380,6 +385,16 @@ impl RunState {
 }
 
 impl Run {
+    /// Returns when the run is meant to start, if that is not at its logical date.
+    pub fn moved_start(&self) -> Option<Timestamp> {
+        self.moved_to.as_deref().copied()
+    }
+
+    /// Returns the time from which the run counts as waiting for `queue_timeout`.
+    pub fn queued_since(&self) -> Timestamp {
+        self.moved_start().map_or(self.created, |start| start.max(self.created))
+    }
+
     pub fn times_retried(&self) -> u32 {
         self.retries.as_ref().map_or(0, |retries| retries.count)
     }

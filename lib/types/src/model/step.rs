@@ -248,11 +248,6 @@ impl Step {
         self.succeeded + self.failed + self.skipped
     }
 
-    /// Returns the number of tolerated failures. A step that failed before it had tasks counts as one.
-    pub fn tolerated_failures(&self) -> u32 {
-        if self.tolerated { self.failed.max(1) } else { 0 }
-    }
-
     /// Returns the number of tasks waiting for placement.
     pub fn ready(&self) -> u32 {
         match self.state {
@@ -266,7 +261,8 @@ impl Step {
     /// Returns the number of ready tasks that can be placed without exceeding the `max_parallel` of `spec`.
     pub fn placeable(&self, spec: &TaskSpec) -> u32 {
         // Attempts that were recovered after a restore can exceed the limit.
-        let free = spec.placement.max_parallel.map_or(u32::MAX, |limit| limit.saturating_sub(self.live));
+        let taken = self.live + if spec.flow.fail_fast { self.backoff } else { 0 };
+        let free = spec.placement.max_parallel.map_or(u32::MAX, |limit| limit.saturating_sub(taken));
         self.ready().min(free)
     }
 
@@ -361,16 +357,20 @@ impl Step {
         }
     }
 
-    /// Records why a step without tasks does not start, and returns the state in which it ends.
+    /// Records the result of a step without tasks, and returns the state in which it ends.
     pub fn set_end_reason(&mut self, reason: EndReason) -> StepState {
-        if let EndReason::Skipped(skip) = reason {
-            self.first_failure = None;
-            self.skip_reason = Some(skip);
-            StepState::Skipped
-        } else {
-            self.first_failure = Some(reason);
-            self.skip_reason = None;
-            StepState::Failed
+        self.first_failure = None;
+        self.skip_reason = None;
+        match reason {
+            EndReason::Succeeded => StepState::Succeeded,
+            EndReason::Skipped(skip) => {
+                self.skip_reason = Some(skip);
+                StepState::Skipped
+            }
+            failure => {
+                self.first_failure = Some(failure);
+                StepState::Failed
+            }
         }
     }
 

@@ -96,7 +96,7 @@ canonical!(enum TaskState { 1: Ready, 2: Live, 3: Backoff { 1: until }, 4: Ended
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum BlockedOn {
-    /// The tasks with the same index in the arrays of `after_each`.
+    /// The tasks with the same index upstream in a mapped group, or room within its `max_parallel`.
     Upstream,
     /// The leader's evaluation of the task's `if`.
     Condition,

@@ -22,6 +22,8 @@ pub enum WorkItem {
     CancelRuns { job: JobHandle, from: RunHandle, until: RunHandle, cause: CancelCause },
     /// Passes a child run's result on to its `job` task, or the task's stop request on to the child run.
     SyncChild(TaskHandle),
+    /// Ends a `wait_for_run` task if its date has succeeded.
+    CheckAwaitedDate(TaskHandle),
     /// Skips a logical date in the downstream jobs of a job that had no run for it.
     SkipDownstream { logical_date: Timestamp, job: JobHandle },
     /// Creates a run that an upstream run's result has triggered.
@@ -90,6 +92,7 @@ canonical!(enum WorkItem {
     130: Release { 1: step, 2: from, 3: until },
     140: SyncChild(task),
     141: OfferPermits { 1: tenant, 2: semaphore, 3: from },
+    142: CheckAwaitedDate(task),
     150: Reschedule { 1: tenant, 2: calendar, 3: from },
     210: SyncTemplate { 1: tenant, 2: name, 3: from },
     211: SyncTenant { 1: tenant, 2: after },

@@ -103,9 +103,9 @@ canonical!(BusinessDays { 1: calendar, 2: of_month, 3: roll });
 pub enum Roll {
     #[default]
     Skip,
-    /// It moves to the same time of day on the next business day.
+    /// Its run starts at the same time of day on the next business day.
     Next,
-    /// It moves to the same time of day on the previous business day.
+    /// Its run starts at the same time of day on the previous business day.
     Previous,
 }
 

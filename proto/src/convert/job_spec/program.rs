@@ -1,8 +1,9 @@
 //! Conversions of the executor-specific parts of a task.
 
+use berth_types::job_spec::AwaitedRun;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    Approval, ApprovalTimeout, ChildJob, Condition, ConditionKind, Container, Control, FakeProgram,
+    Approval, ApprovalTimeout, Boundary, ChildJob, Condition, ConditionKind, Container, Control, FakeProgram,
     PackageIndex, Port, ProgramSpec, Python, PythonEntry, Remote, Sql, TaskSpec, Transfer, Wait,
 };
 use berth_types::model::Role;
@@ -82,6 +83,16 @@ pub(super) fn from_proto(program: v1::task_spec::Program) -> Result<ProgramSpec,
             params: settings_from_proto(job.params, "job.params")?,
             outputs_from: job.outputs_from,
             detached: job.detached,
+        })),
+        v1::task_spec::Program::GroupEntry(v1::GroupBoundary {}) => {
+            ProgramSpec::Control(Control::Group(Boundary::Entry))
+        }
+        v1::task_spec::Program::GroupExit(v1::GroupBoundary {}) => {
+            ProgramSpec::Control(Control::Group(Boundary::Exit))
+        }
+        v1::task_spec::Program::WaitForRun(awaited) => ProgramSpec::Control(Control::Await(AwaitedRun {
+            job: awaited.job,
+            date: awaited.date.map(|date| parse_template(&date, "wait_for_run.date")).transpose()?,
         })),
         v1::task_spec::Program::DelayMs(delay) => ProgramSpec::Control(Control::Delay(Millis(delay))),
         v1::task_spec::Program::Remote(remote) => {
@@ -207,6 +218,18 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::task_spec::Program {
             outputs_from: job.outputs_from.clone(),
             detached: job.detached,
         }),
+        ProgramSpec::Control(Control::Group(Boundary::Entry)) => {
+            v1::task_spec::Program::GroupEntry(v1::GroupBoundary {})
+        }
+        ProgramSpec::Control(Control::Group(Boundary::Exit)) => {
+            v1::task_spec::Program::GroupExit(v1::GroupBoundary {})
+        }
+        ProgramSpec::Control(Control::Await(awaited)) => {
+            v1::task_spec::Program::WaitForRun(v1::AwaitProgram {
+                job: awaited.job.clone(),
+                date: awaited.date.as_ref().map(ToString::to_string),
+            })
+        }
         ProgramSpec::Control(Control::Delay(delay)) => v1::task_spec::Program::DelayMs(delay.0),
         ProgramSpec::Wait(wait) => {
             let setting =

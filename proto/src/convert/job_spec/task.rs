@@ -28,13 +28,17 @@ pub(super) fn from_proto(task: v1::TaskSpec) -> Result<TaskSpec, Error> {
         | v1::task_spec::Program::Python(_)
         | v1::task_spec::Program::Approval(_)
         | v1::task_spec::Program::Job(_)
+        | v1::task_spec::Program::WaitForRun(_)
         | v1::task_spec::Program::DelayMs(_)
+        | v1::task_spec::Program::GroupEntry(_)
+        | v1::task_spec::Program::GroupExit(_)
         | v1::task_spec::Program::Remote(_) => Container::default(),
     };
     Ok(TaskSpec {
         name: task.name,
         after: convert_each(task.after, "after", |position| narrow(position, u16::MAX.into(), ""))?,
-        trigger: parse_keyword(&task.when, &Trigger::ALL, Trigger::as_str, "when")?.unwrap_or_default(),
+        trigger: parse_keyword(&task.trigger_rule, &Trigger::ALL, Trigger::as_str, "trigger_rule")?
+            .unwrap_or_default(),
         flow,
         role: parse_keyword(&task.role, &TaskRole::ALL, TaskRole::as_str, "role")?.unwrap_or_default(),
         count: count_from_proto(required(task.count, "count")?)?,
@@ -98,19 +102,21 @@ fn flow_from_proto(task: &v1::TaskSpec) -> Result<ControlFlow, Error> {
         .then(|| AllowFailure::parse(&task.allow_failure).ok_or_else(invalid));
     Ok(ControlFlow {
         setup: task.setup,
-        failure_group: Some(task.failure_group.clone()).filter(|name| !name.is_empty()),
+        fail_fast: task.fail_fast,
         is_postcondition: task.is_postcondition,
         condition: condition.transpose().map_err(|message| Violation {
             task: None,
             field: "condition".to_owned(),
             message,
         })?,
-        after_each: convert_each(task.after_each.clone(), "after_each", |position| {
+        outputs: convert_each(task.outputs.clone(), "outputs", |position| {
             narrow(position, u16::MAX.into(), "")
         })?,
         allow_failure: allow_failure.transpose()?,
         skip_exit_codes: task.skip_exit_codes.clone(),
-        display_group: task.display_group.clone(),
+        // `link_groups` derives these from the whole job.
+        group: None,
+        after_each: Vec::new(),
     })
 }
 
@@ -123,15 +129,14 @@ pub(super) fn to_proto(task: &TaskSpec) -> v1::TaskSpec {
     v1::TaskSpec {
         name: task.name.clone(),
         after: task.after.iter().copied().map(u32::from).collect(),
-        when: keyword(task.trigger, Trigger::as_str),
+        trigger_rule: keyword(task.trigger, Trigger::as_str),
         condition: task.flow.condition.as_ref().map_or("", Predicate::text).to_owned(),
-        after_each: task.flow.after_each.iter().copied().map(u32::from).collect(),
+        outputs: task.flow.outputs.iter().copied().map(u32::from).collect(),
         setup: task.flow.setup,
-        failure_group: task.flow.failure_group.clone().unwrap_or_default(),
+        fail_fast: task.flow.fail_fast,
         is_postcondition: task.flow.is_postcondition,
         allow_failure: task.flow.allow_failure.map(|allowed| allowed.to_string()).unwrap_or_default(),
         skip_exit_codes: task.flow.skip_exit_codes.clone(),
-        display_group: task.flow.display_group.clone(),
         role: keyword(task.role, TaskRole::as_str),
         count: Some(match &task.count {
             Count::Single => v1::task_spec::Count::Single(v1::Single {}),

@@ -33,7 +33,12 @@ impl<'a> Rows<'a> {
                 self.names.len() - 1
             })
         };
-        let names = state.spec(spec).tasks.iter().map(|task| task.name.as_str());
+        let names = state
+            .spec(spec)
+            .tasks
+            .iter()
+            .filter(|task| task.boundary().is_none())
+            .map(|task| task.name.as_str());
         self.by_spec.entry(spec).or_insert_with(|| names.map(row).collect());
     }
 }
@@ -82,7 +87,7 @@ fn column(state: &State, rows: &Rows<'_>, found: FoundRun) -> v1::GridColumn {
     let FoundRun::Detailed(handle) = found else { return v1::GridColumn { run, ..Default::default() } };
     let (mut states, mut durations_ms) = (vec!['-'; rows.names.len()], vec![0; rows.names.len()]);
     let (record, mut queue_wait_ms) = (state.run(handle), None);
-    for (step, &row) in record.step_handles().map(|step| state.step(step)).zip(&rows.by_spec[&record.spec]) {
+    for (step, &row) in state.task_steps(record).zip(&rows.by_spec[&record.spec]) {
         states[row] = state_code(state, step);
         durations_ms[row] = step.times.duration().map_or(0, |duration| duration.0.max(1));
         queue_wait_ms = queue_wait_ms.max(step.times.queue_wait().map(|wait| wait.0));
@@ -98,7 +103,7 @@ fn state_code(state: &State, step: &Step) -> char {
         v1::StepState::Open if step.blocked == step.size => 'p',
         v1::StepState::Open => 'w',
         v1::StepState::Succeeded => 's',
-        v1::StepState::Failed if step.tolerated => 't',
+        v1::StepState::Failed if state.is_tolerated(step) => 't',
         v1::StepState::Failed if step.first_failure == Some(EndReason::UpstreamFailed) => 'u',
         v1::StepState::Failed => 'f',
         v1::StepState::Cancelled => 'c',

@@ -2,6 +2,7 @@ use berth_proto::v1::{self, run_event};
 use berth_state::State;
 use berth_types::command::event::StateEvent;
 use berth_types::id::{AttemptHandle, RunHandle, RunId, StepHandle, TaskHandle};
+use berth_types::model::Step;
 
 use super::{run, run_with_steps, step, summary, task, with_value};
 use crate::raft_log::views::RecordedEvent;
@@ -63,6 +64,12 @@ pub(in crate::api) fn run_event(
     Some((id, event))
 }
 
+/// Returns `None` for a step that no longer exists, and for the entry or the exit of a group.
+fn visible_step(state: &State, handle: StepHandle) -> Option<&Step> {
+    let step = state.tables().steps.get(handle).filter(|step| state.tables().runs.get(step.run).is_some());
+    step.filter(|step| state.task_spec(step).boundary().is_none())
+}
+
 /// The object that an event refers to.
 enum Subject {
     Run(RunHandle),
@@ -92,12 +99,12 @@ impl Subject {
                 Some((id, run_event::Now::RunView(summary(state, id, record))))
             }
             Subject::Step(handle) => {
-                let run = tables.steps.get(handle)?.run;
+                let run = visible_step(state, handle)?.run;
                 Some((tables.runs.get(run)?.id, run_event::Now::Step(step(state, handle))))
             }
             Subject::Task(handle) => {
                 let record = tables.tasks.get(handle)?;
-                let run = tables.steps.get(record.step)?.run;
+                let run = visible_step(state, record.step)?.run;
                 Some((
                     tables.runs.get(run)?.id,
                     run_event::Now::Task(with_value(

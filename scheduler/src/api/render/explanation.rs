@@ -67,7 +67,8 @@ pub(in crate::api) fn plan(
     providers: &[String],
     run: RunHandle,
 ) -> v1::PlanReply {
-    let steps: Vec<StepHandle> = state.run(run).step_handles().collect();
+    let record = state.run(run);
+    let steps: Vec<StepHandle> = state.task_steps(record).map(|step| record.step(step.position)).collect();
     let mut counts = BTreeMap::new();
     for step in &steps {
         state.nodes_of(state.step(*step)).for_each(|node| *counts.entry((*step, node)).or_insert(0u32) += 1);

@@ -3,7 +3,7 @@ use berth_proto::convert::reason;
 use berth_proto::v1;
 use berth_state::State;
 use berth_types::id::{JobHandle, RunHandle, RunId, StepHandle};
-use berth_types::job_spec::{Count, TaskSpec, UpstreamResult};
+use berth_types::job_spec::{Count, UpstreamResult, scopes_of};
 use berth_types::model::{RunCause, RunState, RunSummary, Step, StepState};
 use berth_types::reason::{EndReason, SkipReason};
 
@@ -18,7 +18,7 @@ const BLOCKED_JOBS_MAX: usize = 20;
 pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
     let run = state.run(handle);
     let job = state.job(run.job);
-    let steps = || run.step_handles().filter_map(|step| state.tables().steps.get(step));
+    let steps = || state.task_steps(run);
     let sum = |count: fn(&Step) -> u32| steps().map(|step| u64::from(count(step))).sum();
     let sizes = steps().filter_map(|step| known_size(step, &state.task_spec(step).count)).map(u64::from);
     let (run_state, end, cancelled_by, ended_ms) = match &run.state {
@@ -49,7 +49,7 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
         tasks: sizes.sum(),
         tasks_succeeded: sum(|step| step.succeeded),
         tasks_failed: sum(|step| step.failed),
-        tasks_tolerated: sum(Step::tolerated_failures),
+        tasks_tolerated: steps().map(|step| u64::from(state.tolerated_failures(step))).sum(),
         tasks_skipped: steps().map(|step| u64::from(skipped_tasks(state, step))).sum(),
         tasks_running: sum(|step| step.live),
         stale: run.outdated,
@@ -71,8 +71,8 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
 }
 
 pub(in crate::api) fn run_with_steps(state: &State, handle: RunHandle) -> v1::RunView {
-    let steps = state.run(handle).step_handles().filter(|handle| state.tables().steps.get(*handle).is_some());
-    let steps = steps.map(|handle| step(state, handle)).collect();
+    let record = state.run(handle);
+    let steps = state.task_steps(record).map(|listed| step(state, record.step(listed.position))).collect();
     v1::RunView {
         steps,
         approvals: control::approvals(state, handle),
@@ -171,9 +171,9 @@ pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
         failed: step.failed,
         skipped: skipped_tasks(state, step),
         blocked: step.blocked,
-        tolerated: step.tolerated,
-        group: spec.flow.display_group.clone().unwrap_or_default(),
-        skip_cause: step.skip_reason.map(|reason| skip_cause(spec, reason)).unwrap_or_default(),
+        tolerated: state.is_tolerated(step),
+        group: scopes_of(&spec.name).last().unwrap_or_default().to_owned(),
+        skip_cause: step.skip_reason.map(|reason| skip_cause(state, step, reason)).unwrap_or_default(),
         wait: explain::step_wait_reason(state, handle).as_ref().map(reason::wait_to_proto),
         first_failure: step.first_failure.as_ref().map(reason::to_proto),
         array: spec.count != Count::Single,
@@ -209,14 +209,24 @@ fn skipped_tasks(state: &State, step: &Step) -> u32 {
     }
 }
 
-fn skip_cause(spec: &TaskSpec, reason: SkipReason) -> String {
+fn skip_cause(state: &State, step: &Step, reason: SkipReason) -> String {
+    if let Some(entry) = state.entry_of(step).filter(|_| reason == SkipReason::Upstream)
+        && let Some(reason) = entry.skip_reason
+    {
+        return format!(
+            "group `{}` is skipped: {}",
+            state.task_spec(entry).name,
+            skip_cause(state, entry, reason)
+        );
+    }
+    let spec = state.task_spec(step);
     match (reason, &spec.flow.condition) {
         (SkipReason::Condition, Some(condition)) => format!("`{}` is false", condition.text()),
-        (SkipReason::Upstream, _) => format!("`when: {}` is not met", spec.trigger.as_str()),
+        (SkipReason::Upstream, _) => format!("`trigger_rule: {}` is not met", spec.trigger.as_str()),
         (SkipReason::ExitCode, _) => "exited with one of its `skip_exit_codes`".to_owned(),
         (SkipReason::NotApproved, _) => "an approval before it was not granted".to_owned(),
         (SkipReason::Timeout, _) => "timed out".to_owned(),
-        (SkipReason::NoItems, _) => "the list in `count` is empty".to_owned(),
+        (SkipReason::NoItems, _) => "it has no items".to_owned(),
         _ => reason.as_str().to_owned(),
     }
 }

@@ -29,7 +29,8 @@ impl<'a> Owner<'a> {
     /// node.
     pub(super) fn of(state: &'a State, node: &str, part: &LogPart) -> Option<Owner<'a>> {
         // Look up the attempt by name, because finished array tasks cannot be found by attempt handle.
-        let [run, task, index, number] = part.name.split('.').collect::<Vec<_>>()[..] else { return None };
+        let (run, rest) = part.name.split_once('.')?;
+        let [number, index, task] = rest.rsplitn(3, '.').collect::<Vec<_>>()[..] else { return None };
         let (ids, index, number): (IdPrefix, u32, u32) =
             (run.parse().ok()?, index.parse().ok()?, number.parse().ok()?);
         state.index().runs.range(ids.range()).take(RUNS_MAX).find_map(|(id, &handle)| {

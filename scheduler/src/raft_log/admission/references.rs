@@ -4,9 +4,11 @@ use berth_proto::v1::{FieldViolation, Severity};
 use berth_state::State;
 use berth_types::code::Code;
 use berth_types::id::TenantHandle;
-use berth_types::job_spec::JobSpec;
+use berth_types::job_spec::{Control, JobSpec};
 
 use super::violation;
+
+const MISSING_JOB_HELP: &str = "correct the task, or apply that job before this one runs";
 
 /// Finds the first semaphore that the spec uses but its tenant does not have.
 pub(super) fn missing_semaphore(state: &State, spec: &JobSpec) -> Option<FieldViolation> {
@@ -38,10 +40,22 @@ pub(super) fn warnings(
             None => "it does not exist".to_owned(),
         };
         let message = format!("task {} cannot run job `{}`: {cause}", task.name, child.name);
-        let help = "correct the task, or apply that job before this one runs";
-        Some(violation(format!("tasks[{index}].job"), Code::NotVisible, message, help, Severity::Warning))
+        Some(violation(
+            format!("tasks[{index}].job"),
+            Code::NotVisible,
+            message,
+            MISSING_JOB_HELP,
+            Severity::Warning,
+        ))
     });
-    semaphore.into_iter().chain(child)
+    let awaited = spec.tasks.iter().enumerate().find_map(|(index, task)| {
+        let Some(Control::Await(awaited)) = task.control() else { return None };
+        let is_missing = awaited.job != spec.name && state.job_named(tenant, &awaited.job).is_none();
+        let message = format!("task {} cannot wait for job `{}`: it does not exist", task.name, awaited.job);
+        let path = format!("tasks[{index}].wait_for_run");
+        is_missing.then(|| violation(path, Code::NotVisible, message, MISSING_JOB_HELP, Severity::Warning))
+    });
+    semaphore.into_iter().chain(child).chain(awaited)
 }
 
 /// Returns the field path, name and permits of each use of a semaphore.

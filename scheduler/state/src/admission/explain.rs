@@ -1,5 +1,6 @@
 //! Describes why a run or a backfill is waiting, and what would let it continue.
 
+use berth_types::job_spec::RunLimit;
 use berth_types::model::{BatchState, DateState, Interval, Run, RunCause};
 use berth_types::reason::WaitReason;
 use berth_types::time::Timestamp;
@@ -23,7 +24,7 @@ impl State {
         let dependency = |what| WaitReason::Window { what };
         Some(match hold {
             Hold::Jitter(at) => WaitReason::Fire { at },
-            Hold::Interval => dependency("checking the upstream runs in its interval".into()),
+            Hold::Interval => dependency("finding the scheduled times that it depends on".into()),
             Hold::IntervalOverflow => dependency(format!(
                 "the upstream jobs have more than {} scheduled times in this run's interval, or exceptions that take too long to evaluate; \
                  schedule job {job} more often, add a job in between, or simplify `except`",
@@ -53,14 +54,11 @@ impl State {
             Hold::BatchPaused(id) => {
                 WaitReason::Paused { what: format!("batch {id} is paused; run `berth batch resume {id}`") }
             }
-            Hold::MaxActiveRuns(limit) => {
-                let other = self.run(self.index.running_runs_of(run.job).next()?).id;
-                let what = format!("earlier run {other} must finish first (`max_active_runs: {limit}`)");
-                WaitReason::Overlap { what }
-            }
-            Hold::Overlap(policy) => {
-                let other = self.run(self.running_outside_batches(run.job).next()?).id;
-                let what = format!("earlier run {other} must finish first (`overlap: {}`)", policy.as_str());
+            Hold::Concurrency(RunLimit { runs, is_default }) => {
+                let mut running = self.index.running_runs_of(run.job).map(|other| self.run(other));
+                let other = running.find(|other| !(is_default && other.cause.root().is_batch()))?.id;
+                let source = if is_default { ", the default for this job" } else { "" };
+                let what = format!("earlier run {other} must finish first (`concurrency: {runs}`{source})");
                 WaitReason::Overlap { what }
             }
         })

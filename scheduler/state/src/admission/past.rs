@@ -1,11 +1,14 @@
-//! `depends_on_past`: a run waits for the previous logical date in its job's history (`docs/adr/0106`).
+//! `depends_on_past`: a run waits for the previous logical date in its job's schedule and history (`docs/adr/0106`).
 
 use berth_types::id::JobHandle;
-use berth_types::model::{OutcomeKind, Run};
+use berth_types::job_spec::Values;
+use berth_types::model::{OutcomeKind, RootCause, Run, RunCause, RunState};
 use berth_types::reason::SkipReason;
 use berth_types::time::{Millis, Timestamp};
 
+use super::Hold;
 use crate::State;
+use crate::apply::joined_run_id;
 use crate::outcomes::DateStatus;
 
 /// Returns true if a logical date can be a scheduled time. The ad hoc dates in a job's history are never whole seconds.
@@ -13,14 +16,18 @@ pub(crate) fn is_regular(date: &Timestamp) -> bool {
     date.0.is_multiple_of(1000)
 }
 
+/// Returns true for a run that an upstream job has triggered. Each set of inherited parameters has its own sequence of dates.
+fn has_own_sequence(run: &Run) -> bool {
+    matches!(run.cause, RunCause::After(_))
+}
+
 impl State {
     pub(crate) fn depends_on_past(&self, job: JobHandle) -> bool {
         self.spec(self.job(job).spec).depends_on_past
     }
 
-    /// Returns the earlier logical date that a run has to wait for, or its own if that date is no longer known.
-    /// Adds the number of records visited to `reads`.
-    pub(super) fn unmet_past_date(&self, run: &Run, reads: &mut usize) -> Option<Timestamp> {
+    /// Returns what `depends_on_past` makes a run wait for. Adds the number of records visited to `reads`.
+    pub(super) fn past_hold(&self, run: &Run, reads: &mut usize) -> Option<Hold> {
         let Run { job, logical_date, .. } = *run;
         if !self.depends_on_past(job)
             || run.forced
@@ -30,15 +37,65 @@ impl State {
         {
             return None;
         }
+        self.unmet_past_date(run, reads).map(Hold::Past).or_else(|| self.gap_hold(run, reads))
+    }
+
+    /// Holds a run if the previous scheduled time is not in its job's history yet.
+    fn gap_hold(&self, run: &Run, reads: &mut usize) -> Option<Hold> {
+        // A job's own schedule records every time in order, and a date that has run before had its turn then.
+        if matches!(run.cause, RunCause::Schedule { .. })
+            || run.retries.is_some()
+            || self.is_variant(run)
+            || self.date_status(run.job, run.logical_date) == DateStatus::Succeeded
+        {
+            return None;
+        }
+        let sources = self.date_sources(run.job);
+        *reads += 2 * sources.len();
+        sources.first()?;
+        let Some(interval) = &run.interval else { return Some(Hold::Interval) };
+        let previous = interval.previous.filter(|date| Some(*date) > self.job(run.job).evicted_until)?;
+        if self.tables.outcomes.get(&(run.job, previous)).is_some() {
+            return None;
+        }
+        // The gap before a scheduled run is a pause, or the time before the job existed.
+        let mut history = self.tables.outcomes.range((run.job, Timestamp(0))..(run.job, previous));
+        let leaves_gap = run.cause.root() != RootCause::Schedule
+            && history.any(|((_, date), _)| {
+                *reads += 1;
+                is_regular(date)
+            });
+        (leaves_gap || self.has_pending_upstream_run(run.job, previous)).then_some(Hold::Past(previous))
+    }
+
+    /// Returns true if the upstream runs for a date have been requested, and will give the job a run or a skip for it.
+    fn has_pending_upstream_run(&self, job: JobHandle, date: Timestamp) -> bool {
+        let is_recent = |source: JobHandle| {
+            let outcome =
+                self.tables.outcomes.get(&(source, date)).filter(|outcome| !outcome.no_downstream)?;
+            let OutcomeKind::Run(id) = outcome.kind else { return None };
+            Some(self.run_with_id(id).is_some_and(|run| match self.run(run).state {
+                RunState::Ended { at, .. } => at >= self.job(job).updated,
+                RunState::Waiting(_) | RunState::Active | RunState::Cancelling { .. } => true,
+            }))
+        };
+        let runs: Option<Vec<bool>> = self.date_sources(job).into_iter().map(is_recent).collect();
+        runs.is_some_and(|runs| runs.contains(&true))
+    }
+
+    /// Returns the date in the job's history that a run has to wait for, or its own if that date is no longer known.
+    fn unmet_past_date(&self, run: &Run, reads: &mut usize) -> Option<Timestamp> {
+        let Run { job, logical_date, .. } = *run;
         let evicted = self.job(job).evicted_until.filter(|evicted| *evicted < logical_date);
         let history = self.tables.outcomes.range((job, evicted.unwrap_or_default())..(job, logical_date));
         let previous = history
             .rev()
             .inspect(|_| *reads += 1)
-            .find(|((_, date), outcome)| is_regular(date) && self.was_meant_to_run(job, outcome.kind));
+            .filter(|((_, date), outcome)| is_regular(date) && self.was_meant_to_run(job, outcome.kind))
+            .find_map(|((_, date), _)| Some((*date, self.status_in_sequence(run, *date)?)));
         let since = match previous {
-            Some(((_, date), outcome)) if outcome.succeeded => *date,
-            Some(((_, date), _)) => return Some(*date),
+            Some((date, DateStatus::Succeeded)) => date,
+            Some((date, _)) => return Some(date),
             // The evicted outcome may have been a failure.
             None if self.job(job).evicted_until.is_some() => return evicted.or(Some(logical_date)),
             None => Timestamp(0),
@@ -49,8 +106,27 @@ impl State {
             self.index.running_runs_of(job).chain(self.index.waiting_runs_of(job, dates.clone()));
         unfinished
             .inspect(|_| *reads += 1)
-            .map(|other| self.run(other).logical_date)
+            .map(|other| self.run(other))
+            .filter(|other| !has_own_sequence(run) || !has_own_sequence(other) || other.params == run.params)
+            .map(|other| other.logical_date)
             .find(|date| dates.contains(date) && is_regular(date))
+    }
+
+    /// Returns the status of an earlier date for a run's own parameters, or `None` if it has run only with others.
+    fn status_in_sequence(&self, run: &Run, date: Timestamp) -> Option<DateStatus> {
+        let kind = self.tables.outcomes.get(&(run.job, date)).map(|outcome| outcome.kind);
+        let Some(OutcomeKind::Run(latest)) = kind.filter(|_| has_own_sequence(run)) else {
+            return Some(self.date_status(run.job, date));
+        };
+        let own = joined_run_id(self, run.job, date, run.params.as_deref().unwrap_or(&Values::new()));
+        if own == latest || self.has_params(latest, run.params.as_deref()) {
+            return Some(self.date_status(run.job, date));
+        }
+        match self.run_result(own) {
+            Some(result) if result.is_success() => Some(DateStatus::Succeeded),
+            Some(_) => Some(DateStatus::Failed(own)),
+            None => self.has_run(own).then_some(DateStatus::Unfinished(own)),
+        }
     }
 
     /// Returns false for a date that was skipped because a user or the job's own policies asked for that.
@@ -72,8 +148,17 @@ impl State {
                 run_for(date)
             );
         }
-        let remedy = match self.date_status(run.job, date) {
+        let remedy = match self.status_in_sequence(run, date).unwrap_or(DateStatus::Missing) {
             DateStatus::Unfinished(_) | DateStatus::Succeeded => None,
+            DateStatus::Missing
+                if self.tables.outcomes.get(&(run.job, date)).is_none()
+                    && self.has_pending_upstream_run(run.job, date) =>
+            {
+                return format!(
+                    "`depends_on_past`: the upstream runs for {} have not finished",
+                    date.rfc3339()
+                );
+            }
             DateStatus::Failed(id) if self.run_with_id(id).is_some() => Some(format!("berth run retry {id}")),
             DateStatus::Failed(_) | DateStatus::Missing => Some(run_for(date)),
         };

@@ -178,5 +178,6 @@ impl Change<'_> {
             if self.has_budget() { self.admit(handle) } else { self.enqueue_work(WorkItem::Admit(handle)) }
         }
         self.check_rebuilds(window);
+        self.wake_window_waiters(window);
     }
 }

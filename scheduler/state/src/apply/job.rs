@@ -228,7 +228,7 @@ impl Change<'_> {
         self.state.tables.jobs.insert(handle, record);
         self.state.index.charge_job(&self.state.tables, handle);
         self.state.index.jobs.insert((tenant, spec.name.clone()), handle);
-        self.state.index.add_dependencies(tenant, handle, spec.after.as_ref());
+        self.state.index.add_dependencies(tenant, handle, spec);
         self.begin_schedule(handle, spec.schedule.as_ref(), self.now);
         self.emit(StateEvent::JobApplied { job: handle, version: 1 });
         handle
@@ -245,10 +245,11 @@ impl Change<'_> {
         if same_spec && was_enabled {
             return false;
         }
-        let (tenant, old_after) = (job.tenant, self.state.spec(before).after.clone());
-        self.state.index.remove_dependencies(tenant, handle, old_after.as_ref());
-        self.state.index.add_dependencies(tenant, handle, spec.after.as_ref());
-        if old_after != spec.after {
+        let tenant = job.tenant;
+        let old = Arc::clone(self.state.spec(before));
+        self.state.index.remove_dependencies(tenant, handle, &old);
+        self.state.index.add_dependencies(tenant, handle, spec);
+        if old.after != spec.after {
             self.state.tables.joins.remove(&handle);
         }
         self.state.index.refund_job(&self.state.tables, handle);

@@ -243,7 +243,7 @@ impl State {
     fn deadline_of(&self, run: &Run) -> Option<Timestamp> {
         let deadline = self.spec(run.spec).deadline?;
         let from = match run.cause.root() {
-            RootCause::Schedule => run.logical_date,
+            RootCause::Schedule => run.moved_start().unwrap_or(run.logical_date),
             // Measure from the creation time, because the logical date of these runs may be far in the past.
             RootCause::Manual | RootCause::Inputs | RootCause::TriggerEvents => run.created,
             RootCause::Backfill | RootCause::Repair => return None,

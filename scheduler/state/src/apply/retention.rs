@@ -85,8 +85,8 @@ impl Change<'_> {
             self.state.index.runs.remove(&run.id);
             self.state.index.runs_of_job.remove(&(run.job, run.created, handle));
             self.state.index.compacting_runs.insert((run.job, handle));
-            let sum = |count: fn(&Step) -> u32| {
-                run.step_handles().map(|step| u64::from(count(self.state.step(step)))).sum()
+            let sum = |count: &dyn Fn(&Step) -> u32| {
+                self.state.task_steps(&run).map(|step| u64::from(count(step))).sum()
             };
             let summary = RunSummary {
                 job: run.job,
@@ -97,10 +97,10 @@ impl Change<'_> {
                 created: run.created,
                 ended: at,
                 reason,
-                tasks: sum(|step| step.size),
-                succeeded: sum(|step| step.succeeded),
-                skipped: sum(|step| step.skipped),
-                tolerated: sum(Step::tolerated_failures),
+                tasks: sum(&|step| step.size),
+                succeeded: sum(&|step| step.succeeded),
+                skipped: sum(&|step| step.skipped),
+                tolerated: sum(&|step| self.state.tolerated_failures(step)),
             };
             self.store_summary(run.id, summary);
             self.emit(StateEvent::RunCompacted { run: handle, id: run.id });
@@ -273,7 +273,10 @@ impl Change<'_> {
     fn may_repeat_item(&mut self, handle: StepHandle, index: u32) -> bool {
         self.spend_on_reads(self.state.task_spec(self.state.step(handle)).flow.after_each.len());
         self.state.item_upstream_steps(self.state.step(handle)).any(|upstream| {
-            index < upstream.opened && self.state.tables.tasks.get(upstream.task(index)).is_some()
+            // The records of an entry are never compacted.
+            index < upstream.opened
+                && !self.state.task_spec(upstream).is_entry()
+                && self.state.tables.tasks.get(upstream.task(index)).is_some()
         })
     }
 

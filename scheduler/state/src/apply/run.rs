@@ -53,7 +53,9 @@ pub(super) struct RunRequest {
     pub(super) forced: bool,
     /// See [`Run::pinned`].
     pub(super) pinned: bool,
-    /// The end of the run's jitter delay, if it has one.
+    /// See [`Run::moved_to`].
+    pub(super) moved_to: Option<Timestamp>,
+    /// When the run may start, if jitter or a business calendar delays it.
     pub(super) not_before: Option<Timestamp>,
 }
 
@@ -71,6 +73,7 @@ impl RunRequest {
             no_downstream: false,
             forced: false,
             pinned: false,
+            moved_to: None,
             not_before: None,
         }
     }
@@ -159,6 +162,7 @@ impl Change<'_> {
             cause,
             started_by: request.started_by.or_else(batch_owner).map(Arc::new),
             logical_date,
+            moved_to: request.moved_to.map(Arc::new),
             timezone: self.timezone_for(job, request.timezone),
             created: self.now,
             first_step,

@@ -6,3 +6,5 @@ mod calendar;
 mod downstream;
 mod event_queue;
 mod schedule;
+
+pub(crate) use downstream::joined_run_id;

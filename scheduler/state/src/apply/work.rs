@@ -63,7 +63,9 @@ impl Change<'_> {
             WorkItem::Open(step) | WorkItem::Release { step, .. } => {
                 state.owner_of_run(state.tables.steps.get(step)?.run)
             }
-            WorkItem::SyncChild(task) => Some(state.tenant_of_step(state.step(state.step_of(task)?))),
+            WorkItem::SyncChild(task) | WorkItem::CheckAwaitedDate(task) => {
+                Some(state.tenant_of_step(state.step(state.step_of(task)?)))
+            }
             WorkItem::OfferPermits { tenant, .. } => Some(tenant),
             WorkItem::Retry(run) | WorkItem::Admit(run) | WorkItem::SyncServices(run) => {
                 state.owner_of_run(run)
@@ -109,6 +111,7 @@ impl Change<'_> {
             matches!(
                 item,
                 WorkItem::SyncChild(_)
+                    | WorkItem::CheckAwaitedDate(_)
                     | WorkItem::SkipDownstream { .. }
                     | WorkItem::Request(_)
                     | WorkItem::Retry(_)
@@ -145,6 +148,7 @@ impl Change<'_> {
             | WorkItem::Release { .. }
             | WorkItem::CancelRuns { .. }
             | WorkItem::SyncChild(_)
+            | WorkItem::CheckAwaitedDate(_)
             | WorkItem::SkipDownstream { .. }
             | WorkItem::Request(_)
             | WorkItem::Retry(_)
@@ -198,6 +202,7 @@ impl Change<'_> {
             WorkItem::Reconcile(job) => self.reconcile(job),
             WorkItem::Admit(run) => self.readmit(run),
             WorkItem::SyncChild(task) => self.sync_child(task),
+            WorkItem::CheckAwaitedDate(task) => self.check_awaited_date(task),
             WorkItem::OfferPermits { tenant, semaphore, from } => self.offer_permits(tenant, semaphore, from),
             WorkItem::Dispatch(job) => {
                 self.dispatch_queue(job);

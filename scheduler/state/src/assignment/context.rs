@@ -124,7 +124,13 @@ impl<'a> LaunchContext<'a> {
                 within("message", message.len(), Approval::MESSAGE_BYTES_MAX)?;
                 Ok(ControlInput::Message(message))
             }
+            // `control::starts` turns the text into a date.
+            Control::Await(awaited) => {
+                let date = awaited.date.as_ref().map(|date| self.render(date)).transpose()?;
+                Ok(date.map_or(ControlInput::Date(self.run.logical_date), ControlInput::Message))
+            }
             Control::Delay(_) => Ok(ControlInput::Delay),
+            Control::Group(_) => Err(Error::NoNode),
             Control::Job(job) => {
                 let params = job.params.iter().map(|(name, value)| Ok((name.clone(), self.render(value)?)));
                 let params: Values = params.collect::<Result<_, Error>>()?;

@@ -374,6 +374,13 @@ fn failure_and_work(job: JobSpec) -> (String, usize) {
 }
 
 #[test]
+fn wait_rejects_a_value_that_is_a_duration() {
+    let fields = "params: { d: { default: 2s } }\ntasks: [{ name: w, wait: '${params.d}' }]";
+    let mut scenario = Scenario::of_job(crate::testing::parse_job("pause", fields));
+    assert!(scenario.failure(0, 0).contains("use `delay` to pause"));
+}
+
+#[test]
 fn expansion_stops_at_the_budget() {
     let (value, uses) = ("x".repeat(16_000), |count| "${params.p}".repeat(count));
     let cases = [

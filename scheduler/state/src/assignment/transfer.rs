@@ -67,6 +67,9 @@ impl LaunchContext<'_> {
                 None => vec![self.render(&condition.subject)?],
             };
             for subject in subjects {
+                if condition.kind == ConditionKind::Exists && resembles_duration(&subject) {
+                    return Err(Error::DurationAsLocation { text: subject });
+                }
                 spec.push_str(&format_setting(condition.kind.as_str(), &subject));
                 condition
                     .settings
@@ -169,4 +172,11 @@ fn transfer_dir<'a>(name: &str, spec: String, connections: impl Iterator<Item = 
 fn file(name: &str, source: FileSource) -> LaunchFile {
     let path = format!("{TRANSFER_DIR}/{name}");
     LaunchFile { path, executable: false, source }
+}
+
+/// Returns true for a text such as `2s` or `1h 30m`.
+fn resembles_duration(text: &str) -> bool {
+    text.starts_with(|first: char| first.is_ascii_digit())
+        && text.ends_with(['d', 'h', 'm', 's'])
+        && text.chars().all(|next| next.is_ascii_digit() || "dhms. ".contains(next))
 }

@@ -50,6 +50,10 @@ impl Evaluator<'_> {
         self.charge(|calendar| calendar.next_after(when, owner, after)).filter(|next| *next > after)
     }
 
+    fn start_of(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>, time: Timestamp) -> Timestamp {
+        if when.moves_times() { self.charge(|calendar| calendar.start_of(when, owner, time)) } else { time }
+    }
+
     /// Calls the calendar and charges the evaluations that it took. A cached result counts as one.
     fn charge<T>(&mut self, call: impl FnOnce(&mut dyn Calendar) -> T) -> T {
         let before = self.calendar.evaluations();
@@ -76,12 +80,13 @@ impl Evaluator<'_> {
     }
 
     /// Decides whether to run or skip a schedule's earliest due times, making at most `max` decisions. Also
-    /// returns the next undecided time.
+    /// returns when the next undecided time is due. `updated` is when the job was last applied.
     pub(super) fn decide(
         &mut self,
         schedule: &Schedule,
         owner: ScheduleOwner<'_>,
         cursor: Cursor,
+        updated: Timestamp,
         max: usize,
     ) -> (Vec<FireDecision>, Option<Timestamp>) {
         let (now, rule, spent_before) = (self.now, schedule.catch_up, self.spent);
@@ -94,12 +99,15 @@ impl Evaluator<'_> {
         // A schedule with a maximum run count stops firing once it reaches that count.
         let mut remaining = cursor.remaining.map_or(usize::MAX, |left| left as usize);
         // The newest due times run, and all older ones are skipped.
-        let (mut skipped, mut runs) = (None, VecDeque::new());
+        let mut skipped = None;
+        let mut runs: VecDeque<FireDecision> = VecDeque::new();
+        let when = &schedule.when;
         let mut next = match cursor.next {
-            Some(next) if next > cursor.last => Some(next),
-            _ => self.next(&schedule.when, owner, cursor.last),
-        };
-        while let Some(at) = next.filter(|at| *at <= now && remaining > 0) {
+            Some(next) if next > cursor.last && !when.moves_times() => Some(next),
+            _ => self.next(when, owner, cursor.last),
+        }
+        .map(|time| self.run_for(when, owner, time));
+        while let Some(newest) = next.filter(|run| run.due() <= now && remaining > 0) {
             if self.left() == 0 && skipped.is_some() {
                 // The evaluation budget is exhausted. Some times in `runs` may still have to be skipped, so leave
                 // them to the next command.
@@ -112,30 +120,53 @@ impl Evaluator<'_> {
             if (1..runs_max).contains(&runs.len()) && self.spent - spent_before >= EVALUATIONS_MAX {
                 break;
             }
-            runs.push_back(at);
-            while runs.len() > runs_max || runs.front().is_some_and(|at| *at < oldest) {
-                let Some(at) = runs.pop_front() else { break };
-                add(&mut skipped, at);
+            // Any number of times can have moved to one day.
+            if runs.len() > runs_max.max(max) {
+                break;
+            }
+            runs.push_back(newest);
+            let is_superseded = |run: &FireDecision| start(run) < start(&newest) && start(&newest) <= now;
+            // An earlier version of the job may have had its own run for a time that was moved back.
+            let is_missed = |run: &FireDecision| {
+                start(run) < oldest || (start(run) < run.logical_date && start(run) <= updated)
+            };
+            while let Some(first) = runs.front().copied()
+                && (is_missed(&first) || (runs.len() > runs_max && is_superseded(&first)))
+            {
+                add(&mut skipped, first.logical_date);
+                runs.pop_front();
             }
             remaining -= 1;
-            next = self.next(&schedule.when, owner, at);
+            next = self.next(when, owner, newest.logical_date).map(|time| self.run_for(when, owner, time));
         }
         if remaining == 0 {
             next = None;
         }
         let skip = skipped.map(|(logical_date, count)| FireDecision {
-            logical_date,
             skip: Some(SkipReason::CatchUp),
             count,
+            ..self.run_for(when, owner, logical_date)
         });
-        let run = |logical_date| FireDecision { logical_date, skip: None, count: 1 };
-        let mut decisions: Vec<FireDecision> = skip.into_iter().chain(runs.into_iter().map(run)).collect();
-        if let Some(rest) = decisions.get(max) {
-            next = Some(rest.logical_date);
-            decisions.truncate(max);
-        }
-        (decisions, next)
+        let mut decisions: Vec<FireDecision> = skip.into_iter().chain(runs).collect();
+        next = decisions.get(max).copied().or(next);
+        decisions.truncate(max);
+        (decisions, next.map(FireDecision::due))
     }
+
+    /// Returns the decision that runs a scheduled time.
+    pub(super) fn run_for(
+        &mut self,
+        when: &Recurrence,
+        owner: ScheduleOwner<'_>,
+        time: Timestamp,
+    ) -> FireDecision {
+        let moved_to = Some(self.start_of(when, owner, time)).filter(|start| *start != time);
+        FireDecision { logical_date: time, skip: None, count: 1, moved_to }
+    }
+}
+
+fn start(run: &FireDecision) -> Timestamp {
+    run.moved_to.unwrap_or(run.logical_date)
 }
 
 fn add(range: &mut Option<SkippedRange>, at: Timestamp) {

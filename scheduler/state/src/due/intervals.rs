@@ -1,11 +1,11 @@
 //! Computes the interval of a run with `join: window`: the scheduled times of its upstream jobs between the
-//! previous scheduled time of its own job and its logical date.
+//! previous scheduled time of its own job and its logical date. For `depends_on_past`, it has the previous date.
 //!
 //! The interval depends only on the schedules, so it is the same whatever requested the run.
 
 use berth_types::command::RunInterval;
 use berth_types::id::{JobHandle, RunHandle};
-use berth_types::job_spec::{Calendar, Recurrence, ScheduleOwner};
+use berth_types::job_spec::{Calendar, JoinPolicy, Recurrence, ScheduleOwner};
 use berth_types::model::{Interval, Job, Run};
 use berth_types::time::{Millis, Timestamp};
 
@@ -47,9 +47,18 @@ pub fn intervals(state: &State, calendar: &mut dyn Calendar) -> Vec<RunInterval>
 /// Computes one run's interval. It overflows if that takes more than [`EVALUATIONS_MAX`].
 fn limited_interval(state: &State, calendar: &mut dyn Calendar, handle: RunHandle) -> Option<RunInterval> {
     let run = state.run(handle);
-    let mut limited = LimitedCalendar { limit: calendar.evaluations() + EVALUATIONS_MAX, calendar };
-    let mut interval = interval_of(state, &mut limited, run)?;
-    interval.overflowed |= limited.is_exhausted();
+    let mut limited = LimitedCalendar::new(calendar);
+    let spec = state.spec(run.spec);
+    let mut interval = Interval::default();
+    if spec.after.as_ref().is_some_and(|after| after.join == JoinPolicy::Window) {
+        interval = interval_of(state, &mut limited, run)?;
+        interval.overflowed |= limited.is_exhausted();
+    }
+    if state.depends_on_past(run.job) {
+        let mut dates = ScheduledDates::of(state, run.job, &mut limited)?;
+        let is_scheduled = dates.last_before(run.logical_date + Millis(1)) == Some(run.logical_date);
+        interval.previous = dates.last_before(run.logical_date).filter(|_| is_scheduled);
+    }
     if interval.overflowed {
         interval.times.clear();
     }
@@ -63,6 +72,10 @@ struct LimitedCalendar<'a> {
 }
 
 impl LimitedCalendar<'_> {
+    fn new(calendar: &mut dyn Calendar) -> LimitedCalendar<'_> {
+        LimitedCalendar { limit: calendar.evaluations() + EVALUATIONS_MAX, calendar }
+    }
+
     fn is_exhausted(&self) -> bool {
         self.evaluations() >= self.limit
     }
@@ -84,6 +97,49 @@ impl Calendar for LimitedCalendar<'_> {
 
     fn evaluations(&self) -> u64 {
         self.calendar.evaluations()
+    }
+}
+
+/// The logical dates that schedules give a job: its own times, or those that all of its upstream schedules share.
+pub(crate) struct ScheduledDates<'a> {
+    schedules: Vec<(&'a Recurrence, ScheduleOwner<'a>)>,
+    calendar: LimitedCalendar<'a>,
+}
+
+impl<'a> ScheduledDates<'a> {
+    /// The maximum number of times that are tried in search of one that all schedules share.
+    const CANDIDATES_MAX: usize = 1_000;
+
+    /// Returns `None` if one of the schedules cannot be evaluated now.
+    pub(crate) fn of(state: &'a State, job: JobHandle, calendar: &'a mut dyn Calendar) -> Option<Self> {
+        let schedules = state.date_sources(job).into_iter().map(|source| {
+            let job = state.job(source);
+            let when = &state.spec(job.spec).schedule.as_ref()?.when;
+            let owner = state.schedule_owner(job.tenant, &job.name, when);
+            calendar.supports(when, owner).then_some((when, owner))
+        });
+        Some(ScheduledDates {
+            schedules: schedules.collect::<Option<_>>()?,
+            calendar: LimitedCalendar::new(calendar),
+        })
+    }
+
+    /// Returns the last date before `until`, or `None` if there is none or the search takes too long.
+    pub(crate) fn last_before(&mut self, mut until: Timestamp) -> Option<Timestamp> {
+        for _ in 0..Self::CANDIDATES_MAX {
+            let times = self.schedules.iter().map(|(when, owner)| {
+                let mut next_after =
+                    |time| self.calendar.next_after(when, *owner, time).filter(|next| *next > time);
+                previous_time(&mut next_after, until)
+            });
+            let times: Vec<Timestamp> = times.collect::<Option<_>>()?;
+            let earliest = *times.iter().min().filter(|_| !self.calendar.is_exhausted())?;
+            if times.iter().all(|time| *time == earliest) {
+                return Some(earliest);
+            }
+            until = earliest + Millis(1);
+        }
+        None
     }
 }
 
@@ -118,7 +174,7 @@ fn interval_of(state: &State, calendar: &mut dyn Calendar, run: &Run) -> Option<
         room -= of_job.len();
         times.push(of_job);
     }
-    Some(Interval { from, times, overflowed: room == 0 })
+    Some(Interval { from, times, overflowed: room == 0, previous: None })
 }
 
 /// Returns a job's failed logical dates in `(from, until]`. They may have been backfilled under a schedule that has

@@ -23,6 +23,7 @@ fn decide(schedule: &Schedule, last: u64, now: u64, max: usize) -> (Vec<FireDeci
         schedule,
         owner,
         cursor(last),
+        Timestamp(0),
         max,
     )
 }
@@ -74,7 +75,7 @@ fn decides_nothing_twice_or_early() {
 fn one_time_schedule_fires_however_late() {
     let at = Schedule::new(Recurrence::new(Pattern::At(Timestamp(HOUR))), Overlap::Skip);
     assert_eq!(decide(&at, 0, HOUR - 1, 10), (vec![], Some(Timestamp(HOUR))));
-    let late = vec![FireDecision { logical_date: Timestamp(HOUR), skip: None, count: 1 }];
+    let late = vec![FireDecision { logical_date: Timestamp(HOUR), skip: None, count: 1, moved_to: None }];
     assert_eq!(decide(&at, 0, 900 * HOUR, 10), (late, None));
     assert_eq!(decide(&at, HOUR, 900 * HOUR, 10), (vec![], None));
 }
@@ -105,7 +106,7 @@ fn counted_schedule_ends_after_last_time() {
     let mut calendar = SimpleCalendar;
     let mut evaluator = Evaluator::new(&mut calendar, Timestamp(10 * MINUTE), EVALUATIONS_MAX);
     let cursor = Cursor { remaining: Some(2), ..cursor(7 * MINUTE) };
-    let (decisions, next) = evaluator.decide(&interval_schedule(MINUTE), owner, cursor, 100);
+    let (decisions, next) = evaluator.decide(&interval_schedule(MINUTE), owner, cursor, Timestamp(0), 100);
     assert_eq!((decisions.len(), next), (2, None));
 }
 
@@ -132,7 +133,7 @@ proptest! {
         loop {
             let mut calendar = SimpleCalendar;
             let mut evaluator = Evaluator::new(&mut calendar, Timestamp(now), looks);
-            let (decided, next) = evaluator.decide(&schedule, owner, cursor, max);
+            let (decided, next) = evaluator.decide(&schedule, owner, cursor, Timestamp(0), max);
             prop_assert!(decided.len() <= max);
             if decided.is_empty() {
                 break;

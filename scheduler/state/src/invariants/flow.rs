@@ -43,6 +43,8 @@ pub(super) fn blocked_tasks_have_causes(state: &State) -> Check {
             task.state == TaskState::Blocked(BlockedOn::Upstream)
                 && state.decide_item(step, task.index).is_some()
                 && !is_swept(task.index)
+                && (state.task_spec(step).boundary().is_some()
+                    || state.last_admitted_item(step).is_none_or(|last| task.index <= last))
         });
         ensure("a blocked task waits for something", step.opened == step.size && stuck.is_none(), || {
             format!("{stuck:?} of {step:?}")
@@ -62,6 +64,7 @@ pub(super) fn only_allowed_failures_are_tolerated(state: &State) -> Check {
                     || allowed.is_some_and(|allowed| allowed.covers(step.failed, step.size)))
         } else {
             step.state != StepState::Failed
+                || state.is_tolerated(step)
                 || !matches!(&run.state, RunState::Ended { reason, .. } if reason.is_success())
         };
         ensure("a run tolerates only the failures that its spec allows", holds, || {

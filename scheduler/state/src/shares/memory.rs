@@ -78,7 +78,7 @@ impl Memory for ControlAttempt {
                 message.len()
                     + decision.as_ref().map_or(0, |decision| decision.by.len() + decision.comment.len())
             }
-            ControlSubject::None | ControlSubject::Child { .. } => 0,
+            ControlSubject::None | ControlSubject::Child { .. } | ControlSubject::Date { .. } => 0,
         };
         384 + (subject + self.ended.as_ref().map_or(0, |(reason, _)| reason.text().len())) as u64
     }

@@ -5,7 +5,8 @@ use berth_types::id::{
     AttemptHandle, ClassHandle, JobHandle, NodeHandle, NotificationHandle, ResourceHandle, RunHandle, RunId,
     SpecHandle, StepHandle, TaskHandle, TenantHandle,
 };
-use berth_types::job_spec::UpstreamJobs;
+use berth_types::job_spec::JobSpec;
+use berth_types::model::ControlSubject;
 use berth_types::model::{
     Attempt, AttemptState, BlockedOn, ControlAttempt, FileLocation, Node, NodeState, Notification,
     NotificationState, RequestClass, Run, RunState, RunWait, Step, StepState, TaskState,
@@ -32,6 +33,10 @@ pub struct Index {
     pub jobs: OrdMap<(TenantHandle, String), JobHandle>,
     /// Downstream jobs, keyed by upstream job name.
     pub downstream: OrdSet<(TenantHandle, String, JobHandle)>,
+    /// The jobs whose tasks run or wait for another job, keyed by that job's name.
+    pub callers: OrdSet<(TenantHandle, String, JobHandle)>,
+    /// The live `wait_for_run` tasks, keyed by the job and the logical date that they wait for.
+    pub awaited_dates: OrdSet<(JobHandle, Timestamp, TaskHandle)>,
     /// Nodes by name, excluding those whose name was taken over by another host.
     pub nodes: OrdMap<String, NodeHandle>,
     /// Lost nodes whose name was taken over by another host.
@@ -141,7 +146,7 @@ impl Index {
         for (handle, job) in tables.jobs.iter().filter(|(_, job)| !job.deleted) {
             index.jobs.insert((job.tenant, job.name.clone()), handle);
             let spec = tables.specs.get(job.spec).expect("a job's spec exists");
-            index.add_dependencies(job.tenant, handle, spec.spec.after.as_ref());
+            index.add_dependencies(job.tenant, handle, &spec.spec);
         }
         for (handle, node) in tables.nodes.iter() {
             index.insert_node(handle, node);
@@ -394,6 +399,13 @@ impl Index {
 
     /// Links a child run to its task for as long as the task's attempt is live.
     pub(crate) fn track_control_attempt(&mut self, task: TaskHandle, attempt: &ControlAttempt) {
+        if let ControlSubject::Date { job, date } = attempt.subject {
+            if attempt.ended.is_none() {
+                self.awaited_dates.insert((job, date, task));
+            } else {
+                self.awaited_dates.remove(&(job, date, task));
+            }
+        }
         let Some(child) = attempt.child() else { return };
         if attempt.ended.is_none() {
             self.parent_tasks.insert(child, task);
@@ -459,26 +471,22 @@ impl Index {
         self.runs_of_job.range(all).map(|(_, _, run)| *run)
     }
 
-    /// Registers a job as downstream of each job listed in its spec's `after` field.
-    pub(crate) fn add_dependencies(
-        &mut self,
-        tenant: TenantHandle,
-        job: JobHandle,
-        after: Option<&UpstreamJobs>,
-    ) {
-        for name in after.into_iter().flat_map(|after| &after.jobs) {
+    /// Registers the jobs that a job runs after, and those that its tasks call.
+    pub(crate) fn add_dependencies(&mut self, tenant: TenantHandle, job: JobHandle, spec: &JobSpec) {
+        for name in spec.after.iter().flat_map(|after| &after.jobs) {
             self.downstream.insert((tenant, name.clone(), job));
+        }
+        for name in spec.called_jobs() {
+            self.callers.insert((tenant, name.clone(), job));
         }
     }
 
-    pub(crate) fn remove_dependencies(
-        &mut self,
-        tenant: TenantHandle,
-        job: JobHandle,
-        after: Option<&UpstreamJobs>,
-    ) {
-        for name in after.into_iter().flat_map(|after| &after.jobs) {
+    pub(crate) fn remove_dependencies(&mut self, tenant: TenantHandle, job: JobHandle, spec: &JobSpec) {
+        for name in spec.after.iter().flat_map(|after| &after.jobs) {
             self.downstream.remove(&(tenant, name.clone(), job));
+        }
+        for name in spec.called_jobs() {
+            self.callers.remove(&(tenant, name.clone(), job));
         }
     }
 

@@ -198,8 +198,13 @@ fn a_fire() -> Fire {
         generation: 2,
         expected: Timestamp(3),
         decisions: vec![
-            FireDecision { logical_date: Timestamp(4), skip: None, count: 1 },
-            FireDecision { logical_date: Timestamp(5), skip: Some(SkipReason::Overlap), count: 2 },
+            FireDecision { logical_date: Timestamp(4), skip: None, count: 1, moved_to: None },
+            FireDecision {
+                logical_date: Timestamp(5),
+                skip: Some(SkipReason::Overlap),
+                count: 2,
+                moved_to: Some(Timestamp(6)),
+            },
         ],
         next: Some(Timestamp(6)),
     }

@@ -36,6 +36,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     let inputs = [
         ControlInput::Message("ok?".into()),
         ControlInput::Params([("p".into(), "v".into())].into()),
+        ControlInput::Date(Timestamp(1)),
         ControlInput::Delay,
         ControlInput::Failed(EndReason::TimedOut),
     ];

@@ -301,6 +301,7 @@ fn an_outcome() -> Outcome {
 
 fn a_run() -> Run {
     Run {
+        moved_to: Some(Arc::new(Timestamp(9))),
         id: RUN_ID,
         job: JobHandle(1),
         spec: SpecHandle(2),
@@ -336,7 +337,12 @@ fn a_run() -> Run {
 }
 
 pub(crate) fn an_interval() -> Interval {
-    Interval { from: Timestamp(1), times: vec![vec![Timestamp(2)]], overflowed: true }
+    Interval {
+        from: Timestamp(1),
+        times: vec![vec![Timestamp(2)]],
+        overflowed: true,
+        previous: Some(Timestamp(3)),
+    }
 }
 
 fn a_summary() -> RunSummary {

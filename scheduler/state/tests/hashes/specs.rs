@@ -104,7 +104,7 @@ pub(crate) fn a_job() -> JobSpec {
         deadline: None,
         upload: None,
         semaphores: [].into(),
-        max_active_runs: Some(2),
+        concurrency_limit: Some(2),
     }
 }
 

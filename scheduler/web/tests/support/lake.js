@@ -2,8 +2,8 @@
 
 import { fake, shell } from "./cluster.js";
 
-const HOUR = "{window:%Y/%m/%d/%H}";
-const DAY = "{window:%Y/%m/%d}";
+const HOUR = "${window:%Y/%m/%d/%H}";
+const DAY = "${window:%Y/%m/%d}";
 const WEEK = "2026-03-01..2026-03-07";
 
 /** Runs of `analytics/clean` wait for the gate `clean`. */

@@ -22,11 +22,11 @@ import { jobOf } from "./lineage/merge.js";
 import { Trace } from "./lineage/trace.js";
 
 const EXAMPLE = `# in the producer job
-outputs: az://lake/raw/{window:%Y/%m/%d/%H}/
+outputs: az://lake/raw/\${window:%Y/%m/%d/%H}/
 
 # in the consumer job
-inputs: az://lake/raw/{window:%Y/%m/%d/%H}/
-outputs: az://lake/daily/{window:%Y/%m/%d}/`;
+inputs: az://lake/raw/\${window:%Y/%m/%d/%H}/
+outputs: az://lake/daily/\${window:%Y/%m/%d}/`;
 
 /** Parses a URI, a run ID or `[TENANT/]JOB [WINDOW]` into a trace request. */
 function traceRequest(text, datasets, defaultTenant) {

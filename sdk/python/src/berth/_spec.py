@@ -31,7 +31,7 @@ class JobFields(TypedDict, total=False):
     labels: Mapping[str, str]
     priority: int
     schedule: Table
-    max_active_runs: int
+    concurrency: int | str | Table
     semaphores: str | Sequence[str] | Mapping[str, int]
     notify: str | Table | Sequence[str | Table]
     timeout: Duration
@@ -53,9 +53,11 @@ class JobFields(TypedDict, total=False):
 
 class GroupFields(TypedDict, total=False):
     after: Sequence[object]
-    when: str
+    trigger_rule: str
     if_: object
     allow_failure: bool | int | str
+    fail_fast: bool
+    max_parallel: int
 
 
 class SharedFields(GroupFields, total=False):
@@ -63,7 +65,6 @@ class SharedFields(GroupFields, total=False):
 
     setup: bool
     skip_exit_codes: int | Sequence[int]
-    display_group: str
     python: Table
     exec: Table
     docker: Table
@@ -80,7 +81,6 @@ class SharedFields(GroupFields, total=False):
     constraints: str | Sequence[str]
     volumes: Sequence[str]
     files: Table
-    max_parallel: int
     semaphores: str | Sequence[str] | Mapping[str, int]
     distinct: str
     spread: Table
@@ -104,18 +104,17 @@ class FunctionJobFields(JobFields, total=False):
 
 
 class TaskFields(SharedFields, total=False):
-    count: int | str | Sequence[str | Table]
+    count: int | str
+    for_each: str | Sequence[str | Table]
     transfer: Table
     wait: str | Table | Sequence[str | Table]
+    delay: Duration
+    wait_for_run: str | Table
     remote: Table
     sql: Table
     duckdb: Table
     approval: Table
     job: Table
-    fake: Table
-    after_each: Sequence[str]
-    failure_group: str
-    is_postcondition: bool
     tasks: Sequence[Table]
 
 

@@ -49,7 +49,7 @@ async def noisy(value: int) -> int:
     return sys.exit(0) if value == 2 else value
 
 
-collect = same.options("collect", when="none_failed")
+collect = same.options("collect", trigger_rule="none_failed")
 
 
 @berth.job(labels={"team": "typed"}, defaults={"timeout": "5m"})
@@ -119,7 +119,7 @@ def each(number: int) -> Any:
 
 @berth.job
 def groups() -> None:
-    collect(times.map(each.map(same([2, 0, -1, 4, 8]))))
+    collect(times.options(trigger_rule="none_failed").map(each.map(same([2, 0, -1, 4, 8]))))
 
 
 def adder(amount: int) -> Callable[[int], int]:

@@ -56,7 +56,7 @@ async fn measure(client: &Client, duration: Duration) -> Result<(Distribution, D
     client.submit(Submit::spec(job_spec("probe", "")?)).await?;
     let idle = requests(client, duration).await?;
     let submit = |number: usize| async move {
-        let schedule = "schedule: { every: 1s, overlap: allow_all, catch_up: all }\n";
+        let schedule = "schedule: { every: 1s, catch_up: all }\nconcurrency: unlimited\n";
         client.submit(Submit::spec(job_spec(&format!("job-{number}"), schedule)?)).await?;
         anyhow::Ok(())
     };

@@ -30,7 +30,7 @@ def second():
 "#;
 
 fn spec(name: &str, fields: &str) -> String {
-    format!("apiVersion: berth/v1\nkind: Job\nname: {name}\n{fields}\ntasks: [{{ name: t, wait: 1h }}]\n")
+    format!("apiVersion: berth/v1\nkind: Job\nname: {name}\n{fields}\ntasks: [{{ name: t, delay: 1h }}]\n")
 }
 
 fn write(cluster: &Cluster, file: &str, text: &str) -> Result<()> {
@@ -143,7 +143,7 @@ fn deployments_keep_other_tenants_jobs_and_report_takeovers() {
 #[test]
 fn job_with_outputs_is_renamed_in_two_steps() {
     with_cluster(1, async |cluster| {
-        let outputs = "outputs: \"table://sales/{window:%Y%m%d}\"";
+        let outputs = "outputs: \"table://sales/${window:%Y%m%d}\"";
         write(cluster, "jobs/a.yaml", &spec("old", outputs))?;
         berth(cluster, "job apply jobs", 0, &[])?;
         write(cluster, "jobs/a.yaml", &spec("new", outputs))?;

@@ -61,7 +61,7 @@ fn run_prints_the_last_output_before_tolerated_failures_and_delays() -> Result<(
     let spec = "{ apiVersion: berth/v1, kind: Job, name: a, tasks: [\
                 { name: sum, exec: { command: [expr, '123000', '+', '456'] } }, \
                 { name: lint, after: [sum], allow_failure: true, exec: { command: ['false'] } }, \
-                { name: pause, after: [lint], wait: 1ms }] }";
+                { name: pause, after: [lint], delay: 1ms }] }";
     fs::write(dir.path().join("a.yaml"), spec)?;
     let output = programs::command("berth").args(["dev", "--run"]).arg(dir.path().join("a.yaml")).output()?;
     check_output(&output, 0, &["123456", "tolerated"])

@@ -15,22 +15,22 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// Independent groups of tasks, each of which writes what it received to the file `log`.
 const OUTPUTS: &str = r#"
   - name: list
-    count: [a, b, c]
+    for_each: [a, b, c]
     exec: { command: [sh, -c, 'if [ ${task.value} = b ]; then echo file=; else printf "file=%s\n" ${task.value}1 ${task.value}2; fi > $BERTH_OUTPUT'] }
   - name: load
     after: [list]
-    count: "${tasks.list.outputs.file}"
+    for_each: "${tasks.list.outputs.file}"
     exec: { command: [sh, -c, 'echo "load $1" >> DIR/log', sh, "${task.value}"] }
   - name: price
-    count: [de, fr, it]
+    for_each: [de, fr, it]
     exec: { command: [sh, -c, '[ ${task.value} = fr ] || echo price=of-${task.value} > $BERTH_OUTPUT'] }
   - name: bill
     after: [price]
-    count: [de, fr, it]
+    for_each: [de, fr, it]
     exec: { command: [sh, -c, 'echo "bill ${task.value} $1" >> DIR/log', sh, "${tasks.price.outputs.price[index]}"] }
   - { name: shard, count: 3, exec: { command: [sh, -c, '[ ${task.index} != 1 ]'] } }
-  - { name: publish, after: [shard], when: one_success, exec: { command: [sh, -c, 'echo publish >> DIR/log'] } }
-  - { name: wipe, after: [shard], when: all_failed, exec: { command: [sh, -c, 'echo wipe >> DIR/log'] } }
+  - { name: publish, after: [shard], trigger_rule: one_success, exec: { command: [sh, -c, 'echo publish >> DIR/log'] } }
+  - { name: wipe, after: [shard], trigger_rule: all_failed, exec: { command: [sh, -c, 'echo wipe >> DIR/log'] } }
   - { name: keep, count: 2, exec: { command: ["true"] } }
   - { name: sum, after: [keep], exec: { command: [sh, -c, 'echo "sum [${tasks.keep.outputs.row}]" >> DIR/log'] } }
   - { name: forge, exec: { command: [sh, -c, 'printf "name=\000db/pw\000\n" > $BERTH_OUTPUT'] } }

@@ -24,12 +24,12 @@ const FAN_OUT: &str = r#"
     exec: { command: [sh, -c, 'sh -e run.sh > $BERTH_OUTPUT'] }
   - name: each
     after: [list]
-    count: "${tasks.list.outputs.item}"
+    for_each: "${tasks.list.outputs.item}"
     env: { ITEM: "${task.value}" }
     exec: { command: [sh, -c, 'echo "seen=$ITEM" > $BERTH_OUTPUT'] }
   - name: each-file
     after: [list]
-    count: "${tasks.list.outputs.mixed}"
+    for_each: "${tasks.list.outputs.mixed}"
     files: { in: { output: task.value } }
     exec: { command: [sh, -c, 'echo "seen=$(cat in)" > $BERTH_OUTPUT'] }
   - name: forge
@@ -72,7 +72,7 @@ const INVALID_OUTPUTS: &str = r#"
   - { name: condition, after: [up], if: 'tasks.up.outputs.k == ""', exec: { command: ["true"] } }
   - { name: variable, after: [up], env: { K: "${tasks.up.outputs.k}" }, exec: { command: ["true"] } }
   - { name: single, after: [up], files: { in: { output: tasks.up.outputs.k } }, exec: { command: ["true"] } }
-  - { name: json, after: [up], count: "${tasks.up.outputs.json}", exec: { command: ["true"] } }
+  - { name: json, after: [up], for_each: "${tasks.up.outputs.json}", exec: { command: ["true"] } }
 "#;
 
 const GATED: &str = r#"

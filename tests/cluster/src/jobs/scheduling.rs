@@ -104,8 +104,8 @@ fn control_tasks_are_named_by_value_and_need_no_node() {
     with_cluster(1, async |cluster| {
         apply(cluster, "child", "params: { tag: { default: '' } }", "echo tag=$BERTH_PARAM_TAG. >> LOG")?;
         let spec = "{ apiVersion: berth/v1, kind: Job, name: parent, tasks: [\
-                    { name: ok, count: [fr, de], approval: {} }, \
-                    { name: pause, after: [ok], wait: 100ms }, \
+                    { name: ok, for_each: [fr, de], approval: {} }, \
+                    { name: pause, after: [ok], delay: 100ms }, \
                     { name: go, after: [pause], job: { name: child, wait: false } }] }";
         fs::write(cluster.path().join("parent.yaml"), spec)?;
         berth(cluster, "job run parent.yaml", 0, &[])?;
@@ -130,9 +130,9 @@ fn downstream_jobs_process_the_dates_of_a_backfill() {
         let schedule =
             r#"schedule: { cron: "30 0 * * *", timezone: Europe/Berlin, not_after: "2026-04-01T00:00:00Z" }"#;
         apply(cluster, "load", schedule, say)?;
-        apply(cluster, "latest", "after: { jobs: [load], join: latest }\nmax_active_runs: 1", say)?;
+        apply(cluster, "latest", "after: { jobs: [load], join: latest }\nconcurrency: 1", say)?;
         apply(cluster, "paused", "after: [load]", say)?;
-        let serial = "after: [load]\nmax_active_runs: 1\ndeadline: { after: 6h, cancel: true }";
+        let serial = "after: [load]\nconcurrency: 1\ndeadline: { after: 6h, cancel: true }";
         apply(
             cluster,
             "serial",
@@ -146,7 +146,7 @@ fn downstream_jobs_process_the_dates_of_a_backfill() {
         berth(cluster, &format!("job backfill load {range}"), 0, &[])?;
         wait_for_log(cluster, "load", &days).await?;
         wait_for_log(cluster, "latest", &days).await?;
-        wait_for_reason(cluster, "serial", &["max_active_runs: 1"]).await?;
+        wait_for_reason(cluster, "serial", &["concurrency: 1"]).await?;
         release(cluster, "go")?;
         wait_for_log(cluster, "serial", &days.map(|day| [day, "end"]).concat()).await?;
 
@@ -193,7 +193,7 @@ fn backfill_of_a_report_waits_until_its_upstream_runs_succeed() {
 fn manual_runs_respect_limits_and_count_for_backfills() {
     with_cluster(1, async |cluster| {
         add_node(cluster).await?;
-        let schedule = r#"schedule: { cron: "0 3 * * *", overlap: skip, not_after: "2026-04-01T00:00:00Z" }"#;
+        let schedule = r#"schedule: { cron: "0 3 * * *", not_after: "2026-04-01T00:00:00Z" }"#;
         apply(
             cluster,
             "daily",
@@ -204,7 +204,7 @@ fn manual_runs_respect_limits_and_count_for_backfills() {
         wait_for_log(cluster, "daily", &["2026-03-01"]).await?;
         berth(cluster, "job run daily --as-of 2026-03-02T03:00:00Z", 0, &[])?;
         wait_for_log(cluster, "daily", &["2026-03-01", "2026-03-02"]).await?;
-        berth(cluster, "job run daily --as-of 2026-02-01T03:00:00Z", 0, &["overlap: skip"])?;
+        berth(cluster, "job run daily --as-of 2026-02-01T03:00:00Z", 0, &["`concurrency: 1`, the default"])?;
         berth(cluster, "job run daily --as-of 2026-02-02T03:00:00Z --force", 0, &[])?;
         wait_for_log(cluster, "daily", &["2026-03-01", "2026-03-02", "2026-02-02"]).await?;
 

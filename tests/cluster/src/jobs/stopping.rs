@@ -31,7 +31,7 @@ tasks:
   - { name: a, exec: { command: ["true"] }, resources: { cpu: 100m, memory: 16Mi } }
   - name: b
     after: [a]
-    when: all_done
+    trigger_rule: all_done
     exec: { command: [sh, -c, 'sleep 600; echo finished >> LOG'] }
     resources: { cpu: 100m, memory: 16Mi }
 finally:

@@ -23,7 +23,7 @@ params:
 tasks:
   - name: say
     exec: { command: [sh, "${spec.dir}/say.sh"] }
-    env: { KEY: { secret: key } }
+    env: { KEY: '${secrets.key}' }
     resources: { cpu: 100m, memory: 16Mi }
 "#;
 const SCRIPT: &str = "echo \"$BERTH_PARAM_REGION has a key of ${#KEY} bytes\"; exec sleep 600";

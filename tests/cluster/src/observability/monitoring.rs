@@ -30,7 +30,7 @@ schedule: { cron: "0 0 29 2 *" }
 params: { password: { default: hunter2-default } }
 tasks:
   - name: prints
-    env: { PLAIN: hunter2-env, HIDDEN: { secret: db } }
+    env: { PLAIN: hunter2-env, HIDDEN: '${secrets.db}' }
     files: { config: hunter2-file }
     resources: { cpu: 10m, memory: 16Mi }
     exec: { command: [sh, -c, "env; echo hunter2-argument >&2; exit 3"] }

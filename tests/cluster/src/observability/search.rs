@@ -151,7 +151,7 @@ fn search_hides_secrets_and_other_tenants_and_limits_audit_to_admins() {
         );
         let spec = format!(
             "name: login\ntenant: acme\ntasks:\n  - name: work\n    exec: {{ command: [sh, -c, \"{script}\"] }}\n    \
-             env: {{ PW: {{ secret: pw }} }}\n    resources: {{ cpu: 100m, memory: 16Mi }}\n"
+             env: {{ PW: '${{secrets.pw}}' }}\n    resources: {{ cpu: 100m, memory: 16Mi }}\n"
         );
         fs::write(secure.dir.join("login.yaml"), format!("apiVersion: berth/v1\nkind: Job\n{spec}"))?;
         for line in [

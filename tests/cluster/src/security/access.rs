@@ -128,7 +128,7 @@ fn secrets_reach_task_and_leak_nowhere_else() {
         fs::write(&secret, VALUE)?;
         let spec = "apiVersion: berth/v1\nkind: Job\nname: login\ntasks:\n  - name: work\n    exec: { command: [sh, -c, \
                     'test -L conf.ini && grep -q \"pw=$PW;\" conf.ini && echo \"it is $PW!\"; sleep 2'] }\n    \
-                    env: { PW: { secret: db/password } }\n    files: { conf.ini: \"pw=${secrets.db/password};\" }\n    \
+                    env: { PW: '${secrets.db/password}' }\n    files: { conf.ini: \"pw=${secrets.db/password};\" }\n    \
                     resources: { cpu: 100m, memory: 16Mi }\n";
         fs::write(secure.dir.join("login.yaml"), spec)?;
         check_output(
@@ -215,7 +215,7 @@ kind: Job
 name: leak
 tasks:
   - name: save
-    env: { P: { secret: pw } }
+    env: { P: '${secrets.pw}' }
     exec: { command: [sh, -c, 'echo $P > ${run.dir}/pw'] }
     resources: { cpu: 100m, memory: 16Mi }
   - name: leak

@@ -24,7 +24,7 @@ const DAEMON_MEMORY_KIB_MAX: u64 = 1 << 20;
 
 /// It needs a secret in a file, and so the node's filesystem for secrets.
 const GOOD_JOB: &str = "apiVersion: berth/v1\nkind: Job\nname: work\ntenant: good\ntasks:\n  - name: a\n    \
-    files: { pw: { secret: pw } }\n    exec: { command: [test, -s, pw] }\n    \
+    files: { pw: '${secrets.pw}' }\n    exec: { command: [test, -s, pw] }\n    \
     resources: { cpu: 100m, memory: 16Mi }\n";
 
 #[test]

@@ -101,7 +101,7 @@ fn probe(tenant: &Tenant, targets: &BTreeSet<String>, rounds: u64, seconds: u32)
 #[test]
 fn concurrent_runs_reach_only_their_own_services_and_release_them() {
     with_tenant(Lease::shared, async |tenant| {
-        let db = json!({ "count": 2, "ports": { "http": 8080 }, "health": { "http": "/healthz", "interval": "200ms" } });
+        let db = json!({ "count": 2, "ports": { "http": 8080 }, "health": { "http": "/healthz", "every": "200ms" } });
         let db = merge(tenant.task("db", "exec $APP $BERTH_TASK_INDEX v1"), &db);
         // Both clients send their requests while the services of both runs are up.
         let script = "set -e; umask 0; cd $DIR

@@ -135,7 +135,7 @@ impl Tenant {
             "kind": "Service",
             "replicas": 3,
             "ports": { "http": { "port": 8080, "protocol": "http", "publish": self.port }, "recorded": 9000 },
-            "health": { "http": "/healthz", "interval": "200ms", "timeout": "10s" },
+            "health": { "http": "/healthz", "every": "200ms", "timeout": "10s" },
             "update": { "min_healthy": "200ms" },
             "restart": { "initial": "100ms", "max": "1s" },
         });

@@ -21,12 +21,12 @@ const DOCKER: &str = r#"docker: { image: "berth-test:local", command: ["${spec.d
 
 /// The name of a service, its check, and the reason when the check fails.
 const CHECKS: [(&str, &str, &str); 5] = [
-    ("http", "http: /endless, interval: 200ms", "returned 503"),
-    ("tcp", "tcp: tcp, interval: 200ms", "connection refused"),
-    ("command", "command: [sh, -c, 'test ! -e sick'], interval: 500ms, failures: 1", "exited with code 1"),
+    ("http", "http: /endless, every: 200ms", "returned 503"),
+    ("tcp", "tcp: tcp, every: 200ms", "connection refused"),
+    ("command", "command: [sh, -c, 'test ! -e sick'], every: 500ms, failures: 1", "exited with code 1"),
     (
         "hung",
-        "command: [sh, -c, 'test ! -e sick || exec sleep 999 >&- 2>&-'], interval: 500ms, failures: 1",
+        "command: [sh, -c, 'test ! -e sick || exec sleep 999 >&- 2>&-'], every: 500ms, failures: 1",
         "timed out",
     ),
     ("notify", "notify: true, watchdog: 1s", "no WATCHDOG=1"),

@@ -21,7 +21,7 @@ kind: Job
 name: check
 tasks:
   - name: check
-    env: { PASSWORD: { secret: password } }
+    env: { PASSWORD: '${secrets.password}' }
     exec: { command: [sh, '${spec.dir}/check.sh'] }
 ";
 
@@ -137,7 +137,7 @@ fn incomplete_backups_expire_nothing() {
         fs::create_dir(&code)?;
         fs::create_dir_all(to.join("generations"))?;
         fs::write(code.join("check.sh"), "true")?;
-        fs::write(code.join("check.yaml"), JOB.replace("{ secret: password }", "none"))?;
+        fs::write(code.join("check.yaml"), JOB.replace("'${secrets.password}'", "none"))?;
         let spec = code.join("check.yaml").display().to_string();
         check_output(&cluster.berth(&["job", "apply", &spec, "--upload"])?, 0, &[])?;
         kill_all(cluster).await?;

@@ -107,7 +107,8 @@ impl World {
     }
 
     fn place(&mut self) {
-        let starts = control::starts(&self.cluster.state, format_date, |_| true).starts;
+        let starts =
+            control::starts(&self.cluster.state, format_date, &mut ScheduleCache::default(), |_| true).starts;
         let starts = starts.into_iter().take(8).collect();
         self.cluster.execute(Command::StartControlTasks(starts));
         let mut planner = Planner::new(&self.cluster.state);

@@ -44,7 +44,7 @@ tasks:
     tasks:
       - name: a
         exec: { command: [sh, -c, 'echo ${task.value.a.b} {{ ds }}'] }
-        count: [{ a: { b: 1 } }]
+        for_each: [{ a: { b: 1 } }]
 ";
 
 /// Returns the report about a spec that must be invalid.

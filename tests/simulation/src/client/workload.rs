@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use berth_types::fixtures;
+use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
-    AllowFailure, ChildJob, Control, Count, FakeProgram, JobSpec, Missed, OnDisconnect, Overlap, Pattern,
-    Predicate, ProgramSpec, Recurrence, Retry, RuntimeOptions, STOP_AFTER_MIN, Schedule, TaskSpec, Trigger,
+    AllowFailure, AwaitedRun, Boundary, ChildJob, Control, Count, FakeProgram, JobSpec, Missed, OnDisconnect,
+    Overlap, Pattern, Predicate, ProgramSpec, Recurrence, Retry, RuntimeOptions, STOP_AFTER_MIN, Schedule,
+    TaskSpec, Trigger, link_groups,
 };
 use berth_types::resources::CPU;
 use berth_types::time::Millis;
@@ -54,7 +56,7 @@ pub(crate) fn job(random: &mut Random, tenant: &str, name: &str) -> Arc<JobSpec>
     if random.chance(300) {
         add_control_flow(random, &mut tasks);
     }
-    for task in &mut tasks {
+    for task in tasks.iter_mut().filter(|task| task.boundary().is_none()) {
         match random.below(20) {
             0..=1 => {
                 let job = ChildJob {
@@ -66,6 +68,11 @@ pub(crate) fn job(random: &mut Random, tenant: &str, name: &str) -> Arc<JobSpec>
                 make_control_task(task, Control::Job(job));
             }
             2 => make_control_task(task, Control::Delay(Millis(random.between(20, 2_000)))),
+            5 => {
+                let date = Template::parse("${run.date}").ok();
+                make_control_task(task, Control::Await(AwaitedRun { job: CHILD.to_owned(), date }));
+                task.runtime.timeout = Some(Millis(random.between(500, 4_000)));
+            }
             3..=4 => task.placement.semaphores = [(SEMAPHORES[0].to_owned(), 1)].into(),
             _ => {}
         }
@@ -95,17 +102,26 @@ fn make_control_task(task: &mut TaskSpec, control: Control) {
     task.runtime.stop_grace = RuntimeOptions::STOP_GRACE;
 }
 
-/// Gives the last task a condition and, if it is an array, another array that follows it item by item.
+/// Gives the last task a condition and, if it is an array, a mapped group after it that has as many items.
 fn add_control_flow(random: &mut Random, tasks: &mut Vec<TaskSpec>) {
     let Some((position, last)) = (0u16..).zip(tasks.iter_mut()).last() else { return };
     last.flow.condition = Predicate::parse(random.pick(&["true", "true", "false"])).ok();
     last.flow.allow_failure = random.chance(500).then_some(AllowFailure::Always);
-    if last.count != Count::Single {
-        let mut next = task(random, "each", vec![position], last.count.clone());
-        next.flow.after_each = vec![position];
-        next.flow.condition = Predicate::parse("task.index != 1").ok();
-        tasks.push(next);
+    let count = last.count.clone();
+    if count == Count::Single {
+        return;
     }
+    let boundary =
+        |boundary| TaskSpec { count: count.clone(), ..TaskSpec::for_boundary("each".into(), boundary) };
+    let entry = TaskSpec { after: vec![position], ..boundary(Boundary::Entry) };
+    let first = task(random, "each.first", Vec::new(), count.clone());
+    let mut second = task(random, "each.second", vec![position + 2], count.clone());
+    second.flow.condition = Predicate::parse("task.index != 1").ok();
+    let mut exit = boundary(Boundary::Exit);
+    exit.flow.fail_fast = random.chance(300);
+    exit.placement.max_parallel = random.chance(500).then_some(2);
+    tasks.extend([entry, first, second, exit]);
+    link_groups(tasks);
 }
 
 /// Generates a job that fires every one to five seconds, by interval or by cron expression.

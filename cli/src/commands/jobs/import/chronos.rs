@@ -122,10 +122,11 @@ fn fields(
         let parents =
             translate(job, "parents", |parent| Some(format!("{prefix}{}", sanitize(parent.as_str()?))));
         fields["after"] = json!({ "jobs": parents, "join": "latest" });
-        // A scheduled job gets the same effect from its overlap policy.
-        fields["max_active_runs"] = json!((!is_concurrent).then_some(1));
+        // A scheduled job has this limit by default.
+        fields["concurrency"] = json!((!is_concurrent).then_some(1));
     } else if let Some(iso) = text(job, "/schedule") {
-        fields["schedule"] = schedule(job, iso, is_concurrent, unsupported);
+        fields["schedule"] = schedule(job, iso, unsupported);
+        fields["concurrency"] = json!(is_concurrent.then_some("unlimited"));
     } else {
         unsupported
             .push(Unsupported::note("no schedule", "Chronos runs such a job once; use `berth job run`"));
@@ -133,12 +134,7 @@ fn fields(
     Ok(fields)
 }
 
-fn schedule(
-    job: &mut Value,
-    mut iso: String,
-    is_concurrent: bool,
-    unsupported: &mut Vec<Unsupported>,
-) -> Value {
+fn schedule(job: &mut Value, mut iso: String, unsupported: &mut Vec<Unsupported>) -> Value {
     let timezone = text(job, "/scheduleTimeZone");
     if let [repeats, start, period] = iso.split('/').collect::<Vec<_>>()[..] {
         if start.is_empty() && repeats != "R" {
@@ -164,8 +160,7 @@ fn schedule(
         Some(seconds @ 1..) => json!({ "policy": "latest", "window": format!("{seconds}s") }),
         _ => json!("skip"),
     };
-    let overlap = is_concurrent.then_some("allow_all");
-    json!({ "iso": iso, "timezone": timezone, "overlap": overlap, "catch_up": catch_up })
+    json!({ "iso": iso, "timezone": timezone, "catch_up": catch_up })
 }
 
 /// Converts a Chronos job to a task, using the Chronos defaults for omitted fields.

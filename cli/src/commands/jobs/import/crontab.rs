@@ -30,8 +30,7 @@ const USER_COLUMN: &str =
 const START_DIR: &str = "cron starts commands in the user's home directory, but a task starts in an empty one; \
     use an absolute path or `cd`";
 const BACKGROUND: &str = "a task's processes are killed when its command exits; remove the `&`";
-const LOCK: &str =
-    "runs do not share lock files; limit concurrent runs with `schedule.overlap` or `max_active_runs`";
+const LOCK: &str = "runs do not share lock files; limit concurrent runs with `concurrency`";
 const NOT_A_COMMAND: &str =
     "expected a command; cron's own options and a sixth schedule field are not converted";
 const BACKSLASHES: &str = "some versions of cron reduce it to one backslash; check the command";
@@ -99,13 +98,13 @@ fn fields(entry: &Entry<'_>, task: &str, zone: &str, unsupported: &mut Vec<Unsup
         "cron": entry.cron,
         "timezone": entry.variable("CRON_TZ").unwrap_or(zone),
         "jitter": delay.and_then(Result::ok).map(|minutes| format!("{minutes}m")),
-        "overlap": "allow_all",
         "catch_up": "skip",
     });
     let files =
         entry.input.as_ref().map(|input| json!({ "stdin": { "text": literal(input), "executable": false } }));
     json!({
         "schedule": schedule,
+        "concurrency": "unlimited",
         "notify": (entry.env.get("MAILTO") == Some(&"")).then(|| json!([])),
         "tasks": [{ "name": task, "exec": { "command": command(entry) }, "env": env, "files": files }],
     })

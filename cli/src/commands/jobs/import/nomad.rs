@@ -77,7 +77,7 @@ fn fields(job: &mut Value, name: &str, unsupported: &mut Vec<Unsupported>) -> Re
     }
     let name = text(job, "/Name").unwrap_or_else(|| name.to_owned());
     let mut scope = Scope::for_job(&name).nested(job, unsupported);
-    let schedule = schedule(job, unsupported);
+    let (schedule, concurrency) = schedule(job, unsupported).unzip();
     let params = params(job, &mut scope, unsupported);
     let has_groups = items(job, "TaskGroups").count() > 1;
     let mut tasks = Vec::new();
@@ -87,7 +87,9 @@ fn fields(job: &mut Value, name: &str, unsupported: &mut Vec<Unsupported>) -> Re
         tasks.extend(group(task_group, &prefix, &scope, unsupported)?);
     }
     let priority = take::<u32>(job, "/Priority");
-    Ok(json!({ "priority": priority, "schedule": schedule, "params": params, "tasks": tasks }))
+    Ok(
+        json!({ "priority": priority, "schedule": schedule, "concurrency": concurrency, "params": params, "tasks": tasks }),
+    )
 }
 
 fn params(job: &mut Value, scope: &mut Scope, unsupported: &mut Vec<Unsupported>) -> Map<String, Value> {
@@ -115,7 +117,8 @@ fn params(job: &mut Value, scope: &mut Scope, unsupported: &mut Vec<Unsupported>
     params
 }
 
-fn schedule(job: &mut Value, unsupported: &mut Vec<Unsupported>) -> Option<Value> {
+/// Returns the values of `schedule` and `concurrency`.
+fn schedule(job: &mut Value, unsupported: &mut Vec<Unsupported>) -> Option<(Value, Option<&'static str>)> {
     let is_disabled = take(job, "/Stop") == Some(true) || job["Periodic"]["Enabled"] == false;
     let is_parameterized = job["ParameterizedJob"].is_object();
     let periodic = job.get_mut("Periodic").filter(|periodic| periodic.is_object())?;
@@ -136,11 +139,11 @@ fn schedule(job: &mut Value, unsupported: &mut Vec<Unsupported>) -> Option<Value
     // With six fields, Nomad reads the last as the year, whereas a spec reads the first as seconds.
     let crons =
         crons.map(|cron| if cron.split_whitespace().count() == 6 { format!("0 {cron}") } else { cron });
-    let overlap = if take(periodic, "/ProhibitOverlap") == Some(true) { "skip" } else { "allow_all" };
+    let concurrency = (take(periodic, "/ProhibitOverlap") != Some(true)).then_some("unlimited");
     let timezone = text(periodic, "/TimeZone");
     // Nomad skips a time that a DST transition skips, and runs a repeated time twice.
     let dst = timezone.as_ref().filter(|zone| *zone != "UTC").map(|_| "literal");
-    Some(json!({ "cron": crons.collect::<Vec<_>>(), "timezone": timezone, "dst": dst, "overlap": overlap }))
+    Some((json!({ "cron": crons.collect::<Vec<_>>(), "timezone": timezone, "dst": dst }), concurrency))
 }
 
 /// Converts each task of a group to a task array that depends on the tasks of earlier phases.
@@ -182,7 +185,7 @@ fn group(
         task["count"] = json!(count);
         task["after"] =
             tasks.iter().filter(|(other, ..)| other < phase).map(|(.., name)| json!(name)).collect();
-        task["when"] = json!((*phase == Phase::Poststop).then_some("all_done"));
+        task["trigger_rule"] = json!((*phase == Phase::Poststop).then_some("all_done"));
         task
     });
     Ok(ordered.collect())

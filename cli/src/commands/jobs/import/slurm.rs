@@ -123,7 +123,7 @@ fn task(
         ("SLURM_JOB_NAME", literal(name)),
         ("SLURM_CPUS_PER_TASK", cores_per_task.to_string()),
     ]);
-    let count = indexes.map(|indexes| {
+    let items = indexes.map(|indexes| {
         let is_plain = (0..).zip(&indexes).all(|(position, index)| position == *index);
         let task_id = if is_plain { "${task.index}" } else { "${task.value}" };
         env.insert("SLURM_ARRAY_TASK_ID", task_id.to_owned());
@@ -139,7 +139,8 @@ fn task(
     unsupported.extend(unset.map(|name| Unsupported::new(name, UNSET)));
     Ok(json!({
         "name": sanitize(name),
-        "count": count,
+        "count": items.as_ref().filter(|items| items.is_number()),
+        "for_each": items.as_ref().filter(|items| items.is_array()),
         "max_parallel": max_parallel,
         "exec": { "command": ["./script"] },
         "files": { "script": { "text": literal(script), "executable": true } },

@@ -341,7 +341,7 @@ fn chronos_settings_are_converted() {
     let pair = |value| json!({ "name": "A", "value": value });
     for (job, expected) in [
         (json!({ "schedule": "R//PT1H", "epsilon": "PT30M" }), "catch_up: { policy: latest, window: 30m }"),
-        (json!({ "schedule": "R//PT1H", "concurrent": "true" }), "overlap: allow_all"),
+        (json!({ "schedule": "R//PT1H", "concurrent": "true" }), "concurrency: unlimited"),
         (json!({ "shell": "false", "arguments": ["a b"] }), r#"["x", "a b"]"#),
         (json!({ "command": "x $A", "environmentVariables": [pair("1"), pair("2")] }), r#""A": "1""#),
         (json!({ "description": "text", "disk": 256 }), "# Note: disk"),

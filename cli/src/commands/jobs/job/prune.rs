@@ -64,7 +64,7 @@ pub(super) async fn find(
     for ((tenant, name), file) in gone {
         let job = client.job(&tenant, &name, 0).await?;
         let spec = registered_spec(&job)?.ok_or(Error::Malformed { what: "the spec" })?;
-        let dependent = current.iter().find(|other| specs::is_upstream(&spec, &other.parsed.job));
+        let dependent = current.iter().find(|other| specs::is_needed_by(&spec, &other.parsed.job));
         let obstacle = if file.exists() && !current.iter().any(|other| Path::new(&other.file) == file) {
             Some(format!(
                 "`{}` exists but was skipped; fix or remove it, or run `berth job delete {tenant}/{name}`",
@@ -73,7 +73,7 @@ pub(super) async fn find(
         } else if let Some(path) = omitted.iter().find(|path| file.starts_with(path)) {
             Some(format!("`{}` is not checked out; use a full checkout, with submodules", path.display()))
         } else if let Some(dependent) = dependent {
-            Some(format!("`{}` lists it in `after`", dependent.file))
+            Some(format!("`{}` depends on it", dependent.file))
         } else if spec.service.is_some() && job.enabled {
             Some(format!(
                 "it is a service that has not been stopped; run `berth service delete {tenant}/{name}`"
@@ -95,9 +95,9 @@ fn downstream_first(orphans: Vec<Orphan>) -> Result<Vec<Orphan>, Failure> {
     for mut orphan in specs::sort_by_dependencies(orphans, |orphan| &orphan.spec)?.into_iter().rev() {
         let dependent = sorted
             .iter()
-            .find(|other| other.obstacle.is_some() && specs::is_upstream(&orphan.spec, &other.spec));
+            .find(|other| other.obstacle.is_some() && specs::is_needed_by(&orphan.spec, &other.spec));
         if orphan.obstacle.is_none() {
-            orphan.obstacle = dependent.map(|other| format!("job `{}` lists it in `after`", other.spec.name));
+            orphan.obstacle = dependent.map(|other| format!("job `{}` depends on it", other.spec.name));
         }
         sorted.push(orphan);
     }

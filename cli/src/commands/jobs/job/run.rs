@@ -46,7 +46,7 @@ pub(crate) struct Run {
     /// Do not trigger downstream jobs
     #[arg(long)]
     no_downstream: bool,
-    /// Start the run regardless of the job's max_active_runs, overlap policy and upstream jobs; it still waits
+    /// Start the run regardless of the job's concurrency limit and upstream jobs; it still waits
     /// for its data inputs
     #[arg(long)]
     force: bool,

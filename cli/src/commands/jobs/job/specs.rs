@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use berth_client::{Client, Error, JobSpec, Submit, Submitted, Validation};
 use berth_spec::{Diagnostic, Parsed};
-use berth_types::job_spec::UpstreamJobs;
+use berth_types::job_spec::{CALLED_BY_PATH, UpstreamJobs};
 use serde_json::Value;
 
 use crate::failure::Failure;
@@ -78,6 +78,16 @@ fn without_batch_dependencies(spec: &JobSpec, batch: &JobNames) -> Option<JobSpe
     })
 }
 
+/// Removes the objections of calling jobs that `batch` replaces. Returns true if there were any.
+fn drop_batch_callers(validation: &mut Validation, spec: &JobSpec, batch: &JobNames) -> bool {
+    let before = validation.violations.len();
+    validation.violations.retain(|violation| {
+        let caller = violation.path.strip_prefix(CALLED_BY_PATH);
+        !caller.is_some_and(|caller| batch.contains(&(spec.tenant.clone(), caller.to_owned())))
+    });
+    validation.violations.len() < before
+}
+
 /// The result of loading a command's files.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
@@ -116,11 +126,17 @@ impl Batch {
         let total = self.count();
         let Batch { specs, mut failures, .. } = self;
         largest_node::annotate(session, &mut failures).await;
-        let (batch, mut results) = (names(&specs), Vec::new());
+        let batch = names(&specs);
+        let mut results = Vec::new();
+        // These jobs can change only after the jobs that run them as children have.
+        let mut last = Vec::new();
         for spec in specs {
-            match spec.check(client, &batch).await {
+            let mut checked = spec.check(client, &batch).await;
+            let waits =
+                checked.as_mut().is_ok_and(|found| drop_batch_callers(found, &spec.parsed.job, &batch));
+            match checked {
                 Ok(validation) if validation.violations.iter().all(|violation| violation.warning) => {
-                    results.push((spec, validation));
+                    if waits { &mut last } else { &mut results }.push((spec, validation));
                 }
                 Ok(validation) => {
                     failures
@@ -131,6 +147,7 @@ impl Batch {
             }
         }
         if failures.is_empty() {
+            results.extend(last.into_iter().rev());
             return Ok(results);
         }
         let message = format!("{} of {total} specs are invalid; none were applied", failures.len());
@@ -139,12 +156,18 @@ impl Batch {
 }
 
 /// Returns true if `job` lists `upstream` in its `after`.
-pub(super) fn is_upstream(upstream: &JobSpec, job: &JobSpec) -> bool {
+fn is_upstream(upstream: &JobSpec, job: &JobSpec) -> bool {
     upstream.tenant == job.tenant
         && job.after.as_ref().is_some_and(|after| after.jobs.contains(&upstream.name))
 }
 
-/// Stable topological sort: each job comes after its upstream jobs.
+/// Returns true if `job` runs after `other`, runs it as a child, or waits for it.
+pub(super) fn is_needed_by(other: &JobSpec, job: &JobSpec) -> bool {
+    is_upstream(other, job)
+        || (other.tenant == job.tenant && job.called_jobs().any(|name| *name == other.name))
+}
+
+/// Stable topological sort: each job comes after its upstream jobs and, unless that is a cycle, after those that it calls.
 pub(super) fn sort_by_dependencies<T>(
     mut remaining: Vec<T>,
     job: fn(&T) -> &JobSpec,
@@ -152,7 +175,10 @@ pub(super) fn sort_by_dependencies<T>(
     let mut sorted = Vec::new();
     while !remaining.is_empty() {
         let jobs = || remaining.iter().map(job);
-        let Some(next) = jobs().position(|next| !jobs().any(|other| is_upstream(other, next))) else {
+        let first_without = |needs: fn(&JobSpec, &JobSpec) -> bool| {
+            jobs().position(|next| !jobs().any(|other| needs(other, next)))
+        };
+        let Some(next) = first_without(is_needed_by).or_else(|| first_without(is_upstream)) else {
             let names: Vec<&str> = jobs().map(|job| job.name.as_str()).collect();
             let message = format!("dependency cycle between jobs: {}", names.join(", "));
             return Err(Failure::new(Exit::InvalidSpec, None, message));

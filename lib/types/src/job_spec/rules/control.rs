@@ -1,22 +1,21 @@
 //! Rules for control tasks.
 
-use super::{Checked, at_most, distinct, duration, ensure, no_error, valid_name};
-use crate::job_spec::template::Variable;
+use super::{Checked, at_most, distinct, duration, ensure, no_error, valid_name, valid_task_name};
+use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{
-    Approval, ApprovalTimeout, CONTROL_ARRAY_MAX, ChildJob, Control, FailureKind, PARAMS_MAX, Retry,
-    RuntimeOptions, StopOptions, TaskSpec, limits,
+    Approval, ApprovalTimeout, Boundary, CONTROL_ARRAY_MAX, ChildJob, Control, FailureKind, PARAMS_MAX,
+    Retry, RuntimeOptions, StopOptions, TaskSpec, limits,
 };
 use crate::name::NameKind;
-use crate::time::Millis;
+use crate::time::{DayOrTime, Millis};
 
 /// Checks a control task. `size` is the size of its array, if the spec determines it.
 pub(super) fn check(task: &TaskSpec, control: &Control, size: Option<u64>) -> Checked {
     let kind = control.as_str();
     if let Some(field) = node_field(task) {
-        let kind = if matches!(control, Control::Delay(_)) { "wait: DURATION" } else { kind };
         return ensure(field, false, format_args!("cannot be used with `{kind}`, which runs on no node"));
     }
-    let fits = size.is_none_or(|size| size <= CONTROL_ARRAY_MAX.into());
+    let fits = size.is_none_or(|size| size <= CONTROL_ARRAY_MAX.into()) || task.boundary().is_some();
     ensure("count", fits, format_args!("must be at most {CONTROL_ARRAY_MAX} with `{kind}`"))?;
     let mut variables = control.templates().into_iter().flat_map(|template| template.variables());
     let unavailable = variables
@@ -42,10 +41,22 @@ pub(super) fn check(task: &TaskSpec, control: &Control, size: Option<u64>) -> Ch
             )
         }
         Control::Delay(delay) => {
-            duration("wait", *delay, limits::TIMEOUT)?;
-            ensure("timeout", task.runtime.timeout.is_none(), "cannot be used with `wait: DURATION`")?;
-            ensure("retry", task.retry == Retry::default(), "cannot be used with `wait: DURATION`")
+            duration("delay", *delay, limits::TIMEOUT)?;
+            ensure("timeout", task.runtime.timeout.is_none(), "cannot be used with `delay`")?;
+            ensure("retry", task.retry == Retry::default(), "cannot be used with `delay`")
         }
+        Control::Await(awaited) => {
+            valid_name("wait_for_run.job", &awaited.job, NameKind::Object)?;
+            let literal = awaited.date.as_ref().and_then(Template::to_literal);
+            let is_date = literal.is_none_or(|text| DayOrTime::parse(&text).is_some());
+            ensure("wait_for_run.date", is_date, format_args!("must be {}", DayOrTime::EXPECTED))?;
+            ensure(
+                "retry",
+                task.retry == Retry::default(),
+                "cannot be used with `wait_for_run`; raise `timeout`",
+            )
+        }
+        Control::Group(boundary) => check_boundary(task, *boundary),
         Control::Job(ChildJob { name, params, outputs_from, detached }) => {
             if *detached {
                 ensure("job.outputs_from", outputs_from.is_none(), "cannot be used with `wait: false`")?;
@@ -56,9 +67,7 @@ pub(super) fn check(task: &TaskSpec, control: &Control, size: Option<u64>) -> Ch
                 )?;
             }
             valid_name("job.name", name, NameKind::Object)?;
-            outputs_from
-                .iter()
-                .try_for_each(|task| valid_name("job.outputs_from", task, NameKind::Object))?;
+            outputs_from.iter().try_for_each(|task| valid_task_name("job.outputs_from", task))?;
             at_most("job.params", params.len(), PARAMS_MAX)?;
             params.iter().try_for_each(|(name, _)| valid_name("job.params", name, NameKind::Object))?;
             distinct("job.params", params.iter().map(|(name, _)| name))?;
@@ -78,6 +87,27 @@ pub(super) fn check(task: &TaskSpec, control: &Control, size: Option<u64>) -> Ch
             )
         }
     }
+}
+
+/// Rejects the fields that a group does not have, or that belong to its other boundary.
+fn check_boundary(task: &TaskSpec, boundary: Boundary) -> Checked {
+    let flow = &task.flow;
+    let is_entry = boundary == Boundary::Entry;
+    let fields = [
+        ("retry", task.retry != Retry::default()),
+        ("timeout", task.runtime.timeout.is_some()),
+        ("setup", flow.setup),
+        ("outputs", !flow.outputs.is_empty()),
+        ("is_postcondition", flow.is_postcondition),
+        ("if", !is_entry && flow.condition.is_some()),
+        ("allow_failure", is_entry && flow.allow_failure.is_some()),
+        ("fail_fast", is_entry && flow.fail_fast),
+        ("max_parallel", is_entry && task.placement.max_parallel.is_some()),
+    ];
+    let subject = if is_entry { "entry" } else { "exit" };
+    fields.into_iter().try_for_each(|(field, is_set)| {
+        ensure(field, !is_set, format_args!("cannot be set on the {subject} of a group"))
+    })
 }
 
 /// Returns a field that the task sets, and that has an effect only on a node.

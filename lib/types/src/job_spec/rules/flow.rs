@@ -2,33 +2,32 @@
 
 use berth_expression::{Expression, Type};
 
-use super::{Checked, distinct, ensure, in_range, no_error, valid_name};
+use super::{Checked, distinct, ensure, in_range, no_error};
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{
     AllowFailure, ControlFlow, Count, DateField, Operand, Param, ParamKind, Predicate, TaskField, TaskRole,
     TaskSpec, limits,
 };
 use crate::model::RootCause;
-use crate::name::NameKind;
 
 pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     // `graph` checks the references to other tasks.
     let ControlFlow {
         condition,
+        group: _,
         after_each,
         allow_failure,
+        fail_fast,
         skip_exit_codes,
         setup,
-        failure_group,
         is_postcondition,
-        display_group,
+        outputs: _,
     } = &task.flow;
-    display_group.iter().try_for_each(|name| valid_name("display_group", name, NameKind::Object))?;
     let is_independent = task.role == TaskRole::Main && after_each.is_empty();
     ensure(
         "setup",
         !setup || is_independent,
-        "cannot be used in `on_failure`, in `finally` or with `after_each`",
+        "cannot be used in `on_failure`, in `finally` or in a group with `count` or `for_each`",
     )?;
     let reads_failures =
         task.templates().flat_map(Template::variables).any(|used| *used == Variable::FailedTasks);
@@ -39,23 +38,33 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
     )?;
     let is_array = task.count != Count::Single;
     no_error("if", condition.as_ref().and_then(|condition| check_types(condition, task, params).err()))?;
-    ensure("after_each", is_array || after_each.is_empty(), "requires `count`")?;
+    ensure("fail_fast", !fail_fast || is_array, "requires `count` or `for_each`")?;
+    let never_fails = *allow_failure == Some(AllowFailure::Always);
+    ensure(
+        "fail_fast",
+        !(*fail_fast && never_fails),
+        "has no effect with `allow_failure: true`; remove one of the two",
+    )?;
     let splits_gang = task.flow.is_per_item() && task.placement.gang.is_some();
-    ensure("gang", !splits_gang, "cannot be used if the array's tasks start one by one")?;
+    ensure(
+        "gang",
+        !splits_gang,
+        "cannot be used in a mapped group, with `fail_fast` or with an `if` that reads the item, because the tasks then start one by one",
+    )?;
     let limit = match *allow_failure {
         None | Some(AllowFailure::Always) => None,
         Some(AllowFailure::Count(count)) => Some((count, limits::ARRAY_SIZE)),
         Some(AllowFailure::Percent(percent)) => Some((percent, limits::PERCENT)),
     };
     if let Some((limit, bounds)) = limit {
-        ensure("allow_failure", is_array, "a number or percentage requires `count`; use `true`")?;
+        ensure(
+            "allow_failure",
+            is_array,
+            "a number or percentage requires `count` or `for_each`; use `true`",
+        )?;
         in_range("allow_failure", Some(limit), bounds)?;
     }
-    if let Some(name) = failure_group {
-        valid_name("failure_group", name, NameKind::Object)?;
-        ensure("failure_group", limit.is_some(), "requires a number or percentage in `allow_failure`")?;
-    }
-    ensure("is_postcondition", !(*is_postcondition && is_array), "cannot be used with `count`")?;
+    ensure("is_postcondition", !(*is_postcondition && is_array), "cannot be used in an array")?;
     for code in skip_exit_codes {
         in_range("skip_exit_codes", Some(code.cast_unsigned()), limits::RETRY_EXIT_CODE)?;
     }
@@ -84,10 +93,10 @@ fn type_of(operand: Operand<'_>, task: &TaskSpec, params: &[Param]) -> Result<Ty
             }
         }
         Operand::ItemIndex if task.count == Count::Single => {
-            return Err("`task.index` requires `count`".into());
+            return Err("`task.index` requires `count` or `for_each`".into());
         }
         Operand::ItemValue(_) if !super::task::has_values(&task.count, params) => {
-            return Err("`task.value` requires a `count` that is a list".into());
+            return Err("`task.value` requires `for_each`".into());
         }
         Operand::Task(_, TaskField::Is(_)) => Type::Bool,
         Operand::Task(_, TaskField::Values(_)) => Type::List(Box::new(Type::String)),

@@ -1,45 +1,60 @@
-//! Rules for the dependencies between tasks.
+//! Rules for the dependencies between tasks, and for groups.
 
 use std::collections::BTreeMap;
 
-use super::{Checked, Violation, distinct, ensure};
+use super::{Checked, Violation, distinct, ensure, reachability};
 use crate::job_spec::template::{Template, Variable};
-use crate::job_spec::{AllowFailure, Count, Predicate, TaskRole, TaskSpec, Trigger};
+use crate::job_spec::{
+    AllowFailure, Count, Group, Predicate, TaskRole, TaskSpec, Trigger, resolve_name, scope_of,
+};
+
+/// The maximum `max_parallel` of a group. Admitting an item reads all that are in progress.
+const GROUP_PARALLEL_MAX: u32 = 1_000;
 
 /// Checks that the tasks have distinct names, are in topological order, and use only the outputs of their
 /// ancestors. Other tasks may not have finished when they start.
 pub(super) fn check(tasks: &[TaskSpec]) -> Checked {
-    let mut graph = Graph {
-        tasks,
-        positions: BTreeMap::new(),
-        failure_groups: BTreeMap::new(),
-        ancestors: Vec::with_capacity(tasks.len()),
-    };
-    (0..tasks.len()).try_for_each(|position| {
-        graph.add(position).map_err(|violation| Violation { task: Some(position), ..violation })
-    })
+    let limited = tasks.iter().filter(|task| task.is_exit() && task.placement.max_parallel.is_some());
+    let limited = limited.filter_map(|exit| exit.flow.group).collect();
+    let mut graph =
+        Graph { tasks, limited, positions: BTreeMap::new(), ancestors: Vec::with_capacity(tasks.len()) };
+    let at = |position| move |violation| Violation { task: Some(position), ..violation };
+    // A name can hide one of an outer scope, so all of them must be known before any is resolved.
+    (0..tasks.len()).try_for_each(|position| graph.add_name(position).map_err(at(position)))?;
+    (0..tasks.len()).try_for_each(|position| graph.add(position).map_err(at(position)))
 }
 
-/// The tasks that have been checked so far.
 struct Graph<'a> {
     tasks: &'a [TaskSpec],
+    /// The groups with `max_parallel`.
+    limited: Vec<Group>,
+    /// The name of a group stands for its exit.
     positions: BTreeMap<&'a str, usize>,
-    /// The first task of each `failure_group`.
-    failure_groups: BTreeMap<&'a str, &'a TaskSpec>,
+    /// The ancestors of the tasks that have been checked so far.
     ancestors: Vec<TaskSet>,
 }
 
 impl Graph<'_> {
+    fn add_name(&mut self, position: usize) -> Checked {
+        let task = &self.tasks[position];
+        let is_new = task.is_entry() || self.positions.insert(&task.name, position).is_none();
+        ensure("name", is_new, format_args!("duplicate value `{}`", task.name))
+    }
+
+    fn find(&self, reader: &TaskSpec, name: &str) -> Option<usize> {
+        resolve_name(&reader.name, name, |name| self.positions.get(name).copied())
+    }
+
     fn add(&mut self, position: usize) -> Checked {
         let task = &self.tasks[position];
-        let is_new = self.positions.insert(&task.name, position).is_none();
-        ensure("name", is_new, format_args!("duplicate value `{}`", task.name))?;
         let is_in_order = self.tasks[..position].last().is_none_or(|previous| previous.role <= task.role);
         ensure("role", is_in_order, "must follow the order `tasks`, `on_failure`, `finally`")?;
         if task.after.is_empty() {
             ensure("after", task.role == TaskRole::Main, "must not be empty in `on_failure` or `finally`")?;
-            ensure("when", task.trigger == Trigger::default(), "requires `after`")?;
         }
+        let has_dependencies = task.dependencies().next().is_some();
+        ensure("tasks", has_dependencies || !task.is_exit(), "must not be empty")?;
+        ensure("trigger_rule", has_dependencies || task.trigger == Trigger::default(), "requires `after`")?;
         distinct("after", &task.after)?;
         let mut own = TaskSet::new(self.tasks.len());
         for upstream in task.after.iter().copied().map(usize::from) {
@@ -47,57 +62,119 @@ impl Graph<'_> {
             own.insert(upstream);
             own.union_with(&self.ancestors[upstream]);
         }
+        self.check_boundaries(position)?;
+        self.check_items(task)?;
         self.check_outputs(task, &own)?;
-        self.check_after_each(task)?;
-        if let Some(name) = &task.flow.failure_group {
-            let first = *self.failure_groups.entry(name).or_insert(task);
-            ensure(
-                "failure_group",
-                first.count == task.count && first.flow.allow_failure == task.flow.allow_failure,
-                format_args!("`{}` must have the same `count` and `allow_failure`", first.name),
-            )?;
-        }
-        let is_checked = |at: usize| at + 1 == position && !self.tasks[at].flow.is_postcondition;
+        reachability::check(task, self.tasks, |name| self.find(task, name))?;
+        let is_checked = |at: usize| {
+            let checked = &self.tasks[at];
+            at + 1 == position
+                && !checked.flow.is_postcondition
+                && checked.boundary().is_none()
+                && checked.flow.group == task.flow.group
+        };
         ensure(
             "is_postcondition",
-            !task.flow.is_postcondition || matches!(task.after[..], [at] if is_checked(at.into())),
+            !task.flow.is_postcondition
+                || matches!(Vec::from_iter(task.dependencies())[..], [at] if is_checked(at.into())),
             "the task must directly follow the task that it checks, and list only that task in `after`",
         )?;
         self.ancestors.push(own);
         Ok(())
     }
 
-    fn check_after_each(&self, task: &TaskSpec) -> Checked {
-        let each = &task.flow.after_each;
-        let listed = task.after.iter().filter(|upstream| task.flow.follows_items_of(**upstream)).count();
-        ensure("after_each", each.is_sorted() && listed == each.len(), "must be a sorted subset of `after`")?;
-        for TaskSpec { name, count, role, flow, .. } in each.iter().map(|at| &self.tasks[usize::from(*at)]) {
-            ensure("after_each", *count == task.count, format_args!("`{name}` must have the same `count`"))?;
-            ensure("after_each", *role == task.role, format_args!("`{name}` must be in the same list"))?;
-            let inherits_failures = task.trigger.forbids_failure()
-                && flow.allow_failure.is_some_and(|allowed| allowed != AllowFailure::Always);
-            ensure(
-                "allow_failure",
-                !inherits_failures || task.flow.allow_failure.is_some(),
-                format_args!(
-                    "is required here or on the group, because the failed items of `{name}` fail too"
-                ),
-            )?;
+    /// Checks that each group has one entry and one exit, and that nothing else depends on its entry.
+    fn check_boundaries(&self, position: usize) -> Checked {
+        let task = &self.tasks[position];
+        let needs_group = task.is_exit() || scope_of(&task.name).is_some();
+        ensure(
+            "name",
+            task.flow.group.is_some() || !needs_group,
+            "names a group that lacks its entry or exit",
+        )?;
+        if task.is_entry() {
+            let exit = self.positions.get(task.name.as_str()).map(|exit| &self.tasks[*exit]);
+            let group = exit.filter(|exit| exit.is_exit()).and_then(|exit| exit.flow.group);
+            let is_paired = group.is_some_and(|group| usize::from(group.entry) == position);
+            ensure("name", is_paired, "a group must have exactly one entry and one exit")?;
         }
-        Ok(())
+        let follows_entry = task.dependencies().any(|at| self.tasks[usize::from(at)].is_entry());
+        ensure("after", !follows_entry, "must refer to the exit of a group, not to its entry")?;
+        let Some(entry) = task.flow.group.map(|group| &self.tasks[usize::from(group.entry)]) else {
+            return Ok(());
+        };
+        ensure("role", entry.role == task.role, "must be that of the group")?;
+        ensure("name", task.service.is_none(), "a service cannot be in a group")?;
+        let shares_items = task.is_exit() || entry.count != Count::Single;
+        ensure("count", !shares_items || entry.count == task.count, "must be that of the group")
+    }
+
+    /// Checks a member of a group with `count` or `for_each`.
+    fn check_items(&self, task: &TaskSpec) -> Checked {
+        if task.flow.after_each.is_empty() {
+            return Ok(());
+        }
+        let groups =
+            std::iter::successors(task.flow.group, |group| self.tasks[usize::from(group.entry)].flow.group);
+        let mapped =
+            groups.filter(|group| self.tasks[usize::from(group.entry)].count != Count::Single).last();
+        let Some(group) = mapped else { return ensure("after", false, "has items outside a group") };
+        let exit = &self.tasks[usize::from(group.exit)];
+        if exit.name == task.name {
+            let fits = exit.placement.max_parallel.is_none_or(|limit| limit <= GROUP_PARALLEL_MAX);
+            return ensure(
+                "max_parallel",
+                fits || !task.is_exit(),
+                format_args!("must be at most {GROUP_PARALLEL_MAX} in a group"),
+            );
+        }
+        let remedy = format_args!("counts the items of group `{}`; set it on that group", exit.name);
+        ensure("allow_failure", task.flow.allow_failure.is_none_or(|it| it == AllowFailure::Always), remedy)?;
+        ensure("fail_fast", !task.flow.fail_fast, remedy)?;
+        ensure("max_parallel", !task.is_exit() || task.placement.max_parallel.is_none(), remedy)?;
+        if exit.placement.max_parallel.is_none() {
+            return Ok(());
+        }
+        // An item that waits for part of a limited group may hold the place that this part needs.
+        let mut awaited = TaskSet::new(self.tasks.len());
+        for at in task.after.iter().filter(|at| !task.flow.follows_items_of(**at)).copied().map(usize::from) {
+            awaited.insert(at);
+            awaited.union_with(&self.ancestors[at]);
+        }
+        let is_unfinished =
+            |group: &&Group| awaited.contains(group.entry.into()) && !awaited.contains(group.exit.into());
+        self.limited.iter().find(is_unfinished).map_or(Ok(()), |group| {
+            ensure(
+                "after",
+                false,
+                format_args!(
+                    "waits for all items of a task in group `{}`, which its `max_parallel` keeps from starting; wait for the whole group, or remove the limit",
+                    self.tasks[usize::from(group.exit)].name
+                ),
+            )
+        })
     }
 
     fn check_outputs(&self, task: &TaskSpec, ancestors: &TaskSet) -> Checked {
+        let has_outputs = |at: usize| {
+            let source = &self.tasks[at];
+            let remedy =
+                format_args!("`{0}` is a group, which has no outputs; use `tasks.{0}.NAME`", source.name);
+            ensure("", source.boundary().is_none(), remedy)
+        };
         if let Count::LengthOf { task: source, .. } = &task.count {
-            ensure("count", ancestors.contains(usize::from(*source)), "must refer to an upstream task")?;
+            ensure("for_each", ancestors.contains(usize::from(*source)), "must refer to an upstream task")?;
+            has_outputs(usize::from(*source))?;
         }
-        let is_upstream = |name: &str| self.positions.get(name).is_some_and(|at| ancestors.contains(*at));
+        let upstream = |name: &str| self.find(task, name).filter(|at| ancestors.contains(*at));
         for source in task.flow.condition.iter().flat_map(Predicate::sources) {
-            ensure("if", is_upstream(source), format_args!("`{source}` is not an upstream task"))?;
+            ensure("if", upstream(source).is_some(), format_args!("`{source}` is not an upstream task"))?;
         }
         task.templates().flat_map(Template::variables).try_for_each(|variable| {
             let Variable::Output { task: source, .. } = variable else { return Ok(()) };
-            ensure("", is_upstream(source), format_args!("uses `{variable}`, but `{source}` is not upstream"))
+            let found = upstream(source);
+            ensure("", found.is_some(), format_args!("uses `{variable}`, but `{source}` is not upstream"))?;
+            found.into_iter().try_for_each(has_outputs)
         })
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::{
     Checked, Violation, ZONE_BYTES_MAX, at_most, distinct, duration, ensure, in_range, no_error, valid_name,
 };
+use crate::job_spec::resolve_name;
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{
     Autoscaling, Count, Health, HealthCheck, JobSpec, Leader, MetricsEndpoint, Network, NotificationTrigger,
@@ -128,14 +129,14 @@ fn check_ports(task: &TaskSpec, ports: &[ServicePort]) -> Checked {
 
 fn check_health(service: &ServiceTask, health: &Health) -> Checked {
     let Health { check, interval, timeout, failures, start_timeout, replace_after } = health;
-    duration("health.interval", *interval, limits::CHECK_PERIOD)?;
+    duration("health.every", *interval, limits::CHECK_PERIOD)?;
     duration("health.timeout", *timeout, limits::CHECK_PERIOD)?;
     in_range("health.failures", Some(*failures), limits::CHECK_FAILURES)?;
     duration("health.start_timeout", *start_timeout, limits::TIMEOUT)?;
     duration("health.replace_after", *replace_after, limits::TIMEOUT)?;
     let default = Health::default();
     let polling = [
-        ("health.interval", *interval != default.interval),
+        ("health.every", *interval != default.interval),
         ("health.timeout", *timeout != default.timeout),
         ("health.failures", *failures != default.failures),
     ];
@@ -266,10 +267,9 @@ fn check_job_fields(job: &JobSpec, task: &TaskSpec) -> Checked {
         ("window", job.data.is_some()),
         ("events", job.events.is_some()),
         ("deadline", job.deadline.is_some()),
-        ("max_active_runs", job.max_active_runs.is_some()),
+        ("concurrency_limit", job.concurrency_limit.is_some()),
         ("count", task.count != Count::Single),
         ("if", task.flow.condition.is_some()),
-        ("display_group", task.flow.display_group.is_some()),
     ];
     none_set(&fields, "applies only to `kind: Job`; remove it")?;
     let mut triggers = job.notify.iter().flatten().flat_map(|notify| &notify.on);
@@ -373,7 +373,7 @@ fn check_job(job: &JobSpec) -> Checked {
     let used = services
         .used_by((0u16..).zip(&job.tasks).filter(|(_, task)| task.service.is_none()).map(|(at, _)| at));
     for_each_task(job, |position, task| {
-        check_references(job, task, &service_names)?;
+        check_references(job, task, &names, &service_names)?;
         let Some(service) = &task.service else { return Ok(()) };
         let name = &task.name;
         let owner = name
@@ -405,9 +405,18 @@ fn check_job(job: &JobSpec) -> Checked {
 }
 
 /// Rejects references to a service that would wait for it to finish, or that would not wait for it to be ready.
-fn check_references(job: &JobSpec, task: &TaskSpec, services: &BTreeSet<&str>) -> Checked {
+fn check_references(
+    job: &JobSpec,
+    task: &TaskSpec,
+    names: &BTreeSet<&str>,
+    services: &BTreeSet<&str>,
+) -> Checked {
     let name_at = |at: &u16| job.tasks[usize::from(*at)].name.as_str();
     let is_service = |name: &&str| services.contains(name);
+    // A member of the task's group hides a service with the same name.
+    let means_service = |name: &&str| {
+        is_service(name) && resolve_name(&task.name, name, |full| names.get(full).copied()) == Some(*name)
+    };
     let counted = if let Count::LengthOf { task, .. } = &task.count { Some(name_at(task)) } else { None };
     let read = task.templates().flat_map(Template::variables).filter_map(|variable| match variable {
         Variable::Output { task, .. } => Some(task.as_str()),
@@ -415,20 +424,19 @@ fn check_references(job: &JobSpec, task: &TaskSpec, services: &BTreeSet<&str>) -
     });
     no_error(
         "",
-        read.chain(counted)
+        read.filter(means_service)
+            .chain(counted)
             .find(is_service)
             .map(|name| format!("service `{name}` has no outputs; connect to it by name")),
     )?;
     if task.role != TaskRole::Main {
         return Ok(());
     }
-    let tested = task.flow.condition.iter().flat_map(Predicate::sources).find(is_service);
+    let tested = task.flow.condition.iter().flat_map(Predicate::sources).find(means_service);
     no_error(
         "if",
         tested.map(|name| format!("service `{name}` has no result while it runs; test it in `on_failure`")),
     )?;
-    let followed = task.flow.after_each.iter().map(name_at).find(is_service);
-    no_error("after_each", followed.map(|name| format!("`{name}` is a service; use `after`")))?;
     let Some(name) = task.after.iter().map(name_at).find(is_service) else { return Ok(()) };
     ensure("is_postcondition", !task.flow.is_postcondition, "a service has no postconditions")?;
     let waits = matches!(
@@ -440,7 +448,7 @@ fn check_references(job: &JobSpec, task: &TaskSpec, services: &BTreeSet<&str>) -
             | Trigger::AllDoneMinOneFailed
     );
     ensure(
-        "when",
+        "trigger_rule",
         waits,
         format_args!(
             "`{}` cannot be applied to service `{name}`; use `all_done` or `none_failed`, or move the service to the \

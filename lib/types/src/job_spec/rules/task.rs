@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{
     Checked, at_most, check_permits, control, distinct, duration, ensure, flow, in_range, no_error, no_nul,
-    program, valid_name,
+    program, valid_name, valid_task_name,
 };
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{
@@ -51,7 +51,7 @@ pub(super) fn check(task: &TaskSpec, params: &[Param]) -> Checked {
         service: _,
     } = task;
     let RuntimeOptions { timeout, stop_grace, stop, .. } = runtime;
-    valid_name("name", name, NameKind::Object)?;
+    valid_task_name("name", name)?;
     check_templates(task, params)?;
     check_count(count, params)?;
     check_splats(task)?;
@@ -149,7 +149,7 @@ fn check_splats(task: &TaskSpec) -> Checked {
     )
 }
 
-/// Checks that the values listed in `count` have the fields that the task uses.
+/// Checks that the values listed in `for_each` have the fields that the task uses.
 fn check_item_fields(task: &TaskSpec) -> Checked {
     let paths = task.templates().flat_map(Template::variables).filter_map(|variable| match variable {
         Variable::TaskField(path) => Some(path),
@@ -165,7 +165,7 @@ fn check_item_fields(task: &TaskSpec) -> Checked {
     let Count::Each(values) = &task.count else { return Ok(()) };
     paths.into_iter().try_for_each(|path| {
         let missing = values.iter().position(|value| json::field(value, path).is_none());
-        no_error("count", missing.map(|index| format!("the value at index {index} has no field `{path}`")))
+        no_error("for_each", missing.map(|index| format!("the value at index {index} has no field `{path}`")))
     })
 }
 
@@ -175,9 +175,9 @@ fn check_count(count: &Count, params: &[Param]) -> Checked {
         Count::Single | Count::Fixed(_) => Ok(()),
         Count::Each(values) => {
             let are_valid = values.iter().all(|value| !value.is_empty() && !value.contains('\0'));
-            ensure("count", are_valid, "values must not be empty or contain a NUL byte")
+            ensure("for_each", are_valid, "values must not be empty or contain a NUL byte")
         }
-        Count::LengthOf { key, .. } => ensure("count", is_output_key(key), "invalid output key"),
+        Count::LengthOf { key, .. } => ensure("for_each", is_output_key(key), "invalid output key"),
         Count::Param(name) => {
             let is_countable = |param: &&Param| matches!(param.kind, ParamKind::Integer | ParamKind::List);
             let param = params.iter().filter(is_countable).find(|param| param.name == *name);

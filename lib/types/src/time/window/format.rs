@@ -51,14 +51,14 @@ pub fn missing_specifier(format: &str) -> Option<char> {
         .map(|part| PARTS[part].0)
 }
 
-/// Converts a format to the URI syntax of specs, such as `/raw/{window:%Y/%m/%d}/*.json`.
+/// Converts a format to the URI syntax of specs, such as `/raw/${window:%Y/%m/%d}/*.json`.
 pub fn to_template(format: &str) -> String {
     let items: Vec<Item> = items(format).collect();
     let is_part = |item: &Item| matches!(item, Item::Part(_));
     let (first, last) = (items.iter().position(is_part), items.iter().rposition(is_part));
     let mut text = String::new();
     for (at, item) in items.iter().enumerate() {
-        text.push_str(if Some(at) == first { "{window:" } else { "" });
+        text.push_str(if Some(at) == first { "${window:" } else { "" });
         match item {
             Item::Plain(plain) => text.push(*plain),
             Item::Part(part) => text.extend(['%', PARTS[*part].0]),

@@ -11,6 +11,7 @@ const OTHER: JobHandle = JobHandle(1);
 
 fn test_run(handle: u64, job: JobHandle, created: u64, state: RunState) -> Run {
     Run {
+        moved_to: None,
         id: RunId(handle.into()),
         job,
         spec: SpecHandle(0),

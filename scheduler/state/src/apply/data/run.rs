@@ -1,12 +1,13 @@
 //! Updates the lineage state of a dataset's time window when its run starts or finishes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunHandle};
-use berth_types::job_spec::{JobSpec, ProgramSpec};
+use berth_types::job_spec::{JobSpec, ProgramSpec, TaskRole};
 use berth_types::model::{
-    AttemptState, Cost, DataVersion, Materialization, Run, RunCause, Stale, StaleCause, Step, TargetWindow,
-    Window, WorkItem,
+    AttemptState, Cost, DataVersion, Materialization, Run, RunCause, Stale, StaleCause, Step, StepState,
+    TargetWindow, Window, WorkItem,
 };
 use berth_types::resources::CPU;
 use berth_types::time::{Millis, Timestamp};
@@ -68,13 +69,20 @@ impl Change<'_> {
             self.state.materializations(window).last().is_some_and(|record| record.run == run.id);
         let has_written = self.state.is_materialized(window)
             && working_steps(self.state, run).any(|step| step.attempts > 0);
+        let spec = self.state.spec(run.spec);
+        // A run with parameters of its own may write only part of what the job's automatic runs do.
+        let is_partial = self.state.is_variant(run) && (spec.schedule.is_some() || spec.after.is_some());
+        let is_complete = succeeded && !is_partial && has_written_outputs(self.state, run);
+        let has_tried =
+            |step: &Step| step.attempts > 0 && !self.state.task_spec(step).flow.outputs.is_empty();
+        let is_damaged = !succeeded || (!is_partial && self.state.task_steps(run).any(has_tried));
         self.state.index.links.runs.remove(&(window, handle));
         self.enqueue_work(WorkItem::Check(window));
         let Some(started) = started else { return };
         self.wake_readers_later(window, !no_downstream);
-        if succeeded {
+        if is_complete {
             self.record_success(handle, window, revision, started);
-        } else if was_last_writer || has_written {
+        } else if was_last_writer || (has_written && is_damaged) {
             self.mark_stale(window, Stale { since: Timestamp(0), cause: StaleCause::Failed });
         } else if !self.state.is_materialized(window) {
             self.state.tables.stale.remove(&window);
@@ -129,10 +137,30 @@ impl Change<'_> {
     }
 }
 
+/// Returns true if a task has succeeded, and each output that tasks declare has a writer that succeeded.
+fn has_written_outputs(state: &State, run: &Run) -> bool {
+    let has_worked =
+        |step: &Step| step.state == StepState::Succeeded || (step.succeeded > 0 && step.failed == 0);
+    let mut is_written: BTreeMap<u16, bool> = BTreeMap::new();
+    for step in state.task_steps(run) {
+        for output in &state.task_spec(step).flow.outputs {
+            *is_written.entry(*output).or_default() |= has_worked(step);
+        }
+    }
+    let can_write = |step: &&Step| {
+        let task = state.task_spec(step);
+        task.role == TaskRole::Main && (task.control().is_none() || task.child_job().is_some())
+    };
+    let mut work = working_steps(state, run).filter(can_write).peekable();
+    // A job that only waits stands for data that something else writes.
+    let only_waits = work.peek().is_none();
+    is_written.into_values().all(|is_written| is_written)
+        && if only_waits { state.task_steps(run).any(has_worked) } else { work.any(has_worked) }
+}
+
 /// Returns the steps of a run, excluding wait steps.
 fn working_steps<'a>(state: &'a State, run: &Run) -> impl DoubleEndedIterator<Item = &'a Step> + use<'a> {
-    let steps = run.step_handles().map(|step| state.step(step));
-    steps.filter(|step| !matches!(state.task_spec(step).program, ProgramSpec::Wait(_)))
+    state.task_steps(run).filter(|step| !matches!(state.task_spec(step).program, ProgramSpec::Wait(_)))
 }
 
 /// Returns the `version` or `data_version` output of the last non-array task that has one.

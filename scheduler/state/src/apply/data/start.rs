@@ -11,8 +11,6 @@ use crate::apply::Change;
 use crate::apply::run::RunRequest;
 use crate::lineage::{ALL_WINDOWS, Blocker};
 
-/// Maximum number of runs in progress per job without `max_active_runs`. Further time windows are queued.
-const RUNS_IN_PROGRESS_MAX: usize = 64;
 /// Maximum number of queued windows per dataset. Additional windows stay missing until a repair selects them.
 const QUEUED_MAX: u32 = 100_000;
 
@@ -138,11 +136,7 @@ impl Change<'_> {
     fn may_start(&self, dataset: DatasetHandle) -> bool {
         self.state.dataset(dataset).job.is_some_and(|handle| {
             let job = self.state.job(handle);
-            job.enabled
-                && job.pause.is_none()
-                && !self.state.is_busy(handle)
-                && (self.state.spec(job.spec).max_active_runs.is_some()
-                    || self.state.running_outside_batches(handle).nth(RUNS_IN_PROGRESS_MAX - 1).is_none())
+            job.enabled && job.pause.is_none() && !self.state.is_busy(handle)
         })
     }
 }

@@ -1,10 +1,11 @@
-//! Validates job dependencies (`after`), and prevents deletion of jobs that have downstream jobs.
+//! Validates job dependencies (`after`), and rejects changes to a job that would break the jobs that depend on it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::command::reply::Rejection;
 use berth_types::id::{JobHandle, TenantHandle};
 use berth_types::job_spec::{AFTER_MAX, JobSpec, JoinPolicy, TaskRole, UpstreamJobs, UpstreamResult};
+use berth_types::model::Job;
 
 use crate::State;
 use crate::apply::Change;
@@ -20,6 +21,7 @@ impl Change<'_> {
         let error = find_after_error(self.state, tenant, spec).map(|(_, error)| error);
         error
             .or_else(|| find_removed_task(self.state, tenant, spec))
+            .or_else(|| find_broken_callers(self.state, tenant, spec).next().map(|(_, error)| error))
             .map_or(Ok(()), |error| Err(Rejection::Invalid(error)))
     }
 
@@ -41,6 +43,55 @@ impl Change<'_> {
             )))
         }
     }
+}
+
+impl State {
+    /// Returns the jobs with a task that runs or waits for this job.
+    fn callers_of(&self, job: JobHandle) -> impl Iterator<Item = &Job> {
+        let job = self.job(job);
+        let key = |caller| (job.tenant, job.name.clone(), JobHandle(caller));
+        self.index.callers.range(key(0)..=key(u64::MAX)).map(|(.., caller)| self.job(*caller))
+    }
+
+    /// Rejects the deletion of a job that another job calls.
+    pub(super) fn check_not_called(&self, job: JobHandle) -> Result<(), Rejection> {
+        let record = self.job(job);
+        // Between two instances, this was checked for their templates.
+        let caller =
+            self.callers_of(job).find(|caller| caller.template.is_none() || record.template.is_none());
+        caller.map_or(Ok(()), |caller| {
+            Err(Rejection::InUse(format!(
+                "cannot delete job `{}`: a task of job `{}/{}` runs it or waits for it; change or delete that job first",
+                record.name,
+                self.tenant(caller.tenant).name,
+                caller.name
+            )))
+        })
+    }
+}
+
+/// Returns the jobs that can run a job as a child now, but could not run its new version, each with an error message.
+pub fn find_broken_callers<'a>(
+    state: &'a State,
+    tenant: TenantHandle,
+    spec: &'a JobSpec,
+) -> impl Iterator<Item = (&'a str, String)> {
+    state.job_named(tenant, &spec.name).into_iter().flat_map(move |job| {
+        let old = state.spec(state.job(job).spec);
+        // Unless the interface has changed, there is no need to read the callers.
+        let may_break = old.params != spec.params
+            || !old.tasks.iter().map(|task| &task.name).eq(spec.tasks.iter().map(|task| &task.name));
+        state.callers_of(job).take_while(move |_| may_break).filter_map(move |caller| {
+            let calls = state.spec(caller.spec).tasks.iter().filter_map(|task| task.child_job());
+            let mut working = calls.filter(|call| call.name == spec.name && call.mismatch(old).is_none());
+            let cause = working.find_map(|call| call.mismatch(spec))?;
+            let name = caller.name.as_str();
+            Some((
+                name,
+                format!("job `{name}` could no longer run this job, because {cause}; change `{name}` first"),
+            ))
+        })
+    })
 }
 
 /// Returns an error message if a new version of a job lacks a task that a downstream job depends on.

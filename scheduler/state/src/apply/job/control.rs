@@ -125,6 +125,7 @@ impl Change<'_> {
             return Err(Rejection::JobBusy { job: format!("{tenant}/{name}"), runs: active });
         }
         self.check_no_downstream_jobs(handle)?;
+        self.state.check_not_called(handle)?;
         self.remove_poller(handle);
         self.remove_event_queue(handle);
         self.sync_instances_later(handle);
@@ -146,8 +147,8 @@ impl Change<'_> {
             job.pause = None;
         });
         self.state.index.jobs.remove(&key);
-        let after = self.state.spec(self.state.job(handle).spec).after.clone();
-        self.state.index.remove_dependencies(key.0, handle, after.as_ref());
+        let spec = Arc::clone(self.state.spec(self.state.job(handle).spec));
+        self.state.index.remove_dependencies(key.0, handle, &spec);
         self.state.tables.joins.remove(&handle);
         self.stop_backfills(handle);
         self.unlink_job(handle);

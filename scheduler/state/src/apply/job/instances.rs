@@ -186,6 +186,7 @@ impl Change<'_> {
                     state.tenant(job.tenant).name
                 )));
             }
+            state.check_not_called(instance)?;
             // A downstream instance is covered by the same check of its template.
             if let Some(own) =
                 state.downstream_of(instance).map(|job| state.job(job)).find(|job| job.template.is_none())

@@ -4,12 +4,13 @@
 //! The attempt's result is processed like any other. An attempt that matches no step is dropped, and the
 //! agent then stops it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use berth_types::command::{AttemptReport, AttemptUpdate, MarkTask, RecoveredAttempt, RetryRun};
 use berth_types::id::{AttemptHandle, NodeHandle, RunHandle, StepHandle, TaskHandle};
 use berth_types::job_spec::{Count, Trigger};
-use berth_types::model::{Job, Mark, ReplayedRun, Restore, RunOrigin, RunState, StepState, TaskState};
+use berth_types::model::{Job, Mark, ReplayedRun, Restore, RunOrigin, RunState, Step, StepState, TaskState};
 use berth_types::reason::EndReason;
 
 use super::{cancel_key, run_key, task_key};
@@ -244,9 +245,15 @@ impl Change<'_> {
         if step.first_failure == Some(EndReason::UpstreamFailed) {
             let spec = Arc::clone(self.state.spec(self.state.run(step.run).spec));
             let own = &spec.tasks[usize::from(step.position)];
-            for upstream in &own.after {
-                let mut task = spec.tasks[usize::from(*upstream)].name.clone();
-                if own.flow.follows_items_of(*upstream) {
+            for upstream in self.blocking_tasks(&step) {
+                let upstream = &spec.tasks[usize::from(upstream)];
+                let mut task = upstream.name.clone();
+                let outermost = |task| {
+                    spec.groups_of(task)
+                        .filter(|group| spec.tasks[usize::from(group.entry)].count != Count::Single)
+                        .last()
+                };
+                if outermost(own).is_some() && outermost(own) == outermost(upstream) {
                     task = format!("{task}[{}]", recovered.labels.index);
                 }
                 let note = format!("downstream task `{}` had already started", recovered.labels.task);
@@ -256,11 +263,13 @@ impl Change<'_> {
             // If a task that had already succeeded has a recovered attempt, it was either selected for the
             // retry or is downstream of a task that was.
             let record = self.state.run(step.run);
-            let steps = record.step_handles().map(|step| self.state.step(step));
+            let steps = self.state.task_steps(record);
             // A plain retry also repeats single items in the successful arrays that follow a failure.
             let is_plain = step.state == StepState::Failed;
             let names = steps
-                .filter(|step| !is_plain || self.state.task_spec(step).flow.after_each.is_empty())
+                .filter(|step| {
+                    !is_plain || self.state.item_upstream_steps(step).all(|upstream| upstream.size == 0)
+                })
                 .filter(|step| step.state == StepState::Succeeded && !step.released)
                 .map(|step| self.state.task_spec(step).name.clone());
             let is_recovered = |name: &String| {
@@ -275,6 +284,23 @@ impl Change<'_> {
                 retries.count = retries.count.max(recovered.retries());
             }
         });
+    }
+
+    /// Returns the positions of the tasks directly upstream of a step. A group stands for its failed tasks, and its entry for
+    /// the tasks upstream of that.
+    fn blocking_tasks(&self, step: &Step) -> BTreeSet<u16> {
+        let mut pending = Vec::from_iter(self.state.upstream_steps(step));
+        let mut found = BTreeSet::new();
+        while let Some(upstream) = pending.pop() {
+            if found.insert(upstream.position) && self.state.task_spec(upstream).boundary().is_some() {
+                pending.extend(
+                    self.state.upstream_steps(upstream).filter(|step| step.state == StepState::Failed),
+                );
+            }
+        }
+        let tasks = &self.state.spec(self.state.run(step.run).spec).tasks;
+        found.retain(|at| tasks[usize::from(*at)].boundary().is_none());
+        found
     }
 
     /// Marks the run-scoped services as ready that must have been for this step to start. Nodes do not record that.
@@ -305,6 +331,10 @@ impl Change<'_> {
         if step.state != StepState::Waiting {
             return;
         }
+        if let Some(entry) = self.state.entry_of(step) {
+            self.open_for(self.state.run(step.run).step(entry.position), recovered);
+        }
+        let step = self.state.step(handle);
         match (&self.state.task_spec(step).count, &recovered.origin) {
             (Count::LengthOf { .. } | Count::Param(_), Some(origin)) => {
                 self.open_with_size(handle, origin.step_size.min(self.state.limits.array));
@@ -328,8 +358,10 @@ impl Change<'_> {
         let is_unknown = |upstream: &StepHandle| {
             let upstream = self.state.step(*upstream);
             let key = task_key(recovered, &self.state.task_spec(upstream).name, None);
-            spec.trigger == Trigger::AllSuccess
-                && !spec.flow.follows_items_of(upstream.position)
+            let needs_success =
+                spec.trigger == Trigger::AllSuccess && !spec.flow.follows_items_of(upstream.position);
+            // The tasks of a group that has succeeded may also have been skipped. Either way, they must not run again.
+            (needs_success || spec.is_exit())
                 && !upstream.is_ended()
                 && self.state.task_spec(upstream).service.is_none()
                 && self.pending_recovered(key).is_none()

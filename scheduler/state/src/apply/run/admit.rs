@@ -20,7 +20,7 @@ use berth_types::command::RunInterval;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, RunHandle, StepHandle};
-use berth_types::job_spec::{self, BUFFERED_MAX, Overlap};
+use berth_types::job_spec::{self, Overlap};
 use berth_types::model::transition::Phased;
 use berth_types::model::{
     CancelCause, Interval, Job, PostponedWork, Run, RunState, RunWait, StepState, Timer, WorkItem,
@@ -138,7 +138,10 @@ impl Change<'_> {
         let next = later.map(|run| self.state.run(run).logical_date).inspect(|_| reads += 1).find(is_regular);
         self.spend_on_reads(reads);
         if let Some(next) = next {
-            self.wake_runs(job, next..=next, |run| run.state == RunState::Waiting(RunWait::Runs));
+            // Each set of inherited parameters has its own next date.
+            let spec = self.state.spec(self.state.job(job).spec);
+            let last = if spec.after.is_some() && !spec.params.is_empty() { Timestamp::MAX } else { next };
+            self.wake_runs(job, next..=last, |run| run.state == RunState::Waiting(RunWait::Runs));
         }
     }
 
@@ -189,16 +192,18 @@ impl Change<'_> {
         job: JobHandle,
         run: RunHandle,
     ) -> Result<(), SkipReason> {
-        let Some((overlap, slots)) = self.state.overlap_slots(job) else { return Ok(()) };
+        let spec = self.state.spec(self.state.job(job).spec);
+        let Some((schedule, limit)) = spec.schedule.as_ref().zip(spec.run_limit()) else { return Ok(()) };
+        let overlap = schedule.overlap;
+        let allowed = match overlap {
+            Overlap::AllowAll | Overlap::BufferAll => return Ok(()),
+            Overlap::Skip | Overlap::CancelOther => limit.runs as usize,
+            Overlap::BufferOne => limit.runs as usize + 1,
+        };
         self.spend_on_reads(self.state.busy_cost(job));
         let earlier =
             || self.state.running_outside_batches(job).chain(self.state.index.queued_runs_of(job, false));
-        let buffered = match overlap {
-            Overlap::Skip | Overlap::CancelOther | Overlap::AllowAll => 0,
-            Overlap::BufferOne => 1,
-            Overlap::BufferAll => BUFFERED_MAX,
-        };
-        if earlier().nth(slots + buffered - 1).is_none() {
+        if earlier().nth(allowed - 1).is_none() {
             return Ok(());
         }
         if overlap != Overlap::CancelOther {
@@ -288,7 +293,7 @@ impl Change<'_> {
     pub(in crate::apply) fn start_run(&mut self, handle: RunHandle) {
         self.set_run_state(handle, RunState::Active);
         if let Some(&Interval { from, .. }) = self.state.run(handle).interval.as_deref() {
-            let interval = Interval { from, times: Vec::new(), overflowed: false };
+            let interval = Interval { from, ..Interval::default() };
             self.set_interval(handle, Some(interval));
         }
         self.spend_on_steps(handle);

@@ -41,6 +41,7 @@ impl Change<'_> {
                 ..Outcome::new(OutcomeKind::Run(id))
             };
             self.record_outcome(job, logical_date, outcome);
+            self.wake_date_waiter(job, logical_date);
         }
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_types::id::{JobHandle, RunHandle};
-use berth_types::job_spec::{self, Count, EVENTS_PARAM, JoinPolicy, UpstreamJobs, UpstreamResult, Values};
+use berth_types::job_spec::{self, Count, EVENTS_PARAM, Values};
 use berth_types::model::{DownstreamRequest, OutcomeKind, Run, Step};
 use berth_types::reason::{EndReason, REASON_TEXT_MAX};
 use berth_types::time::Timestamp;
@@ -15,31 +15,55 @@ use crate::apply::Change;
 /// Copying or parsing this many bytes of a value costs about as much as reading one record.
 const BYTES_PER_READ: usize = 32;
 
+/// The values that a run inherits from its upstream runs.
+#[derive(Debug, Default)]
+pub(in crate::apply) struct JoinedParams {
+    pub(in crate::apply) values: Values,
+    /// Two upstream runs have different values for a parameter. `values` has that of the first job in `after`.
+    pub(in crate::apply) has_conflict: bool,
+}
+
 impl Change<'_> {
     /// Returns the values that upstream runs were given for the parameters that the requested job also declares.
     /// Returns `None` if they were lost, because the upstream run was compacted while the request was queued.
     pub(in crate::apply) fn inherited_params(&mut self, request: &DownstreamRequest) -> Option<Values> {
-        let state = &*self.state;
-        let job = state.job(request.job);
-        let spec = state.spec(job.spec);
-        let Some(after) = spec.after.as_ref().filter(|_| !spec.params.is_empty()) else {
-            return Some(Values::new());
-        };
-        let upstream = state.tables.runs.get(request.upstream).filter(|run| !run.compacting);
+        let upstream = self.state.tables.runs.get(request.upstream).filter(|run| !run.compacting);
         if request.inherits_params && upstream.is_none() {
             return None;
         }
-        let sources: Vec<&Values> = if joins_by_date(after) {
+        Some(self.joined_params(request.job, request.upstream, request.logical_date).values)
+    }
+
+    /// Returns the parameters of the run of `job` that the run `upstream` triggers for a logical date.
+    pub(in crate::apply) fn joined_params(
+        &mut self,
+        job: JobHandle,
+        upstream: RunHandle,
+        date: Timestamp,
+    ) -> JoinedParams {
+        let state = &*self.state;
+        let record = state.job(job);
+        let spec = state.spec(record.spec);
+        let Some(after) = spec.after.as_ref().filter(|_| !spec.params.is_empty()) else {
+            return JoinedParams::default();
+        };
+        let upstream = state.tables.runs.get(upstream).filter(|run| !run.compacting);
+        let sources: Vec<&Values> = if after.joins_by_date() {
             // The values must not depend on which upstream job finished last.
-            let jobs = after.jobs.iter().filter_map(|name| state.job_named(job.tenant, name));
-            jobs.filter_map(|job| state.params_of_date(job, request.logical_date)).collect()
+            let jobs = after.jobs.iter().filter_map(|name| state.job_named(record.tenant, name));
+            let params_of = |job| match upstream {
+                Some(run) if run.job == job => run.params.as_deref(),
+                _ => state.params_of_date(job, date),
+            };
+            jobs.filter_map(params_of).collect()
         } else {
             upstream.and_then(|run| run.params.as_deref()).into_iter().collect()
         };
-        let inherited = sources.iter().rev().flat_map(|values| state.inheritable(values, request.job));
-        let values = to_values(inherited);
+        let inherited = || sources.iter().rev().flat_map(|values| state.inheritable(values, job));
+        let values = to_values(inherited());
+        let has_conflict = inherited().any(|(name, value)| values[name] != *value);
         self.spend_on_reads(sources.len() * spec.params.len() + bytes_of(&values) / BYTES_PER_READ);
-        Some(values)
+        JoinedParams { values, has_conflict }
     }
 
     /// Computes [`berth_types::model::Outcome::params`] for a finished run.
@@ -50,7 +74,7 @@ impl Change<'_> {
         let joins = state.downstream_of(run.job).filter(|job| {
             let spec = state.spec(state.job(*job).spec);
             reads += spec.params.len();
-            spec.after.as_ref().is_some_and(|after| after.jobs.len() > 1 && joins_by_date(after))
+            spec.after.as_ref().is_some_and(|after| after.jobs.len() > 1 && after.joins_by_date())
         });
         let values = to_values(joins.flat_map(|job| state.inheritable(own, job)));
         self.spend_on_reads(reads + bytes_of(&values) / BYTES_PER_READ);
@@ -108,10 +132,6 @@ impl State {
         let is_counted = matches!(self.task_spec(step).count, Count::Param(_));
         checked + if is_counted { job_spec::PARAM_BYTES_MAX / BYTES_PER_READ } else { 0 }
     }
-}
-
-fn joins_by_date(after: &UpstreamJobs) -> bool {
-    (after.on, after.join) == (UpstreamResult::Succeeded, JoinPolicy::SameRun)
 }
 
 /// Copies the last value of each name.

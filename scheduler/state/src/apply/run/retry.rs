@@ -318,7 +318,7 @@ impl Change<'_> {
     ///
     /// Tasks are scanned in index order, so the failed tasks ahead of the cursor are all from before the
     /// retry, even if others have failed again since.
-    fn ready_failed_tasks(&mut self, handle: StepHandle) -> bool {
+    pub(super) fn ready_failed_tasks(&mut self, handle: StepHandle) -> bool {
         let step = self.state.step(handle).clone();
         let Some(retries) = step.retries.filter(|retries| retries.remaining > 0) else { return true };
         let (mut left, mut index) = (retries.remaining, retries.from);
@@ -366,12 +366,13 @@ impl Change<'_> {
         }
     }
 
-    /// Returns true if a retry may still discard results that the items of a step depend on.
+    /// Returns a step in which a retry may still discard results that the items of `step` depend on.
     /// Adds the number of records visited to `reads`.
-    pub(super) fn is_requeuing_items(&self, step: &Step, reads: &mut usize) -> bool {
-        let run = self.state.run(step.run);
-        let mut steps = (0..=step.position).inspect(|_| *reads += 1);
-        run.retries.is_some() && steps.any(|at| self.state.step(run.step(at)).to_retry() > 0)
+    pub(super) fn requeuing_step(&self, step: &Step, reads: &mut usize) -> Option<StepHandle> {
+        let run = Some(self.state.run(step.run)).filter(|run| run.retries.is_some())?;
+        let last = self.state.limiting_exit(step).unwrap_or(step).position;
+        let mut steps = (0..=last).map(|at| run.step(at)).inspect(|_| *reads += 1);
+        steps.find(|step| self.state.step(*step).to_retry() > 0)
     }
 
     /// Lets a finished task wait again and resets its retry count. Attempt numbers keep increasing.

@@ -44,8 +44,15 @@ impl Change<'_> {
     /// Opens or ends a waiting step, if its trigger rule has been decided. Every step that starts passes through here.
     fn open_if_ready(&mut self, handle: StepHandle) {
         let step = self.state.step(handle);
-        // If the run was cancelled in the meantime, `sweep_run` ends the step.
-        if step.state != StepState::Waiting || !self.state.may_run(step) {
+        if step.state != StepState::Waiting {
+            return;
+        }
+        if !self.state.may_run(step) {
+            // `sweep_run` ends the steps of a cancelled run, except for an exit whose members were still stopping.
+            let is_left = self.state.task_spec(step).is_exit() && step.waits_for == 0;
+            if let Some(reason) = self.stop_reason(step).filter(|_| is_left) {
+                self.fail_waiting_step(handle, reason);
+            }
             return;
         }
         self.spend_on_reads(self.state.task_spec(step).after.len());
@@ -73,6 +80,9 @@ impl Change<'_> {
         }
         self.arm_cleanup_timeout(handle);
         let step = self.state.step(handle);
+        if self.state.task_spec(step).is_exit() && !self.state.has_upstream_items(step) {
+            return self.end_waiting_step(handle, self.state.group_result(step, None));
+        }
         let is_array = self.state.task_spec(step).count != Count::Single;
         let size = self.size_of(step).and_then(|size| self.check_step_size(step, size));
         self.spend_on_reads(
@@ -87,7 +97,10 @@ impl Change<'_> {
 
     pub(in crate::apply) fn open_with_size(&mut self, handle: StepHandle, size: u32) {
         self.set_awaits_condition(handle, false);
-        let is_per_item = self.state.task_spec(self.state.step(handle)).flow.is_per_item();
+        let spec = self.state.task_spec(self.state.step(handle));
+        let is_per_item = spec.flow.is_per_item();
+        // An entry that treats all items alike needs no tasks, and succeeds at once.
+        let size = if spec.is_entry() && !is_per_item { 0 } else { size };
         let first_task = TaskHandle(self.state.tables.header.next.task);
         self.state.tables.header.next.task += u64::from(size);
         self.state.tables.steps.update(handle, |step| {
@@ -139,6 +152,7 @@ impl Change<'_> {
     /// Updates a step and its downstream steps after its task at `index` has finished.
     pub(in crate::apply) fn task_ended(&mut self, handle: StepHandle, index: u32, reason: &EndReason) {
         self.release_next_items(handle, index);
+        self.apply_item_limits(handle, reason);
         let step = self.state.step(handle);
         let is_first =
             if reason.is_failure() { step.failed == 1 } else { reason.is_success() && step.succeeded == 1 };
@@ -163,7 +177,7 @@ impl Change<'_> {
     /// Finishes a step if all of its tasks have finished, and updates its downstream steps.
     pub(in crate::apply) fn close_if_done(&mut self, handle: StepHandle) {
         let step = self.state.step(handle);
-        // Whether the failures that a step inherits are tolerated is known only once their origin has finished.
+        // A step that was stopped must not finish before the tasks upstream of it have.
         if step.state != StepState::Open
             || step.finished() < step.size
             || self.state.item_upstream_steps(step).any(|upstream| !upstream.is_ended())
@@ -211,7 +225,7 @@ impl Change<'_> {
         self.close_step(handle, StepState::Failed);
     }
 
-    /// Skips or fails a step that never opened, and updates its downstream steps.
+    /// Ends a step that never opened, and updates its downstream steps.
     pub(super) fn end_waiting_step(&mut self, handle: StepHandle, reason: EndReason) {
         let state = self.state.tables.steps.update(handle, |step| step.set_end_reason(reason));
         self.close_step(handle, state);
@@ -234,31 +248,18 @@ impl Change<'_> {
             step.first_failure.get_or_insert_with(|| reason.clone());
         });
         self.state.index.requeue(&self.state.tables, handle);
+        self.release_members(handle, None);
         self.close_if_done(handle);
-    }
-
-    /// Returns true if `allow_failure` covers a step that is about to end as failed. It never covers a stopped run, or an
-    /// upstream failure that was not tolerated itself.
-    fn tolerates_failure(&self, step: &Step, reads: &mut usize) -> bool {
-        self.is_failure_allowed(step, reads) && self.state.may_run(step) && self.stop_reason(step).is_none()
-    }
-
-    /// Like [`Change::tolerates_failure`], but ignores the state of the run.
-    pub(super) fn is_failure_allowed(&self, step: &Step, reads: &mut usize) -> bool {
-        self.state.is_within_failure_limit(step, reads)
-            && (step.size > 0 || step.first_failure != Some(EndReason::UpstreamFailed))
-            && (self.state.task_spec(step).flow.after_each.is_empty()
-                || self
-                    .state
-                    .upstream_steps(step)
-                    .all(|upstream| upstream.state != StepState::Failed || upstream.tolerated))
     }
 
     fn end_step(&mut self, handle: StepHandle, state: StepState) {
         self.set_awaits_condition(handle, false);
-        let mut reads = STEP_CHANGE_READS;
-        let tolerated =
-            state == StepState::Failed && self.tolerates_failure(self.state.step(handle), &mut reads);
+        let step = self.state.step(handle);
+        // `allow_failure` never covers a stopped run.
+        let tolerated = state == StepState::Failed
+            && self.state.is_failure_allowed(step)
+            && self.state.may_run(step)
+            && self.stop_reason(step).is_none();
         let (run, first_task) = self.state.tables.steps.update(handle, |step| {
             (step.state, step.tolerated) = (state, tolerated);
             step.times.record_end(self.now);
@@ -271,7 +272,14 @@ impl Change<'_> {
         self.state.tables.runs.update(run, |run| run.steps_open -= 1);
         self.hand_over_capacity(handle);
         self.emit(StateEvent::StepEnded(handle));
-        self.spend_on_reads(reads);
+        self.spend_on_reads(STEP_CHANGE_READS);
+        if tolerated {
+            let failed =
+                self.state.members_of(self.state.step(handle)).filter(|step| step.state == StepState::Failed);
+            for member in Vec::from_iter(failed.map(|step| self.state.run(run).step(step.position))) {
+                self.emit(StateEvent::StepUpdated(member));
+            }
+        }
     }
 
     /// Has the steps directly downstream of a finished step evaluated, if its result can decide them. That is left to
@@ -290,6 +298,7 @@ impl Change<'_> {
             let spec = self.state.task_spec(step);
             if step.waits_for == 0
                 || !spec.flow.after_each.is_empty()
+                || self.state.task_spec(self.state.step(handle)).is_entry()
                 || self.state.run_services(self.state.run(step.run)).is_some()
                 || spec.trigger.decide_early(self.state.results_for(spec, self.state.step(handle))).is_some()
             {

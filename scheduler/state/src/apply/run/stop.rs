@@ -105,7 +105,8 @@ impl Change<'_> {
         let is_overdue = match step.cleanup_until {
             Some(until) => until <= self.now,
             None if role != TaskRole::Main || !self.state.is_timed_out(run, self.now) => false,
-            // After the timeout, a regular step runs only if it opens in response to a failure.
+            // After the timeout, a regular step runs only if it, or its group, opens in response to a failure.
+            None if self.state.entry_of(step).is_some_and(|entry| entry.cleanup_until.is_some()) => false,
             None => {
                 step.state == StepState::Open
                     || self.state.task_spec(step).trigger.forbids_failure()
@@ -147,7 +148,11 @@ impl Change<'_> {
             // Ending the last step may delete the run's records.
             let Some(step) = self.state.tables.steps.get(handle) else { return true };
             // A waiting step that the run still allows is decided by its trigger rule first.
-            if step.is_ended() || (step.state == StepState::Waiting && self.state.may_run(step)) {
+            // An exit waits for its members to stop, so that the `finally` tasks after it do too.
+            let awaits_members = self.state.task_spec(step).is_exit() && step.waits_for > 0;
+            if step.is_ended()
+                || (step.state == StepState::Waiting && (awaits_members || self.state.may_run(step)))
+            {
                 continue;
             }
             let Some(reason) = self.stop_reason(step) else {
@@ -206,11 +211,13 @@ impl State {
         steps: impl Iterator<Item = StepHandle>,
         now: Timestamp,
     ) -> EndReason {
-        let steps = steps.map(|step| self.step(step)).filter(|step| !step.tolerated);
-        let mut failures = steps.filter_map(|step| step.first_failure.as_ref()).peekable();
-        let Some(&first) = failures.peek() else { return EndReason::Succeeded };
+        let steps = steps.map(|step| self.step(step)).filter(|step| !self.is_tolerated(step));
+        let failures = Vec::from_iter(steps.filter_map(|step| step.first_failure.as_ref()));
+        // With `fail_fast`, an earlier step can have items that a later step's failure has stopped.
+        let cause = failures.iter().find(|failure| ***failure != EndReason::UpstreamFailed);
+        let Some(&first) = cause.or(failures.first()) else { return EndReason::Succeeded };
         run.state.cancel_reason().unwrap_or_else(|| {
-            if self.is_timed_out(run, now) && failures.any(|failure| *failure == EndReason::TimedOut) {
+            if self.is_timed_out(run, now) && failures.contains(&&EndReason::TimedOut) {
                 EndReason::TimedOut
             } else {
                 first.clone()

@@ -22,16 +22,17 @@ impl Change<'_> {
     pub(super) fn arm_queue_timeout(&mut self, handle: RunHandle) {
         let run = self.state.run(handle);
         if let Some(limit) = self.state.spec(run.spec).queue_timeout {
-            self.arm(run.created + limit, Timer::QueueTimeout(handle));
+            self.arm(run.queued_since() + limit, Timer::QueueTimeout(handle));
         }
     }
 
     /// Disarms the timeout timers of a finished run.
     pub(super) fn disarm_timeouts(&mut self, handle: RunHandle) {
         let run = self.state.run(handle);
-        let (created, times_out) = (run.created, self.state.times_out_at(run));
+        let queued = run.queued_since();
+        let times_out = self.state.times_out_at(run);
         if let Some(limit) = self.state.spec(run.spec).queue_timeout {
-            self.disarm(created + limit, Timer::QueueTimeout(handle));
+            self.disarm(queued + limit, Timer::QueueTimeout(handle));
         }
         if let Some(at) = times_out {
             self.disarm(at, Timer::Timeout(handle));

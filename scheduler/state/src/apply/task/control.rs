@@ -12,12 +12,13 @@ use std::sync::Arc;
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::Reply;
 use berth_types::command::{ControlInput, ControlStart};
-use berth_types::id::{StepHandle, TaskHandle};
+use berth_types::id::{JobHandle, StepHandle, TaskHandle};
 use berth_types::job_spec::{ApprovalTimeout, Control};
 use berth_types::model::{
-    ChildStop, ControlAttempt, ControlSubject, Outputs, Task, TaskState, Timer, WorkItem,
+    ChildStop, ControlAttempt, ControlSubject, Outputs, Task, TaskState, Timer, Window, WorkItem,
 };
 use berth_types::reason::{EndReason, REASON_TEXT_MAX, SkipReason};
+use berth_types::time::{Millis, Timestamp};
 
 use crate::apply::Change;
 use crate::shares::Memory;
@@ -45,7 +46,11 @@ impl Change<'_> {
     }
 
     fn start_control_task(&mut self, handle: StepHandle, start: ControlStart) {
-        let (step, task) = (self.state.step(handle), start.task);
+        let task = start.task;
+        if self.halt_ready_task(handle, task) {
+            return;
+        }
+        let step = self.state.step(handle);
         let run = self.state.run(step.run);
         let job_spec = Arc::clone(self.state.spec(run.spec));
         let spec = &job_spec.tasks[usize::from(step.position)];
@@ -72,11 +77,23 @@ impl Change<'_> {
                     EndReason::StartFailed(format!("cannot run job `{}`: {cause}", job.name).into())
                 })
             }
+            (Control::Await(awaited), ControlInput::Date(date)) => {
+                let tenant = self.state.job(self.state.run_of_task(task).job).tenant;
+                let subject =
+                    self.state.job_named(tenant, &awaited.job).map(|job| ControlSubject::Date { job, date });
+                subject.ok_or_else(|| {
+                    EndReason::StartFailed(format!("job `{}` was deleted", awaited.job).into())
+                })
+            }
             (Control::Delay(_), ControlInput::Delay) => Ok(ControlSubject::None),
             (_, ControlInput::Failed(reason)) => Err(reason),
-            (_, ControlInput::Message(_) | ControlInput::Params(_) | ControlInput::Delay) => {
-                Err(EndReason::StartFailed("the input is for another kind of task".into()))
-            }
+            (
+                _,
+                ControlInput::Message(_)
+                | ControlInput::Params(_)
+                | ControlInput::Date(_)
+                | ControlInput::Delay,
+            ) => Err(EndReason::StartFailed("the input is for another kind of task".into())),
         };
         let expires = spec.delay().or(spec.runtime.timeout).map(|duration| self.now + duration);
         let subject = started.clone().unwrap_or(ControlSubject::None);
@@ -86,6 +103,45 @@ impl Change<'_> {
             self.end_control_task(task, reason);
         } else if spec.child_job().is_some_and(|job| job.detached) {
             self.end_control_task(task, EndReason::Succeeded);
+        } else {
+            self.check_awaited_date(task);
+        }
+    }
+
+    /// Ends a `wait_for_run` task whose date is done.
+    pub(in crate::apply) fn check_awaited_date(&mut self, task: TaskHandle) {
+        if let Some(&ControlAttempt { subject: ControlSubject::Date { job, date }, .. }) =
+            self.state.live_control_attempt(task)
+            && self.state.is_readable(job, date)
+        {
+            self.end_control_task(task, EndReason::Succeeded);
+        }
+    }
+
+    /// Wakes the first task that waits for a date that has succeeded. Each wakes the next as it ends, so the cost is bounded.
+    pub(in crate::apply) fn wake_date_waiter(&mut self, job: JobHandle, date: Timestamp) {
+        let waiters = (job, date, TaskHandle(0))..=(job, date, TaskHandle(u64::MAX));
+        if let Some(&(.., task)) = self.state.index.awaited_dates.range(waiters).next()
+            && self.state.is_readable(job, date)
+        {
+            self.enqueue_work(WorkItem::CheckAwaitedDate(task));
+        }
+    }
+
+    /// Wakes the tasks that wait for the logical dates of a time window, which another date's run may have rebuilt.
+    pub(in crate::apply) fn wake_window_waiters(&mut self, window: Window) {
+        let job = self.state.dataset(window.dataset).job;
+        let Some(job) = job.filter(|_| !self.state.index.awaited_dates.is_empty()) else { return };
+        let grid = self.state.grid(window.dataset);
+        let mut from = grid.range(window.number).end;
+        while let Some(&(other, date, _)) =
+            self.state.index.awaited_dates.range((job, from, TaskHandle(0))..).next()
+            && other == job
+            && self.state.window_of(job, date) == Some(window)
+        {
+            self.spend_on_reads(1);
+            self.wake_date_waiter(job, date);
+            from = date + Millis(1);
         }
     }
 
@@ -116,10 +172,11 @@ impl Change<'_> {
                 attempt.child().and_then(|run| self.state.run_result(run)),
                 Some(EndReason::Cancelled(_))
             );
-        self.store_control_attempt(
-            task,
-            ControlAttempt { ended: Some((reason.clone(), self.now)), ..attempt },
-        );
+        let ended = Some((reason.clone(), self.now));
+        self.store_control_attempt(task, ControlAttempt { ended, ..attempt.clone() });
+        if let ControlSubject::Date { job, date } = attempt.subject {
+            self.wake_date_waiter(job, date);
+        }
         let is_final = reason.is_success()
             || is_cancelled
             || matches!(reason, EndReason::Rejected(_))

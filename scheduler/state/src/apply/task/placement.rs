@@ -7,7 +7,7 @@ use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Placement, Reserve};
 use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle, TenantHandle};
-use berth_types::job_spec::{CONTROL_ARRAY_MAX, GANG_MAX};
+use berth_types::job_spec::{CONTROL_ARRAY_MAX, Control, GANG_MAX};
 use berth_types::model::{
     Attempt, AttemptState, FileLocation, Node, Preemption, PreemptionCause, RequestClass, ReservationKind,
     Step, StepState, TaskState, Timer,
@@ -82,6 +82,9 @@ impl Change<'_> {
     fn place(&mut self, placement: &Placement) -> Result<usize, Rejection> {
         let handle = placement.task;
         let step_handle = self.state.step_of(handle).ok_or(Rejection::NotReady)?;
+        if self.halt_ready_task(step_handle, handle) {
+            return Err(Rejection::NotReady);
+        }
         let step = self.state.step(step_handle);
         let run = self.state.run(step.run);
         self.check_ready(handle, step)?;
@@ -317,8 +320,11 @@ impl Change<'_> {
             Err(EndReason::StartFailed(
                 format!("the step has {size} tasks, but a gang is limited to {GANG_MAX}").into(),
             ))
-        } else if let Some(control) =
-            self.state.task_spec(step).control().filter(|_| size > CONTROL_ARRAY_MAX)
+        } else if let Some(control) = self
+            .state
+            .task_spec(step)
+            .control()
+            .filter(|control| size > CONTROL_ARRAY_MAX && !matches!(control, Control::Group(_)))
         {
             let kind = control.as_str();
             Err(EndReason::StartFailed(

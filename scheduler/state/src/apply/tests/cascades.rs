@@ -327,7 +327,7 @@ fn full_queue_skips_downstream_runs() {
 #[test]
 fn editing_a_job_wakes_its_waiting_runs_in_later_entries() {
     let mut metered = Metered::new();
-    let spec = |limit| JobSpec { max_active_runs: limit, ..evil_job("up") };
+    let spec = |limit| JobSpec { concurrency_limit: limit, ..evil_job("up") };
     let upstream = metered.register(spec(Some(1)));
     let downstream =
         ["a", "b"].map(|name| metered.register(after(evil_job(name), "up", UpstreamResult::Succeeded)));

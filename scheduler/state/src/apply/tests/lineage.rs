@@ -228,7 +228,7 @@ fn rejects_second_producer_and_cycle_without_side_effects() {
     assert!(
         lake.apply(second("a/twin", true), &[])
             .unwrap_err()
-            .contains("job `raw` already writes `/a/raw/{window:%Y/%m/%d/%H}/`")
+            .contains("job `raw` already writes `/a/raw/${window:%Y/%m/%d/%H}/`")
     );
     assert!(lake.apply(data_job("a/raw", HOURS, &[("a/daily", DAYS)]), &[]).unwrap_err().contains("cycle"));
     assert_eq!(lake.cluster.state.hash(), before);
@@ -401,7 +401,7 @@ fn limits_writers_per_shared_output() {
 fn repair_supersedes_queued_runs_of_old_version() {
     const HOUR: Millis = Millis::from_secs(3600);
     let schedule = every(HOUR, Overlap::BufferAll);
-    let raw = JobSpec { schedule, max_active_runs: Some(1), ..data_job("a/raw", HOURS, &[]) };
+    let raw = JobSpec { schedule, concurrency_limit: Some(1), ..data_job("a/raw", HOURS, &[]) };
     let mut lake = Lake::with([raw.clone()]);
     for _ in 0..4 {
         lake.cluster.fire_all();

@@ -151,7 +151,7 @@ fn spec(tenant: u8, job: u8, shape: u8) -> JobSpec {
     spec.priority = shape % 101;
     spec.deadline = (shape & 2 != 0).then_some(Deadline { after: Millis(9000), cancel: shape & 1 != 0 });
     spec.notify = Some(vec![Notify::always("ops")]);
-    spec.max_active_runs = (shape & 128 != 0).then_some(1 + u32::from(shape % 2));
+    spec.concurrency_limit = (shape & 128 != 0).then_some(1 + u32::from(shape % 2));
     if shape & 32 != 0 {
         let overlap =
             [Overlap::Skip, Overlap::AllowAll, Overlap::BufferOne, Overlap::BufferAll, Overlap::CancelOther]
@@ -387,6 +387,7 @@ fn make_fire(cluster: &Cluster, job: u8, behind: u64, skip: bool) -> Option<Fire
             logical_date,
             skip: skip.then_some(berth_types::reason::SkipReason::CatchUp),
             count: 1,
+            moved_to: None,
         }],
         next: Some(logical_date + Millis(7000)),
     })

@@ -317,13 +317,12 @@ fn run_retried_after_backup_keeps_latest_result() {
 fn replays_the_retry_of_a_run_that_ended_with_a_false_condition() {
     let fields = "timeout: 1m
 tasks:
-  - { name: a, count: 2, fake: {} }
-  - { name: b, count: 2, after_each: [a], when: all_done, fake: {} }
-  - { name: c, after: [b], if: run.day == 31, fake: {} }";
+  - { name: g, count: 2, tasks: [{ name: a, fake: {} }, { name: b, after: [a], trigger_rule: all_done, fake: {} }] }
+  - { name: c, after: [g], if: run.day == 31, fake: {} }";
     let mut original = OriginalCluster::new();
     let handle = original.cluster.run(parse_job("j", fields));
     original.save();
-    for (task, reason) in [((0, 0), OK), ((0, 1), BAD), ((1, 0), OK), ((1, 1), OK)] {
+    for (task, reason) in [((1, 0), OK), ((1, 1), BAD), ((2, 0), OK), ((2, 1), OK)] {
         original.finish(handle, task, 0, reason);
     }
     original.cluster.resolve_conditions();
@@ -331,10 +330,26 @@ tasks:
     let run = original.cluster.state.run(handle).id;
     let retry = RetryRun { run, from: Vec::new(), current: false, downstream: false, repair: None };
     original.cluster.execute(Command::RetryRun(retry));
-    original.finish(handle, (0, 1), 0, OK);
     original.finish(handle, (1, 1), 0, OK);
+    original.finish(handle, (2, 1), 0, OK);
+    original.cluster.resolve_conditions();
     original.cluster.sleep(HOUR);
     assert_eq!(original.restore(&[0, 1]).resumed().result_of(handle), Some(OK));
+}
+
+#[test]
+fn does_not_rerun_a_group_whose_downstream_already_started() {
+    let fields = "tasks:
+  - { name: g, if: run.day >= 1, count: 2, tasks: [{ name: a, fake: {} }, { name: b, after: [a], fake: {} }] }
+  - { name: h, after: [g], if: run.day >= 1, tasks: [{ name: c, fake: {} }] }";
+    let mut original = OriginalCluster::new();
+    let handle = original.cluster.run(parse_job("j", fields));
+    original.save();
+    original.cluster.resolve_conditions();
+    [(1, 0), (1, 1), (2, 0), (2, 1)].into_iter().for_each(|task| original.finish(handle, task, 1, OK));
+    original.cluster.resolve_conditions();
+    original.finish(handle, (5, 0), 0, OK);
+    assert_eq!(original.restore(&[0]).resumed().result_of(handle), Some(OK));
 }
 
 #[test]

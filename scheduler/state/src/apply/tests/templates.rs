@@ -15,7 +15,7 @@ use crate::testing::{Cluster, parse_job, submit};
 const CHILDREN: [&str; 2] = ["acme", "globex"];
 const MINUTE: Millis = Millis(60_000);
 const SCHEDULED: &str = "schedule: { every: 1m }";
-const NEEDS_SECRET: &str = "defaults: { env: { KEY: { secret: key } } }";
+const NEEDS_SECRET: &str = "defaults: { env: { KEY: '${secrets.key}' } }";
 const REGIONAL: &str = "schedule: { every: 1m }\nparams: { region: { type: text } }";
 
 pub(super) fn template(name: &str, fields: &str) -> JobSpec {

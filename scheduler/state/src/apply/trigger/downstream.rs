@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use berth_types::encoding::hash;
 use berth_types::id::{JobHandle, RunHandle, RunId, StepHandle};
-use berth_types::job_spec::{JoinPolicy, UpstreamJobs, UpstreamResult};
+use berth_types::job_spec::{JoinPolicy, UpstreamJobs, UpstreamResult, Values};
 use berth_types::model::{
     DownstreamRequest, Outcome, OutcomeKind, RootCause, Run, RunCause, RunState, RunWait, Step, StepState,
     WorkItem,
@@ -14,6 +14,7 @@ use berth_types::model::{
 use berth_types::reason::{EndReason, SkipReason};
 use berth_types::time::Timestamp;
 
+use crate::State;
 use crate::apply::Change;
 use crate::apply::run::{RunRequest, run_id};
 use crate::outcomes::{DateStatus, Timezone};
@@ -37,7 +38,7 @@ impl Change<'_> {
                 // The run that succeeded in this one's place may have been told not to trigger downstream jobs.
                 (UpstreamResult::Succeeded, JoinPolicy::SameRun)
                     if *reason == EndReason::Skipped(SkipReason::AlreadySucceeded)
-                        && self.run_for_date(downstream, logical_date).is_none() =>
+                        && self.run_for_date(downstream, handle).is_none() =>
                 {
                     self.join_same_date(downstream, after, handle);
                 }
@@ -46,7 +47,7 @@ impl Change<'_> {
                 (_, JoinPolicy::SameRun) if !tasks.is_empty() => {
                     if !self.state.are_tasks_done(job, logical_date, tasks) {
                         self.skip_downstream(downstream, logical_date, SkipReason::Upstream);
-                    } else if self.run_for_date(downstream, logical_date).is_none() {
+                    } else if self.run_for_date(downstream, handle).is_none() {
                         self.join_same_date(downstream, after, handle);
                     }
                 }
@@ -56,7 +57,8 @@ impl Change<'_> {
                 }
                 (on, _) if !on.includes(reason) => {}
                 (UpstreamResult::Failed | UpstreamResult::Ended, _) => {
-                    self.request_downstream(self.request_after(downstream, after, handle));
+                    let request = self.request_after(downstream, after, handle);
+                    self.request_downstream(request);
                 }
                 (UpstreamResult::Succeeded, _) => self.pass_success(downstream, after, handle),
             }
@@ -90,14 +92,17 @@ impl Change<'_> {
     fn pass_success(&mut self, job: JobHandle, after: &UpstreamJobs, upstream: RunHandle) {
         let run = self.state.run(upstream);
         let retries = run.retries.as_ref().is_some_and(|retries| retries.downstream);
+        let date = run.logical_date;
         match after.join {
-            JoinPolicy::SameRun => match self.run_for_date(job, run.logical_date) {
-                Some(used) => self.mark_outdated(job, run.logical_date, used, retries),
+            // The result of a variant says nothing about its date.
+            JoinPolicy::SameRun | JoinPolicy::Window if !run.ad_hoc && self.state.is_variant(run) => {}
+            JoinPolicy::SameRun => match self.run_for_date(job, upstream) {
+                Some(used) => self.mark_outdated(job, date, used, retries),
                 None => self.join_same_date(job, after, upstream),
             },
             JoinPolicy::Latest => self.join_latest(job, after, upstream),
             JoinPolicy::Window => {
-                if let Some((date, used)) = self.run_of_interval(job, run.logical_date) {
+                if let Some((date, used)) = self.run_of_interval(job, date) {
                     self.mark_outdated(job, date, used, retries);
                 }
             }
@@ -152,15 +157,21 @@ impl Change<'_> {
 
     /// Returns a request for a run of `job` that inherits the logical date, time zone and root cause of an upstream
     /// run.
-    fn request_after(&self, job: JobHandle, after: &UpstreamJobs, upstream: RunHandle) -> DownstreamRequest {
+    fn request_after(
+        &mut self,
+        job: JobHandle,
+        after: &UpstreamJobs,
+        upstream: RunHandle,
+    ) -> DownstreamRequest {
+        let params = self.joined_params(job, upstream, self.state.run(upstream).logical_date).values;
         let run = self.state.run(upstream);
         let (root, logical_date, timezone) = (run.root_cause(), run.logical_date, run.timezone.clone());
-        // `join: same_run` has one run per logical date. Other downstream jobs have one per upstream result, and a
+        // `join: same_run` has one run per logical date and parameters. Other downstream jobs have one per upstream result, and a
         // retried run has more than one result.
         let id = if after.on != UpstreamResult::Succeeded || after.join == JoinPolicy::Latest {
             RunId(hash::fingerprint(&(job, (run.id, run.times_retried()))))
         } else {
-            run_id(self.state, job, RunCause::After(root), logical_date)
+            joined_run_id(self.state, job, logical_date, &params)
         };
         let inherits_params =
             run.params.as_deref().is_some_and(|values| self.state.inheritable(values, job).next().is_some());
@@ -208,11 +219,8 @@ impl Change<'_> {
             return;
         }
         let (logical_date, timezone) = (join.logical_date, join.timezone);
-        self.request_downstream(DownstreamRequest {
-            logical_date,
-            timezone,
-            ..self.request_after(job, after, upstream)
-        });
+        let request = self.request_after(job, after, upstream);
+        self.request_downstream(DownstreamRequest { logical_date, timezone, ..request });
     }
 
     fn request_downstream(&mut self, request: DownstreamRequest) {
@@ -244,23 +252,26 @@ impl Change<'_> {
         let Some(params) = self.inherited_params(request) else {
             return self.skip_downstream(job, logical_date, SkipReason::Full);
         };
-        let request = RunRequest { params, ..RunRequest::new(RunCause::After(root), logical_date) };
+        let moved_to = self.state.tables.runs.get(upstream).and_then(|run| run.moved_start());
+        let request = RunRequest { params, moved_to, ..RunRequest::new(RunCause::After(root), logical_date) };
         self.request_run_with_id(id, job, RunRequest { upstream: Some(upstream), timezone, ..request });
     }
 
-    /// Returns the run that already covers a logical date of a downstream job: the one that upstream successes
-    /// triggered, or any other that has succeeded or may still succeed.
-    fn run_for_date(&self, job: JobHandle, logical_date: Timestamp) -> Option<RunId> {
-        let triggered = run_id(self.state, job, RunCause::After(RootCause::Schedule), logical_date);
-        match (
-            self.state.date_status(job, logical_date),
-            self.state.tables.outcomes.get(&(job, logical_date)),
-        ) {
+    /// Returns the run of a downstream job that already covers the logical date and the parameters of the run `upstream`:
+    /// the one that upstream successes triggered, or any other that has succeeded or may still succeed.
+    fn run_for_date(&mut self, job: JobHandle, upstream: RunHandle) -> Option<RunId> {
+        let date = self.state.run(upstream).logical_date;
+        let params = self.joined_params(job, upstream, date);
+        let state = &*self.state;
+        let triggered = joined_run_id(state, job, date, &params.values);
+        match (state.date_status(job, date), state.tables.outcomes.get(&(job, date))) {
+            // While the upstream runs disagree, some of them have yet to run for the new values.
+            (_, Some(&Outcome { kind: OutcomeKind::Run(id), .. })) if params.has_conflict => Some(id),
             (
                 DateStatus::Succeeded | DateStatus::Unfinished(_),
                 Some(&Outcome { kind: OutcomeKind::Run(id), .. }),
-            ) => Some(id),
-            _ => self.state.has_run(triggered).then_some(triggered),
+            ) if id == triggered || state.has_params(id, Some(&params.values)) => Some(id),
+            _ => state.has_run(triggered).then_some(triggered),
         }
     }
 
@@ -277,7 +288,13 @@ impl Change<'_> {
     /// `retries` is set, the run is retried once it has finished.
     fn mark_outdated(&mut self, job: JobHandle, date: Timestamp, id: RunId, retries: bool) {
         // The outcome outlasts the run's record. That of an unfinished run is updated when the run finishes.
-        if self.state.tables.outcomes.get(&(job, date)).is_some_and(|outcome| outcome.succeeded) {
+        if self
+            .state
+            .tables
+            .outcomes
+            .get(&(job, date))
+            .is_some_and(|outcome| outcome.succeeded && outcome.kind == OutcomeKind::Run(id))
+        {
             self.state.tables.outcomes.update(&(job, date), |outcome| outcome.stale = true);
         }
         let Some(run) = self.state.run_with_id(id) else { return };
@@ -323,11 +340,15 @@ impl Change<'_> {
         self.spend_on_reads(downstream_jobs.len());
         for downstream in downstream_jobs {
             let after = self.state.spec(self.state.job(downstream).spec).after.as_ref();
-            if after.is_some_and(|after| {
-                after.join == JoinPolicy::SameRun && after.on == UpstreamResult::Succeeded
-            }) {
+            if after.is_some_and(UpstreamJobs::joins_by_date) {
                 self.skip_downstream(downstream, logical_date, SkipReason::Upstream);
             }
         }
     }
+}
+
+/// Returns the ID of the run that upstream successes trigger in a job with `join: same_run`.
+pub(crate) fn joined_run_id(state: &State, job: JobHandle, date: Timestamp, params: &Values) -> RunId {
+    let id = run_id(state, job, RunCause::After(RootCause::Schedule), date);
+    if params.is_empty() { id } else { RunId(hash::fingerprint(&(id, params.clone()))) }
 }

@@ -102,8 +102,8 @@ impl Change<'_> {
                 continue;
             }
             // The clock may have been set back since the leader made this decision.
-            if decision.logical_date > self.now || !self.try_spend() {
-                next = Some(decision.logical_date);
+            if decision.due() > self.now || !self.try_spend() {
+                next = Some(decision.due());
                 break;
             }
             last = decision.logical_date;
@@ -184,10 +184,11 @@ impl Change<'_> {
         decision: FireDecision,
         following: Option<Timestamp>,
     ) {
-        let FireDecision { logical_date, skip, count } = decision;
-        let may_have_fired = self.state.restore().is_some_and(|restore| restore.skips(logical_date));
+        let FireDecision { logical_date, skip, count, moved_to } = decision;
+        let may_have_fired = self.state.restore().is_some_and(|restore| restore.skips(decision.due()));
         let skip = if may_have_fired { Some(SkipReason::Promotion) } else { skip };
-        let request = RunRequest::new(RunCause::Schedule { generation }, logical_date);
+        let request =
+            RunRequest { moved_to, ..RunRequest::new(RunCause::Schedule { generation }, logical_date) };
         let requested = skip.map_or_else(|| self.request_scheduled_run(job, request, following), Err);
         // A manual run or a backfill may already have a run for this date.
         if let (Err(reason), DateStatus::Missing) = (requested, self.state.date_status(job, logical_date)) {
@@ -203,7 +204,8 @@ impl Change<'_> {
         following: Option<Timestamp>,
     ) -> Result<(), SkipReason> {
         self.check_run_capacity(job).map_err(|_| SkipReason::Full)?;
-        let start = request.logical_date + self.jitter_delay(job, request.logical_date, following);
+        let start = request.moved_to.unwrap_or(request.logical_date)
+            + self.jitter_delay(job, request.logical_date, following);
         let not_before = Some(start).filter(|start| *start > self.now);
         // Admission skips a date that has succeeded, so no other run has to make way for it.
         if not_before.is_none() && self.state.date_status(job, request.logical_date) != DateStatus::Succeeded

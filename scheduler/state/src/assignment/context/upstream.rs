@@ -48,7 +48,7 @@ impl<'a> LaunchContext<'a> {
         'a: 'k,
     {
         let missing = || outputs::Error::NotWritten { task: task.to_owned(), key: key.to_owned() };
-        let (source, _) = self.state.spec(self.run.spec).task(task).ok_or_else(missing)?;
+        let source = self.state.spec_record(self.run.spec).resolve(self.spec, task).ok_or_else(missing)?;
         self.budget.add_work(usize::from(source))?;
         let output = self.step_output(source, key);
         let is_own_item = self.state.spec_record(self.run.spec).reads_own_item(self.step.position, source);

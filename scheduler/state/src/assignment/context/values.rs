@@ -70,7 +70,8 @@ impl LaunchContext<'_> {
         self.budget.add_work(usize::from(self.run.steps))?;
         let failed = self.run.step_handles().map(|step| self.state.step(step)).filter(|step| {
             step.is_ended()
-                && !step.tolerated
+                && !self.state.is_tolerated(step)
+                && !self.state.task_spec(step).is_exit()
                 && !matches!(
                     step.first_failure,
                     None | Some(EndReason::UpstreamFailed | EndReason::Cancelled(_))
@@ -94,7 +95,7 @@ impl LaunchContext<'_> {
         self.items(variable)?.into_iter().map(line).collect()
     }
 
-    /// Resolves `task.value`: the element of the spec's `count` list at this task's index.
+    /// Resolves `task.value`: the element of the spec's `for_each` at this task's index.
     fn own_value(&self) -> Result<String, Error> {
         let missing = || Error::NoTaskValue { task: self.spec.name.clone() };
         match &self.spec.count {

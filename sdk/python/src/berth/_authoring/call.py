@@ -110,10 +110,11 @@ class Call(Encoder):
     def _reference(self, value: Value) -> Any:
         is_optional = False
         if isinstance(value, Result):
-            name = value._producer.name
+            # Only the other files of the directory have a dot in their name.
+            name = value._producer.name.replace(".", ":")
             self._node.read(value)
-            self.files[f"{DIRECTORY}/{name}"] = {"outputs": f"tasks.{name}.outputs.{RESULT}"}
-            is_optional = bool(self._node.setting("when") or value._producer.setting("allow_failure"))
+            self.files[f"{DIRECTORY}/{name}"] = {"outputs": f"tasks.{value._producer.name}.outputs.{RESULT}"}
+            is_optional = bool(self._node.setting("trigger_rule") or value._producer.setting("allow_failure"))
             whole: Any = {"$results": name} if value._items else {"$result": [name, is_optional]}
         elif isinstance(value, Item) and value._values is None:
             self.files[f"{DIRECTORY}/task.value"] = {"outputs": "task.value"}

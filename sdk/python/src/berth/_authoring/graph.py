@@ -16,8 +16,8 @@ from .._errors import GraphError
 from .call import Call
 from .placeholders import Condition, Handle, Item, Placeholder, Result, Step, Value, Variable, nodes_of
 
-_TASK_IN_TEMPLATE = re.compile(r"(?<!\$)\$\{tasks\.([\w-]+)\.")
-_TASK_IN_CONDITION = re.compile(r"""\btasks(?:\.|\[['"])([\w-]+)""")
+_TASK_IN_TEMPLATE = re.compile(r"(?<!\$)\$\{tasks\.([\w.-]+)")
+_TASK_IN_CONDITION = re.compile(r"""\btasks(?:\.|\[['"])([\w.-]+)""")
 _SIMPLE_ITEM = re.compile(r"[\w./:=@+-]{1,200}")
 
 
@@ -29,9 +29,8 @@ class Reached(BaseException):
 class Items:
     """What an array or a mapped group iterates over."""
 
-    count: object
-    follows: Node | None = None
-    """The array whose results are the items."""
+    over: int | str | list[str]
+    """A number of items, a template that stands for a list, or a list."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -43,10 +42,19 @@ class Scope:
     items: Items | None = None
     conditions: tuple[str, ...] = ()
 
+    @property
+    def prefix(self) -> str:
+        """What the full names of this scope's tasks start with."""
+        return f"{self.group.name}." if self.group else ""
+
+    def prefixes(self) -> list[str]:
+        """Returns the prefixes of this scope and of those around it, innermost first."""
+        return [self.prefix, *(self.group.scope.prefixes() if self.group else ())]
+
 
 @dataclass(eq=False)
 class Node:
-    """A task, or a group if it has `members`."""
+    """A task, or a group if it has `members`. `name` is the full name, such as `etl.load`."""
 
     graph: Graph
     name: str
@@ -54,7 +62,6 @@ class Node:
     items: Items | None
     fields: dict[str, Any] = field(default_factory=dict)
     after: list[Node] = field(default_factory=list)
-    after_each: list[Node] = field(default_factory=list)
     conditions: list[str] = field(default_factory=list)
     members: list[Node] = field(default_factory=list)
     call: Call | None = None
@@ -74,7 +81,7 @@ class Node:
             raise GraphError(
                 f"`{self.name}` cannot use {result._label} from outside its job or handler block"
             )
-        is_same_item = self._follows(producer)
+        is_same_item = producer.items is self.items
         if producer.items and is_same_item == bool(result._items):
             raise GraphError(
                 f"`{self.name}` can use {result._label} only "
@@ -86,14 +93,17 @@ class Node:
 
     def read_template(self, template: str) -> None:
         self.uses_run_dir |= "${run.dir}" in template
-        for producer in self.graph.named_in(_TASK_IN_TEMPLATE, template):
+        for producer in self.graph.named_in(_TASK_IN_TEMPLATE, template, self.scope):
             self.depend_on(producer)
 
     def depend_on(self, producer: Node) -> None:
-        (self.after_each if self._follows(producer) else self.after).append(producer)
-
-    def _follows(self, producer: Node) -> bool:
-        return bool(self.items and (producer.items is self.items or producer is self.items.follows))
+        """Waits for a task, or for its group if that is mapped or tolerates the task's failure."""
+        upstream, group = producer, producer.scope.group
+        while group and not (group.contains(self) or self.contains(group)):
+            if group.items or group.fields.get("allow_failure"):
+                upstream = group
+            group = group.scope.group
+        self.after.append(upstream)
 
     def derive(self, use: str, path: Sequence[tuple[str, Any]], label: str, operand: object) -> str:
         """Adds an output that `_runtime.derived` computes. Its key describes it, as in `berth_rows_gt_9`."""
@@ -113,7 +123,7 @@ class Node:
         pending = [self]
         while pending:
             node = pending.pop()
-            direct = {*node.after, *node.after_each, *(node.members if node is not self else ())}
+            direct = {*node.after, *(node.members if node is not self else ())}
             group = node.scope.group
             while group:
                 direct.update(group.after)
@@ -140,8 +150,17 @@ class Graph:
         finally:
             self.scope = outer
 
-    def named_in(self, pattern: re.Pattern[str], text: str) -> list[Node]:
-        return [self.nodes[name] for name in pattern.findall(text) if name in self.nodes]
+    def find(self, name: str, scope: Scope) -> Node | None:
+        """Resolves a name as the servers do: in the scope, or else in the nearest one around it."""
+        return next(filter(None, (self.nodes.get(prefix + name) for prefix in scope.prefixes())), None)
+
+    def named_in(self, pattern: re.Pattern[str], text: str, scope: Scope) -> Iterator[Node]:
+        """Yields the tasks whose names start the dotted paths that `pattern` finds."""
+        for path in pattern.findall(text):
+            while path and not (node := self.find(path, scope)):
+                path = path.rpartition(".")[0]
+            if path and node:
+                yield node
 
     def add_step(self, name: str, fields: Mapping[str, Any]) -> Step:
         return Step(self._add(name, fields, None))
@@ -156,8 +175,7 @@ class Graph:
         function = target.__wrapped__
         node = self._add(target._name or default_name(function), target._fields, items)
         if isinstance(target, GroupFunction):
-            conditions, node.conditions = tuple(node.conditions), []
-            with self.within(group=node, items=node.items, conditions=conditions):
+            with self.within(group=node, items=node.items, conditions=()):
                 returned = function(*args, **kwargs)
             if not node.members:
                 raise GraphError(f"the group `{node.name}` calls no task")
@@ -174,64 +192,63 @@ class Graph:
                 "a mapped group cannot contain another `map`; map over a list of all combinations"
             )
         items, item = _items_of(values)
-        if items.follows and (allowed := items.follows.setting("allow_failure")):
-            # A failed item has no result, so it stops there and counts as failed here too.
-            allowed = "100%" if allowed is True else allowed
-            items.follows.fields["allow_failure"] = allowed
-            target = target.options(**{"allow_failure": allowed, **target._fields})
         # A spec cannot have `count: 0`.
-        with self.within(conditions=self.scope.conditions if items.count else ("false",)):
+        with self.within(conditions=self.scope.conditions if items.over else ("false",)):
             return self.call(target, *with_item(target.__wrapped__, item, kwargs), items)
 
     def _add(self, name: str, given: Mapping[str, Any], items: Items | None) -> Node:
-        name = _unused(name, "-", self.nodes.__contains__)
+        name = self.scope.prefix + _unused(name, "-", self._is_taken)
         node = Node(self, name, self.scope, items or self.scope.items, conditions=list(self.scope.conditions))
         fields = dict(given)
         after = fields.pop("after", [])
         for entry in after if isinstance(after, (list, tuple)) else [after]:
-            if isinstance(entry, str) and entry not in self.nodes:
+            if not isinstance(entry, str):
+                node.after += nodes_of(entry)
+            elif upstream := self.find(entry, self.scope):
+                node.after.append(upstream)
+            else:
                 raise GraphError(f"`{name}` cannot run after `{entry}`, which the job has not called yet")
-            node.after += [self.nodes[entry]] if isinstance(entry, str) else nodes_of(entry)
         if "if_" in fields:
             node.conditions.append(Condition.of(fields.pop("if_"))._text)
         if "files" in fields:
             fields["files"] = {path: _file(node, content) for path, content in fields["files"].items()}
         node.fields = to_templates(fields, node)
         if items:
-            node.fields["count"] = items.count or 1
-            if not items.follows and isinstance(items.count, str):
-                node.read_template(items.count)
+            node.fields["count" if isinstance(items.over, int) else "for_each"] = items.over or 1
+            node.read_template(str(items.over))
         if node.items:
-            sources = self.named_in(_TASK_IN_TEMPLATE, str(node.items.count))
+            sources = self.named_in(_TASK_IN_TEMPLATE, str(node.items.over), node.scope)
             node.uses_run_dir |= any(source.uses_run_dir for source in sources)
         self.nodes[name] = node
         if self.scope.group:
             self.scope.group.members.append(node)
         return node
 
+    def _is_taken(self, name: str) -> bool:
+        """Tests whether a new task would hide another one or be hidden, which would break full names."""
+        inner = (other for other in self.nodes if other.startswith(self.scope.prefix))
+        return bool(self.find(name, self.scope)) or any(other.endswith(f".{name}") for other in inner)
+
     def finish(self) -> None:
         """Adds what depends on the whole graph, because `>>` can follow a call at any time."""
         for node in self.nodes.values():
             # A redundant dependency would count towards a trigger rule such as `one_success`.
-            for source in self.named_in(_TASK_IN_CONDITION, " ".join(node.conditions)):
+            for source in self.named_in(_TASK_IN_CONDITION, " ".join(node.conditions), node.scope):
                 if source.items or source not in node.upstream():
                     node.depend_on(source)
-            follows = node.items and node.items.follows
-            if follows and not node.members and follows not in node.upstream():
-                node.depend_on(follows)
         for node in self.nodes.values():
             if node.is_branch:
                 self._add_branch_conditions(node)
 
     def _add_branch_conditions(self, branch: Node) -> None:
-        choices = {n: n.upstream() for n in self.nodes.values() if branch in (*n.after, *n.after_each)}
+        choices = {n: n.upstream() for n in self.nodes.values() if branch in n.after}
         if not choices:
             raise GraphError(
                 f"`{branch.name}` has nothing to choose from; write `{branch.name}() >> [a(), b()]`"
             )
         # As in Airflow, a join is not skipped for also being directly downstream of the branch.
         enabled = {
-            choice.name: [
+            choice.name.removeprefix(branch.scope.prefix): [
                 other.name for other in choices if any(map(choice.contains, [other, *choices[other]]))
             ]
             for choice in choices
@@ -274,9 +291,9 @@ def _file(reader: Node, content: object) -> object:
 
 def _items_of(values: Any) -> tuple[Items, Value]:
     if isinstance(values, Result) and values._items and len(values._path) == 1:
-        item = Result(values._producer)
-        item._path = values._path[0][1]
-        return Items(values._items.count, follows=values._producer), item
+        # Each task of the array writes a list of one item, and the servers join those lists.
+        path, values = values._path[0][1], Result(values._producer)
+        values._path = (*path, ("wrap", None))
     if isinstance(values, Result):
         return Items(f"${{{values._reference('items')}}}"), Item(source=values)
     if isinstance(values, Variable) and values._item_kind:

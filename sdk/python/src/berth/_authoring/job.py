@@ -82,10 +82,10 @@ class FunctionJob(Job):
         return spec
 
     def _entry(self, node: Node) -> dict[str, Any]:
-        entry = {"name": node.name, **node.fields}
-        for key, upstream in [("after", node.after), ("after_each", node.after_each)]:
-            if upstream:
-                entry[key] = list(dict.fromkeys([*entry.get(key, []), *(other.name for other in upstream)]))
+        prefix = node.scope.prefix
+        entry = {"name": node.name.removeprefix(prefix), **node.fields}
+        if node.after:
+            entry["after"] = list(dict.fromkeys(other.name.removeprefix(prefix) for other in node.after))
         if conditions := node.conditions:
             entry["if"] = (
                 conditions[0] if len(conditions) == 1 else " && ".join(map("({})".format, conditions))
@@ -206,7 +206,7 @@ def _add_secrets(entry: dict[str, Any]) -> None:
     for name in _as_list(entry.pop("secrets", [])):
         if (variable := secret_variable(name)) in entry.get("env", {}):
             raise GraphError(f"`{entry['name']}` sets {variable} twice; pass the secret `{name}` in `env`")
-        entry["env"] = {**entry.get("env", {}), variable: {"secret": name}}
+        entry["env"] = {**entry.get("env", {}), variable: f"${{secrets.{name}}}"}
 
 
 def _declare_params(function: Any, fields: dict[str, Any]) -> dict[str, Variable]:

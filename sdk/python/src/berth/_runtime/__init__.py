@@ -110,7 +110,9 @@ class Files(Decoder):
         if tag == "result":
             name, is_optional = payload
             if not (values := self._results(name)) and not is_optional:
-                raise CodecError(f"`{name}` has no result, because its function did not return")
+                raise CodecError(
+                    f"`{name.replace(':', '.')}` has no result, because its function did not return"
+                )
             return values[0] if values else None
         if tag == "text":
             return _read(f"{self._directory}/{payload}")

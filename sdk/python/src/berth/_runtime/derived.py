@@ -40,6 +40,8 @@ def select(value: Any, path: list[Any], label: str, is_optional: bool = False) -
         for action, argument in path:
             if action == "each":
                 value = [select(item, argument, label) for item in value]
+            elif action == "wrap":
+                value = [value]
             elif action == "unpack":
                 if len(value := list(value)) != argument:
                     raise TypeError(f"expected {argument} values, got {len(value)}")

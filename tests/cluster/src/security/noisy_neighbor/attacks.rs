@@ -194,9 +194,9 @@ fn hostile_specs() -> [(JobSpec, &'static str); 9] {
     [
         (expanding("huge", 70_000), "take too long to substitute"),
         (expanding("large", 1_200), "bytes after substitution"),
-        (script("tmpfs", fill, ", files: { pw: { secret: pw } }"), "failed"),
+        (script("tmpfs", fill, ", files: { pw: '${secrets.pw}' }"), "failed"),
         (
-            script("leak", "echo tok=$P >> $BERTH_OUTPUT", ", env: { P: { secret: pw } }"),
+            script("leak", "echo tok=$P >> $BERTH_OUTPUT", ", env: { P: '${secrets.pw}' }"),
             "postcondition_failed",
         ),
         (script("forks", "for i in $(seq 100000); do sleep 60 & done", ""), "oom_killed"),

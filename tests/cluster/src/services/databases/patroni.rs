@@ -83,7 +83,7 @@ impl<'a> Database<'a> {
             "kind": "Service",
             "replicas": "per_node",
             "update": { "min_healthy": "200ms" },
-            "env": { "PGPASSWORD": { "secret": "db-password" }, "PYTHONPATH": tenant.site.path("tools/patroni") },
+            "env": { "PGPASSWORD": "${secrets.db-password}", "PYTHONPATH": tenant.site.path("tools/patroni") },
         });
         for instance in INSTANCES {
             let variable = format!("HOSTS_{}", database.node_of(instance)?);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use berth_types::command::MarkTask;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{RunHandle, StepHandle};
-use berth_types::job_spec::{StepResult, TaskRole};
+use berth_types::job_spec::{StepResult, TaskRole, TaskSpec};
 use berth_types::model::{Mark, Run, Step, StepState, TaskState};
 use berth_types::reason::{EndReason, SkipReason};
 
@@ -33,16 +33,21 @@ impl Change<'_> {
         } else {
             EndReason::PostconditionFailed(message.into())
         };
+        let halted =
+            if request.succeeded { halted_steps(self.state, self.state.step(step)) } else { BTreeSet::new() };
         let plan = self.atomically(|change| {
             match item {
                 Some(index) => change.mark_item(handle, step, index, reason),
                 None => change.mark_step(step, reason, &request.note),
             }
-            let actions = change.revise_downstream(&run, position, item)?;
+            let actions = change.revise_downstream(&run, position, item, &halted)?;
             Plan::complete(change.state, &run, &Versions::new(change.state, &run, false)?, actions)
         })?;
         self.restart_run(handle, &plan, false);
-        self.trigger_task_dependents(step);
+        let exits = self.state.exits_of(self.state.step(step)).map(|exit| run.step(exit.position));
+        for changed in Vec::from_iter(std::iter::once(step).chain(exits)) {
+            self.trigger_task_dependents(changed);
+        }
         self.end_run_if_done(step);
         Ok(Reply::Done)
     }
@@ -55,6 +60,11 @@ impl Change<'_> {
         request: &MarkTask,
     ) -> Result<(), Rejection> {
         let name = &request.task;
+        if self.state.task_spec(step).is_exit() {
+            let cause =
+                format!("`{name}` is a group, whose result follows from its tasks; mark those instead");
+            return Err(reject(run, &cause));
+        }
         let has_that_result = match item.map(|index| (index, self.state.tables.tasks.get(step.task(index)))) {
             None if !step.is_ended() => return Err(plan::still_running(run, name)),
             None if request.succeeded => step.state == StepState::Succeeded,
@@ -85,7 +95,17 @@ impl Change<'_> {
             return Err(plan::compacted(run, &self.state.task_spec(follower).name, index));
         }
         // An attempt that was recovered after a restore shows that the approval was given.
-        match self.state.missing_approval(step, item).filter(|_| !self.is_adopting) {
+        if self.is_adopting {
+            return Ok(());
+        }
+        let is_mixed = item.is_none() && step.mark.is_none() && (1..step.failed).contains(&step.not_run);
+        match self.state.missing_approval(step, item) {
+            None if is_mixed && request.succeeded => Err(reject(
+                run,
+                &format!(
+                    "`{name}` has items that never started, which would count as done; mark the failed ones, as in `{name}[0]`"
+                ),
+            )),
             Some(approval) => Err(reject(
                 run,
                 &format!(
@@ -114,20 +134,20 @@ impl Change<'_> {
         let step = self.state.step(handle);
         if step.is_ended() {
             let state = step.final_state();
-            let mut reads = 0;
-            let tolerated = state == StepState::Failed && self.is_failure_allowed(step, &mut reads);
-            self.spend_on_reads(reads);
+            let tolerated = state == StepState::Failed && self.state.is_failure_allowed(step);
             self.state.tables.steps.update(handle, |step| (step.state, step.tolerated) = (state, tolerated));
         }
     }
 
     /// Returns the actions that discard the outdated results of tasks that never started. A step that still cannot start
     /// gets its new result at once, so that a mark which lets nothing start does not repeat setup and `finally` tasks.
+    /// `halted` holds the steps in which `fail_fast` may have stopped items because of the marked task.
     fn revise_downstream(
         &mut self,
         run: &Run,
         marked: u16,
         item: Option<u32>,
+        halted: &BTreeSet<u16>,
     ) -> Result<Vec<StepAction>, Rejection> {
         let mut actions = vec![StepAction::Keep; run.steps.into()];
         let mut changes = Changes::from([(marked, item)]);
@@ -136,14 +156,15 @@ impl Change<'_> {
             self.state.deciding_step(run, name).filter(|check| *check != marked).map(|check| (check, None)),
         );
         let mut examined = 0;
-        for position in marked + 1..run.steps {
+        for position in halted.first().map_or(marked + 1, |first| *first.min(&(marked + 1)))..run.steps {
             let step = self.state.step(run.step(position));
             let task = self.state.task_spec(step);
             let is_discarded = |at: &u16| actions[usize::from(*at)] != StepAction::Keep;
             let is_changed = |at: &u16| is_discarded(at) || changes.contains_key(at);
             let has_new_inputs =
                 self.state.spec_record(run.spec).output_sources(position).any(|at| is_changed(&at));
-            if !has_new_inputs && !task.after.iter().any(is_changed) {
+            let is_halted = halted.contains(&position);
+            if !has_new_inputs && !is_halted && !task.after.iter().any(is_changed) {
                 continue;
             }
             let follows_rerun = task.after.iter().any(is_discarded);
@@ -151,9 +172,11 @@ impl Change<'_> {
                 || (follows_rerun && (never_started(step) || task.role == TaskRole::Finally))
             {
                 StepAction::Reset
+            } else if task.is_exit() {
+                self.revise_exit(run, position, &actions, &mut changes, &mut examined)?
             } else if !never_started(step) {
                 let mut scan = ItemScan::new(self.state, run, &mut examined);
-                revise_items(self.state, &mut scan, step, &actions, &changes)?
+                revise_items(self.state, &mut scan, step, &actions, &changes, is_halted)?
             } else if let Some(reason) =
                 self.state.decide_again(step).and_then(|decision| decision.end_reason())
             {
@@ -174,7 +197,62 @@ impl Change<'_> {
         Ok(actions)
     }
 
-    /// Changes why a finished step has not started.
+    /// Derives the result of a group again after some of its members have changed. Returns the action for what has to wait
+    /// until they have run.
+    fn revise_exit(
+        &mut self,
+        run: &Run,
+        position: u16,
+        actions: &[StepAction],
+        changes: &mut Changes,
+        examined: &mut usize,
+    ) -> Result<StepAction, Rejection> {
+        let handle = run.step(position);
+        let exit = self.state.step(handle);
+        let task = self.state.task_spec(exit);
+        let awaits_members = task.after.iter().any(|at| actions[usize::from(*at)] != StepAction::Keep);
+        if exit.has_one_result() {
+            if awaits_members
+                || self.state.has_upstream_items(exit)
+                || self.state.decide_again(exit).is_none()
+            {
+                return Ok(StepAction::Reset);
+            }
+            self.replace_end_reason(handle, self.state.group_result(exit, None));
+            let exit = self.state.step(handle);
+            let tolerated = exit.state == StepState::Failed && self.state.is_failure_allowed(exit);
+            self.state.tables.steps.update(handle, |exit| exit.tolerated = tolerated);
+            changes.insert(position, None);
+            return Ok(StepAction::Keep);
+        }
+        let mut indexes = plan::retried_items(task, actions);
+        indexes.extend(task.after.iter().filter_map(|at| *changes.get(at)?));
+        let changes_all = task.after.iter().any(|at| changes_all_items(task, *at, actions, changes));
+        if exit.is_ended() && (changes_all || exit.opened < exit.size) {
+            return Ok(StepAction::Reset);
+        }
+        let mut scan = ItemScan::new(self.state, run, examined);
+        let finished = if changes_all {
+            scan.select(exit, 0..exit.opened, |_, _| true)?
+        } else {
+            scan.select(exit, indexes.into_iter(), |_, _| true)?
+        };
+        match finished.first().copied() {
+            Some(index)
+                if finished.len() == 1
+                    && !awaits_members
+                    && self.state.decide_item(exit, index).is_some() =>
+            {
+                self.mark_item(exit.run, handle, index, self.state.group_result(exit, Some(index)));
+                changes.insert(position, Some(index));
+                Ok(StepAction::Keep)
+            }
+            Some(_) => scan.repeat(exit, finished, true),
+            None => Ok(StepAction::Keep),
+        }
+    }
+
+    /// Changes the result of a finished step that has had no tasks.
     fn replace_end_reason(&mut self, handle: StepHandle, reason: EndReason) {
         self.state.tables.steps.update(handle, |step| {
             *step = Step { times: step.times, ..step.reset(0) };
@@ -190,16 +268,12 @@ fn revise_items(
     step: &Step,
     actions: &[StepAction],
     changes: &Changes,
+    is_halted: bool,
 ) -> Result<StepAction, Rejection> {
     let task = state.task_spec(step);
     if !task.flow.is_per_item() || step.has_one_result() || (step.is_ended() && step.opened < step.size) {
         return Ok(StepAction::Keep);
     }
-    let changes_all_items = |at: &u16| match (changes.get(at), &actions[usize::from(*at)]) {
-        (None, StepAction::Keep) => false,
-        (Some(Some(_)), _) | (None, StepAction::Items(_)) => !task.flow.follows_items_of(*at),
-        (Some(None), _) | (None, StepAction::Reopen | StepAction::Reset) => true,
-    };
     let is_unstarted = |attempts, reason: &EndReason| match reason {
         EndReason::UpstreamFailed
         | EndReason::Skipped(SkipReason::Upstream | SkipReason::NotApproved | SkipReason::Condition) => true,
@@ -207,12 +281,34 @@ fn revise_items(
     };
     let mut indexes: BTreeSet<u32> = plan::retried_items(task, actions);
     indexes.extend(task.flow.after_each.iter().filter_map(|at| *changes.get(at)?));
-    let indexes = if indexes.is_empty() || task.after.iter().any(changes_all_items) {
+    let indexes = if is_halted
+        || indexes.is_empty()
+        || task.after.iter().any(|at| changes_all_items(task, *at, actions, changes))
+    {
         scan.select(step, 0..step.opened, is_unstarted)?
     } else {
         scan.select(step, indexes.into_iter(), is_unstarted)?
     };
     if indexes.is_empty() { Ok(StepAction::Keep) } else { scan.repeat(step, indexes, true) }
+}
+
+/// Returns true if what a mark does to the upstream step at `position` can affect every item of a task.
+fn changes_all_items(task: &TaskSpec, position: u16, actions: &[StepAction], changes: &Changes) -> bool {
+    match (changes.get(&position), &actions[usize::from(position)]) {
+        (None, StepAction::Keep) => false,
+        (Some(Some(_)), _) | (None, StepAction::Items(_)) => !task.flow.follows_items_of(position),
+        (Some(None), _) | (None, StepAction::Reopen | StepAction::Reset) => true,
+    }
+}
+
+/// Returns the positions of the steps in which a failure of this one has made `fail_fast` stop items.
+fn halted_steps(state: &State, step: &Step) -> BTreeSet<u16> {
+    let counted = state.limiting_exit(step).unwrap_or(step);
+    let affected = std::iter::once(step).chain(state.members_of(counted));
+    affected
+        .filter(|step| state.has_failed_fast(counted) && step.not_run > 0)
+        .map(|step| step.position)
+        .collect()
 }
 
 /// Returns true if a step has ended before any of its tasks got a record, and through no fault of its own.
@@ -246,12 +342,15 @@ impl State {
             let result = result(step, item);
             let has_unstarted_items =
                 item.is_none() && step.mark.is_none() && step.not_run + step.not_approved > 0;
-            let has_run =
-                matches!(result, Some(StepResult::Succeeded | StepResult::Failed)) && !has_unstarted_items;
+            // The failure of a group can stand for a rejection too.
+            let has_failed = result == Some(StepResult::Failed) && !task.is_exit();
+            let has_run = (has_failed || result == Some(StepResult::Succeeded)) && !has_unstarted_items;
             if has_run || !seen.insert((step.position, item)) {
                 continue;
             }
-            if task.approval().is_some() || (step.rejected > 0 && result == Some(StepResult::Rejected)) {
+            if task.approval().is_some()
+                || (step.rejected > 0 && !task.is_exit() && result == Some(StepResult::Rejected))
+            {
                 return Some(&task.name);
             }
             // A task that has skipped itself did start.

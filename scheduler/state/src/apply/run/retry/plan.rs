@@ -69,7 +69,19 @@ impl Plan {
         let mut requests = Requests::new();
         for name in &retry.from {
             let (position, item) = find_task(state, run, name)?;
-            requests.entry(position).or_default().insert(item);
+            let step = state.step(run.step(position));
+            let positions = match (state.own_group(step), item) {
+                (None, _) => vec![position],
+                (Some(group), None) => vec![group.entry],
+                (Some(group), Some(_)) => {
+                    let steps =
+                        std::iter::once(state.step(run.step(group.entry))).chain(state.members_of(step));
+                    steps.filter(|step| !step.has_one_result()).map(|step| step.position).collect()
+                }
+            };
+            for position in positions {
+                requests.entry(position).or_default().insert(item);
+            }
         }
         let actions = step_actions(state, run, &versions, &requests)?;
         if actions.iter().all(|action| *action == StepAction::Keep) && run.state == RunState::Active {
@@ -108,6 +120,20 @@ impl Plan {
             return Err(reject(
                 run,
                 &format!("`{name}` has to be repeated first; wait until the run has finished"),
+            ));
+        }
+        // An earlier item would be admitted beside those that are in progress.
+        let repeated =
+            run.step_handles().zip(&actions).filter(|(_, action)| matches!(action, StepAction::Items(_)));
+        let limited =
+            repeated.map(|(step, _)| state.step(step)).filter(|step| state.group_limit(step).is_some());
+        if let Some(exit) =
+            limited.filter_map(|step| state.limiting_exit(step)).find(|exit| exit.state == StepState::Open)
+        {
+            let name = &state.task_spec(exit).name;
+            return Err(reject(
+                run,
+                &format!("group `{name}` could exceed its `max_parallel`; wait until it has finished"),
             ));
         }
         let directory = if is_live || actions.iter().all(|action| *action == StepAction::Keep) {
@@ -158,11 +184,11 @@ impl Plan {
         let remedy = origin.map_or("start a new run".to_owned(), |step| {
             format!("use `--from {}`", state.task_spec(step).name)
         });
-        let rule = task.trigger.as_str();
-        Err(reject(
-            run,
-            &format!("task `{}` would not start, because its rule `{rule}` is not met; {remedy}", task.name),
-        ))
+        let obstacle = match state.entry_of(step).filter(|entry| entry.state != StepState::Succeeded) {
+            Some(entry) => format!("its group `{}` did not", state.task_spec(entry).name),
+            None => format!("its rule `{}` is not met", task.trigger.as_str()),
+        };
+        Err(reject(run, &format!("task `{}` would not start, because {obstacle}; {remedy}", task.name)))
     }
 }
 
@@ -231,7 +257,12 @@ fn step_actions(
             failures.contains(&position) && (step.state == StepState::Failed || !step.is_ended());
         let serves_retry =
             step.was_ready && services.is_some_and(|services| services.contains(used, position));
-        let is_admitted = !(has_failed || request.is_some()) || is_still_admitted(state, run, step);
+        let reruns_members = task.is_entry()
+            && state
+                .members_of(step)
+                .any(|member| failures.contains(&member.position) || requests.contains_key(&member.position));
+        let is_admitted =
+            !(has_failed || request.is_some() || reruns_members) || is_still_admitted(state, run, step);
         let may_keep_items = !step.has_one_result()
             && !task.flow.setup
             && task.service.is_none()
@@ -239,7 +270,8 @@ fn step_actions(
             && is_admitted
             && follows_retried_items(task, &actions);
         let action = if request.is_some_and(|request| request.contains(&None))
-            || (step.size == 0 && versions.has_new_gate(position))
+            || (versions.has_new_gate(position) && !has_results(state, step))
+            || (reruns_members && !is_admitted)
         {
             StepAction::Reset
         } else if !is_affected
@@ -273,7 +305,11 @@ fn step_actions(
         } else {
             StepAction::Reopen
         };
-        if action == StepAction::Reset && (is_affected || !is_admitted) && !is_requested {
+        if action == StepAction::Reset
+            && (is_affected || !is_admitted)
+            && !is_requested
+            && task.boundary().is_none()
+        {
             check_may_repeat(run, step, task)?;
         }
         actions.push(action);
@@ -281,18 +317,28 @@ fn step_actions(
     Ok(actions)
 }
 
+/// Returns true if a step has had tasks. An entry stands for the successful tasks of its group.
+pub(super) fn has_results(state: &State, step: &Step) -> bool {
+    step.size > 0
+        || (state.task_spec(step).is_entry() && state.members_of(step).any(|member| member.succeeded > 0))
+}
+
 /// Returns true unless a mark may have changed the decision that opened a step. Its tasks can then be retried without another.
 fn is_still_admitted(state: &State, run: &Run, step: &Step) -> bool {
     let flow = &state.task_spec(step).flow;
+    let is_open_gate = state.task_spec(step).is_entry() && step.state == StepState::Succeeded;
     let reads_results = !flow.is_per_item() && flow.condition.as_ref().is_some_and(Predicate::reads_results);
     let is_marked_since =
         |at| state.step(run.step(at)).mark.as_ref().is_some_and(|mark| Some(mark.at) > step.times.ready());
     // A step without successes loses nothing by being decided again.
     let may_differ = reads_results
-        && (step.succeeded == 0
+        && ((step.succeeded == 0 && !is_open_gate)
             || state.spec_record(run.spec).output_sources(step.position).any(is_marked_since));
     let is_met = || state.decide_again(step).is_none_or(|decision| decision == TriggerDecision::Start);
-    run.retries.is_none() || !step.is_ended() || step.has_one_result() || (!may_differ && is_met())
+    run.retries.is_none()
+        || !step.is_ended()
+        || (step.has_one_result() && !is_open_gate)
+        || (!may_differ && is_met())
 }
 
 /// Rejects rerunning a step that nobody has asked for, if that would duplicate its work.
@@ -413,27 +459,29 @@ fn failures_to_retry(state: &State, run: &Run) -> BTreeSet<u16> {
     let has_failed = |step: &&Step| step.state == StepState::Failed || (!step.is_ended() && step.failed > 0);
     let failed = || run.step_handles().map(|step| state.step(step)).filter(has_failed);
     let is_tolerated = |step: &Step| {
-        step.tolerated || (!step.is_ended() && state.task_spec(step).flow.allow_failure.is_some())
+        let may_tolerate =
+            |step: &Step| !step.is_ended() && state.task_spec(step).flow.allow_failure.is_some();
+        state.is_tolerated(step) || may_tolerate(step) || state.exits_of(step).any(may_tolerate)
     };
     let mut positions = BTreeSet::new();
     for step in failed().filter(|step| !is_tolerated(step)) {
         positions.insert(step.position);
         let task = state.task_spec(step);
-        if step.first_failure == Some(EndReason::UpstreamFailed) && !task.trigger.forbids_failure() {
+        let has_not_run = step.not_run > 0 || step.first_failure == Some(EndReason::UpstreamFailed);
+        if has_not_run && !task.trigger.forbids_failure() {
             positions.extend(&task.after);
             let checked = state.upstream_steps(step).filter_map(|upstream| state.checked_step(upstream));
             positions.extend(checked.map(|checked| checked.position));
         }
     }
-    // The members of a group that finished before it exceeded its limit were tolerated, but share the blame.
-    let group_of = |step: &Step| state.task_spec(step).flow.failure_group.as_ref();
-    let groups: BTreeSet<&String> =
-        failed().filter(|step| !is_tolerated(step)).filter_map(group_of).collect();
-    let members = failed().filter(|step| group_of(step).is_some_and(|group| groups.contains(group)));
-    positions.extend(members.map(|step| step.position));
-    // An item that an upstream array has stopped can only be retried from there.
+    // An item that an upstream array has stopped can only be retried from there, and a group only through its members.
     for step in failed().rev() {
         if positions.contains(&step.position) {
+            if state.task_spec(step).is_exit() {
+                let blocking =
+                    state.upstream_steps(step).filter(|member| member.is_ended() && !member.tolerated);
+                positions.extend(blocking.map(|member| member.position));
+            }
             let stops_items =
                 |upstream: &&Step| state.task_spec(upstream).flow.allow_failure != Some(AllowFailure::Always);
             positions.extend(

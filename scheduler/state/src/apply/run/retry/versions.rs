@@ -7,7 +7,7 @@ use berth_types::job_spec::template::{Template, Variable};
 use berth_types::job_spec::{self, Control, Count, JobSpec, TaskSpec};
 use berth_types::model::{Run, RunState, Step};
 
-use super::plan::{StepAction, reject, roots};
+use super::plan::{StepAction, has_results, reject, roots};
 use crate::State;
 
 pub(super) struct Versions<'a> {
@@ -105,7 +105,9 @@ impl<'a> Versions<'a> {
     pub(super) fn check_kept_results(&self, actions: &[StepAction]) -> Result<(), Rejection> {
         let is_stale = |(step, action): (&Step, &StepAction)| {
             let keeps_result = match action {
-                StepAction::Keep => step.size > 0 && (step.mark.is_none() || step.succeeded > 0),
+                StepAction::Keep => {
+                    has_results(self.state, step) && (step.mark.is_none() || step.succeeded > 0)
+                }
                 StepAction::Reopen | StepAction::Items(_) => step.succeeded + step.skipped > 0,
                 StepAction::Reset => false,
             };

@@ -55,6 +55,7 @@ impl Change<'_> {
             let request = RunRequest {
                 params,
                 ad_hoc: parent.ad_hoc,
+                moved_to: parent.moved_start(),
                 timezone: Timezone::Inherited(parent.timezone),
                 // The parent decides what follows. This also rules out cycles through `after`.
                 no_downstream: true,
@@ -144,8 +145,8 @@ impl State {
 
     /// Returns the user who rejected an approval of a finished run, unless the run tolerates that.
     fn rejecter_of(&self, run: RunId) -> Option<String> {
-        let steps = self.run_with_id(run).into_iter().flat_map(|run| self.run(run).step_handles());
-        let failures = steps.map(|step| self.step(step)).filter(|step| !step.tolerated);
+        let steps = self.run_with_id(run).into_iter().flat_map(|run| self.task_steps(self.run(run)));
+        let failures = steps.filter(|step| !self.is_tolerated(step));
         let mut reasons =
             self.run_result(run).into_iter().chain(failures.filter_map(|step| step.first_failure.as_ref()));
         reasons.find(|reason| matches!(reason, EndReason::Rejected(_))).map(|reason| reason.text().to_owned())

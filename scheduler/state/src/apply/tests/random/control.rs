@@ -2,7 +2,8 @@
 
 use berth_types::command::{Command, DecideApproval};
 use berth_types::id::RequestId;
-use berth_types::job_spec::{ApprovalTimeout, JobSpec, TaskSpec};
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{ApprovalTimeout, AwaitedRun, Control, JobSpec, ProgramSpec, TaskSpec};
 use berth_types::time::Millis;
 use proptest::prelude::*;
 
@@ -39,6 +40,10 @@ fn spec(level: usize, shape: u8, options: u8) -> JobSpec {
     spec.tasks[3].placement.semaphores.insert("tasks".to_owned(), 1 + u32::from(options & 4 == 0));
     let task = &mut spec.tasks[usize::from(options & 1)];
     let control = match level.checked_sub(1) {
+        Some(below) if options & 24 == 16 => {
+            let awaited = AwaitedRun { job: JOBS[below].into(), date: Template::parse("${run.date}").ok() };
+            TaskSpec { program: ProgramSpec::Control(Control::Await(awaited)), ..call("", "") }
+        }
         Some(below) => TaskSpec { retry: task.retry.clone(), ..call("", JOBS[below]) },
         None => approval("", ApprovalTimeout::ALL[usize::from(options % 3)]),
     };
@@ -59,9 +64,10 @@ pub(super) fn command(cluster: &Cluster, step: &Step) -> Option<Command> {
             permits,
             description: None,
         },
-        Step::Start => {
-            Command::StartControlTasks(crate::control::starts(state, date_in_utc, |_| true).starts)
-        }
+        Step::Start => Command::StartControlTasks(
+            crate::control::starts(state, date_in_utc, &mut berth_types::fixtures::SimpleCalendar, |_| true)
+                .starts,
+        ),
         Step::Decide { task, approved } => {
             let mut live =
                 state.tables().control_attempts.iter().filter(|(_, attempt)| attempt.ended.is_none());

@@ -1,6 +1,7 @@
 //! Tests of admission: concurrency limits, pauses and dependencies hold for every cause, at the moment a run starts.
 
 mod backfills;
+mod facts;
 mod fine_dependencies;
 mod model;
 
@@ -39,7 +40,7 @@ fn after(spec: JobSpec, jobs: &[&str], join: JoinPolicy) -> JobSpec {
 }
 
 fn limited(spec: JobSpec, limit: u32) -> JobSpec {
-    JobSpec { max_active_runs: Some(limit), ..spec }
+    JobSpec { concurrency_limit: Some(limit), ..spec }
 }
 
 fn with_schedule(mut spec: JobSpec, change: impl FnOnce(&mut Schedule)) -> JobSpec {
@@ -199,7 +200,7 @@ impl Jobs {
 }
 
 #[test]
-fn max_active_runs_holds_for_every_cause() {
+fn concurrency_limit_holds_for_every_cause() {
     let spec = JobSpec { schedule: every(Millis(MINUTE), Overlap::AllowAll), ..on_events("a") };
     let mut jobs = Jobs::new([limited(spec, 1)]);
     let failed = jobs.start("a", Some(5), false);
@@ -207,7 +208,7 @@ fn max_active_runs_holds_for_every_cause() {
     jobs.backfill("a", 1..=3, 3, false);
     jobs.minutes(1);
     jobs.start("a", Some(9), false);
-    assert!(jobs.why("a").contains("`max_active_runs: 1`"), "{}", jobs.why("a"));
+    assert!(jobs.why("a").contains("`concurrency: 1`"), "{}", jobs.why("a"));
     assert_eq!(jobs.retry(failed, &[]), Reply::Done);
     jobs.emit("1");
     // The backfill yields to everything else, and otherwise the oldest logical date goes first.
@@ -224,7 +225,7 @@ fn overlap_counts_manual_runs_unless_forced() {
     let mut jobs = Jobs::new([scheduled("a", 1, Overlap::Skip)]);
     jobs.start("a", Some(1), false);
     jobs.start("a", Some(2), false);
-    assert!(jobs.why("a").contains("`overlap: skip`"));
+    assert!(jobs.why("a").contains("`concurrency: 1`, the default"));
     jobs.minutes(1);
     jobs.start("a", Some(3), true);
     assert_eq!(jobs.running("a"), [1, 3]);
@@ -232,7 +233,7 @@ fn overlap_counts_manual_runs_unless_forced() {
 }
 
 #[test]
-fn overlap_applies_from_max_active_runs() {
+fn overlap_applies_from_concurrency_limit() {
     let mut jobs = Jobs::new([limited(scheduled("a", 1, Overlap::Skip), 3)]);
     jobs.minutes(5);
     assert_eq!(jobs.drain("a"), [START + 1, START + 2, START + 3]);

@@ -263,10 +263,10 @@ fn mapped_children_get_parameters_pass_admission_and_return_outputs() {
     task.count = Count::Each(["de", "fr", "it"].map(str::to_owned).into());
     task.placement.max_parallel = Some(2);
     let params = vec![Param { name: "shop".into(), kind: ParamKind::Text, ..Param::default() }];
-    let mut fixture = Fixture::new(parent(task), [JobSpec { params, max_active_runs: Some(1), ..child() }]);
+    let mut fixture = Fixture::new(parent(task), [JobSpec { params, concurrency_limit: Some(1), ..child() }]);
     assert_eq!(fixture.children().len(), 2);
     let why = fixture.cluster.state.control_wait_reason(fixture.cluster.task(fixture.run, 0, 1)).unwrap();
-    assert!(why.to_string().contains("`max_active_runs: 1`"), "{why}");
+    assert!(why.to_string().contains("`concurrency: 1`"), "{why}");
     for number in 0..3 {
         let shop =
             fixture.cluster.state.run(fixture.children()[number]).params.as_ref().unwrap()["shop"].clone();
@@ -410,9 +410,12 @@ fn child_tenants_do_not_multiply_the_share_of_control_tasks() {
     let lone = state.tenant_named("lone").unwrap();
     let is_lone =
         |start: &&ControlStart| state.tenant_of_step(state.step(state.step_of(start.task).unwrap())) == lone;
-    let starts = control::starts(state, date_in_utc, |_| true).starts;
+    let starts =
+        control::starts(state, date_in_utc, &mut berth_types::fixtures::SimpleCalendar, |_| true).starts;
     assert!(starts.iter().filter(is_lone).count() >= starts.len() * 2 / 5);
-    let without = control::starts(state, date_in_utc, |tenant| tenant != lone);
+    let without = control::starts(state, date_in_utc, &mut berth_types::fixtures::SimpleCalendar, |tenant| {
+        tenant != lone
+    });
     assert!(!without.starts.iter().any(|start| is_lone(&start)) && without.examined.len() == 201);
 }
 
@@ -422,7 +425,13 @@ fn neither_failover_nor_restore_duplicates_a_child() {
     original.cluster.execute(submit(child(), None));
     let run = original.cluster.run(parent(call("a", "child")));
     original.save();
-    let starts = control::starts(&original.cluster.state, date_in_utc, |_| true).starts;
+    let starts = control::starts(
+        &original.cluster.state,
+        date_in_utc,
+        &mut berth_types::fixtures::SimpleCalendar,
+        |_| true,
+    )
+    .starts;
     for _ in 0..2 {
         original.cluster.execute(Command::StartControlTasks(starts.clone()));
         original.cluster.restore();

@@ -1,6 +1,7 @@
 //! Tests of conditions, tolerated failures and per-item dependencies.
 
 mod graphs;
+mod groups;
 mod model;
 mod revisions;
 
@@ -12,6 +13,7 @@ use berth_types::id::{AttemptHandle, NodeHandle, RunHandle};
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     AllowFailure, Count, ExecutorKind, JobSpec, Param, ParamKind, Predicate, TaskRole, TaskSpec, Trigger,
+    local_name,
 };
 use berth_types::model::Step;
 use berth_types::model::StepState::{self, Failed, Open, Skipped, Succeeded, Waiting};
@@ -26,6 +28,7 @@ const OK: EndReason = EndReason::Succeeded;
 const BAD: EndReason = EndReason::FailedExit(64);
 const SKIP: EndReason = EndReason::FailedExit(99);
 
+/// Tests address tasks by their position among the real tasks, which excludes the entries and exits of groups.
 struct Scenario {
     cluster: Cluster,
     run: RunHandle,
@@ -54,10 +57,11 @@ impl Scenario {
     /// Runs all tasks in order, and returns their names and indexes. Each writes two values of `k`.
     fn drain(&mut self, failing: &[&str]) -> Vec<String> {
         let mut ran = Vec::new();
-        for position in 0..self.cluster.state.run(self.run).steps {
+        for position in 0..self.task_count() {
             for index in 0..self.step(position).size {
                 let Some(attempt) = self.start(position, index) else { continue };
-                let name = format!("{}{index}", self.cluster.state.task_spec(self.step(position)).name);
+                let name =
+                    format!("{}{index}", local_name(&self.cluster.state.task_spec(self.step(position)).name));
                 let reason = if failing.contains(&name.as_str()) { BAD } else { OK };
                 self.cluster.end_with_output(attempt, reason, "k=x\nk=y");
                 ran.push(name);
@@ -79,7 +83,8 @@ impl Scenario {
     }
 
     fn start(&mut self, position: u16, index: u32) -> Option<AttemptHandle> {
-        self.cluster.place(self.cluster.task(self.run, position, index), self.node)
+        let step = self.step(position);
+        self.cluster.place(Some(step.task(index)).filter(|_| index < step.size)?, self.node)
     }
 
     #[track_caller]
@@ -89,11 +94,15 @@ impl Scenario {
     }
 
     fn step(&self, position: u16) -> &Step {
-        self.cluster.state.step(self.cluster.step(self.run, position))
+        self.cluster.state.task_steps(self.cluster.state.run(self.run)).nth(position.into()).unwrap()
+    }
+
+    fn task_count(&self) -> u16 {
+        self.cluster.state.task_steps(self.cluster.state.run(self.run)).count().try_into().unwrap()
     }
 
     fn states(&self) -> Vec<StepState> {
-        (0..self.cluster.state.run(self.run).steps).map(|position| self.step(position).state).collect()
+        (0..self.task_count()).map(|position| self.step(position).state).collect()
     }
 
     fn result(&self) -> Option<EndReason> {
@@ -150,6 +159,11 @@ impl Scenario {
         let reply = self.cluster.execute(submit(parse_job("j", &fields.replace("FAKE", "fake: {}")), None));
         assert!(matches!(reply, Reply::Submitted { .. }), "{reply:?}");
     }
+}
+
+#[track_caller]
+fn assert_rejected(reply: Reply, expected: &str) {
+    assert!(matches!(&reply, Reply::Rejected(error) if error.to_string().contains(expected)), "{reply:?}");
 }
 
 fn only_if(condition: &str, mut task: TaskSpec) -> TaskSpec {
@@ -368,11 +382,11 @@ fn retry_repeats_one_item_through_handlers_even_after_compaction() {
   - { name: list, FAKE }
   - name: group
     after: [list]
-    count: ${tasks.list.outputs.k}
+    for_each: ${tasks.list.outputs.k}
     tasks:
       - { name: load, FAKE }
-      - { name: alert, after: [load], when: one_failed, FAKE }
-      - { name: clean, after: [load], when: all_done, FAKE }
+      - { name: alert, after: [load], trigger_rule: one_failed, FAKE }
+      - { name: clean, after: [load], trigger_rule: all_done, FAKE }
       - { name: log, after: [clean], FAKE }",
     );
     assert!(run.drain(&["load1"]).contains(&"alert1".to_owned()));
@@ -388,8 +402,11 @@ fn retry_repeats_one_item_through_handlers_even_after_compaction() {
 fn repeated_item_does_not_reuse_the_receipt_of_its_success() {
     let mut run = Scenario::parse(
         "tasks:
-  - { name: a, count: 2, FAKE }
-  - { name: b, count: 2, after_each: [a], when: all_done, transfer: { from: '/in/${task.index}', to: /out/ } }",
+- name: g
+  count: 2
+  tasks:
+  - { name: a, FAKE }
+  - { name: b, after: [a], trigger_rule: all_done, transfer: { from: '/in/${task.index}', to: /out/ } }",
     );
     run.drain(&["a1"]);
     run.retry(None);
@@ -419,8 +436,8 @@ fn tolerated_task_has_failed_if_it_or_its_postconditions_have() {
         let mut run = Scenario::parse(
             "tasks:
   - { name: a, allow_failure: true, postconditions: /out, FAKE }
-  - { name: mirror, after: [a], when: all_failed, FAKE }
-  - { name: use, after: [a], when: one_success, FAKE }
+  - { name: mirror, after: [a], trigger_rule: all_failed, FAKE }
+  - { name: use, after: [a], trigger_rule: one_success, FAKE }
   - { name: plain, after: [a], FAKE }",
         );
         assert_eq!(run.drain(&[failing]), ["a0", "a-check0", next, "plain0"], "{failing}");
@@ -445,7 +462,7 @@ fn fan_out_keeps_its_results_unless_a_setup_task_lists_its_items() {
         let fields = "tasks:
   - { name: up, setup: true, FAKE }
   - { name: list, after: [up], FAKE }
-  - { name: work, after: [list], count: '${tasks.SOURCE.outputs.k}', FAKE }
+  - { name: work, after: [list], for_each: '${tasks.SOURCE.outputs.k}', FAKE }
 finally: [{ name: down, FAKE }]";
         let mut run = Scenario::parse(&fields.replace("SOURCE", source));
         run.drain(&["work1"]);

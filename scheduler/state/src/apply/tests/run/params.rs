@@ -83,7 +83,7 @@ fn retry_rejects_a_version_that_resizes_the_array() {
 fn lists_become_tasks_and_separate_arguments() {
     let fields = "params: { images: { type: list }, none: { type: list, default: [] } }
 tasks:
-  - { name: t, count: '${params.images}', exec: { command: [x, '${task.value.tag}', '${params.none[*]}'] } }
+  - { name: t, for_each: '${params.images}', exec: { command: [x, '${task.value.tag}', '${params.none[*]}'] } }
   - { name: u, after: [t], exec: { command: [x, '--in=${tasks.t.outputs.file[*]}.csv', end] } }";
     let mut cluster = cluster_with(&[("a", fields)]);
     let run = start(&mut cluster, &[("images", r#"[{"tag": 3.10}, {"tag": "x\"y"}]"#)]).unwrap();

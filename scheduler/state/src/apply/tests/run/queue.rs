@@ -87,7 +87,7 @@ fn buffer_all_starts_runs_in_order() {
     fixture.finish(0);
     assert_eq!(fixture.runs(), "saww");
     fixture.minutes(100);
-    assert_eq!((fixture.runs().matches('w').count(), fixture.skipped()), (100, 2));
+    assert_eq!((fixture.runs().matches('w').count(), fixture.skipped()), (102, 0));
 }
 
 #[test]

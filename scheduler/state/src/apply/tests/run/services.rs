@@ -323,7 +323,7 @@ tasks:
 - { name: c, skip_exit_codes: 9, F }
 - { name: d, after: [a], setup: true, F }
 - { name: items, after: [b, d], count: 2, tasks: [{ name: e, F }, { name: f, after: [e, a], F }] }
-- { name: g, after: [a, c], when: all_done, F }
+- { name: g, after: [a, c], trigger_rule: all_done, F }
 on_failure: [{ name: h, F }]
 finally: [{ name: i, F }]";
 

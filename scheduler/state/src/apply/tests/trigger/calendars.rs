@@ -4,6 +4,7 @@ use berth_calendar::ScheduleCache;
 use berth_types::command::Command;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::fixtures::timestamp;
+use berth_types::model::RunState;
 use berth_types::time::Timestamp;
 use berth_types::time::business::BusinessCalendar;
 
@@ -32,9 +33,10 @@ impl Office {
 
     /// Applies a job that is scheduled for 06:00 on these days of the month.
     fn apply(&mut self, name: &str, days: &str, rule: &str, after: &str) -> Reply {
-        let schedule =
-            format!("cron: '0 6 {days} * *', overlap: allow_all, business_days: {{ calendar: de, {rule} }}");
-        let fields = format!("schedule: {{ {schedule} }}\n{after}\ntasks: [{{ name: t, fake: {{}} }}]");
+        let schedule = format!("cron: '0 6 {days} * *', business_days: {{ calendar: de, {rule} }}");
+        let fields = format!(
+            "schedule: {{ {schedule} }}\nconcurrency: unlimited\n{after}\ntasks: [{{ name: t, fake: {{}} }}]"
+        );
         self.cluster.execute(submit(parse_job(name, &fields), None))
     }
 
@@ -99,7 +101,39 @@ fn run_that_an_edit_moves_into_the_past_is_caught_up() {
     office.pass([14]);
     office.set_holidays(&[1, 15]);
     office.pass(14..=18);
-    assert_eq!(office.dates(), [morning(14)]);
+    assert_eq!(office.dates(), [morning(15)]);
+}
+
+#[test]
+fn edit_does_not_repeat_a_run_that_was_moved_back() {
+    let mut office = Office::new();
+    office.apply("payroll", "9", "roll: previous", "");
+    office.pass([8]);
+    office.apply("payroll", "10", "roll: previous", "");
+    office.pass(8..=12);
+    assert_eq!(office.dates(), [morning(9)]);
+}
+
+#[test]
+fn roll_moves_the_start_and_keeps_the_logical_date() {
+    for (roll, start) in [("next", 11), ("previous", 8)] {
+        let mut office = Office::new();
+        office.apply(
+            "close",
+            "9,10",
+            &format!("roll: {roll}"),
+            "queue_timeout: 12h\ndeadline: { after: 12h, cancel: true }",
+        );
+        let active = |office: &Office| {
+            office.cluster.state.tables().runs.iter().filter(|(_, run)| run.state == RunState::Active).count()
+        };
+        office.pass(1..start);
+        assert_eq!(active(&office), 0, "{roll}");
+        office.pass([start]);
+        assert_eq!(active(&office), 2, "{roll}");
+        office.pass(start..=20);
+        assert_eq!(office.dates(), [9, 10].map(morning), "{roll}");
+    }
 }
 
 #[test]
@@ -109,8 +143,9 @@ fn window_join_expects_no_upstream_run_on_a_holiday() {
     office.apply("daily", "*", "", "");
     office.apply("report", "1,9", "roll: next", "after: [daily]");
     office.pass(1..=11);
-    let interval = due::intervals(&office.cluster.state, &mut office.cache).pop().unwrap().interval;
-    assert_eq!((interval.from, interval.times.concat()), (morning(4), [5, 7, 8, 11].map(morning).into()));
+    let intervals = due::intervals(&office.cluster.state, &mut office.cache).into_iter();
+    let interval = intervals.max_by_key(|found| found.run).unwrap().interval;
+    assert_eq!((interval.from, interval.times.concat()), (morning(1), [4, 5, 7, 8].map(morning).into()));
 }
 
 #[test]

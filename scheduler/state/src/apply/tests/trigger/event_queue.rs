@@ -25,13 +25,13 @@ fn job(change: impl FnOnce(&mut Events)) -> JobSpec {
     JobSpec {
         events: Some(events),
         params: vec![Events::param()],
-        max_active_runs: Some(1),
+        concurrency_limit: Some(1),
         ..test_job("load", vec![test_task("t", &[])])
     }
 }
 
 fn unlimited(change: impl FnOnce(&mut Events)) -> JobSpec {
-    JobSpec { max_active_runs: None, ..job(change) }
+    JobSpec { concurrency_limit: None, ..job(change) }
 }
 
 impl Cluster {

@@ -32,7 +32,7 @@ fn fire(cluster: &mut Cluster, job: JobHandle, logical_date: Timestamp) -> Fire 
         job,
         generation: cursor.generation,
         expected: cursor.last,
-        decisions: vec![FireDecision { logical_date, skip: None, count: 1 }],
+        decisions: vec![FireDecision { logical_date, skip: None, count: 1, moved_to: None }],
         next: Some(logical_date + MINUTE),
     }
 }

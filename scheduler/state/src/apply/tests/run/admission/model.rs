@@ -225,7 +225,7 @@ impl Checker {
                 set_holiday(&mut self.jobs, is_holiday);
             }
             Action::Edit { job, limit, overlap, catch_up } => {
-                let mut spec = JobSpec { max_active_runs: limit, ..spec(JOBS[job], OVERLAPS[overlap]) };
+                let mut spec = JobSpec { concurrency_limit: limit, ..spec(JOBS[job], OVERLAPS[overlap]) };
                 if let Some(schedule) = spec.schedule.as_mut().filter(|_| catch_up) {
                     schedule.catch_up.missed = Missed::All;
                 }
@@ -322,7 +322,8 @@ impl Checker {
             &format!("enters={}", failures.is_some()),
         );
         cluster.resolve_conditions();
-        for (position, member) in (1..).zip(failures.into_iter().flatten()) {
+        // The group's entry comes before its members.
+        for (position, member) in (2..).zip(failures.into_iter().flatten()) {
             for (index, fails) in (0..).zip(member) {
                 if let Some(attempt) = cluster.place(cluster.task(run, position, index), *node) {
                     cluster.end(attempt, if fails { BAD } else { OK });
@@ -384,9 +385,13 @@ impl Checker {
                 let needs = dependencies(name, run.logical_date);
                 let is_unfinished =
                     |date| state.index().waiting_runs_of(run.job, date..=date).next().is_some();
-                if previous_date(&self.jobs, name, run)
-                    .is_some_and(|key| !self.model.succeeded.contains_key(&key) || is_unfinished(key.1))
-                {
+                let leaves_gap = |date: Timestamp| {
+                    !matches!(run.cause, RunCause::Schedule { .. })
+                        && date + Millis(MINUTE) < run.logical_date
+                };
+                if previous_date(&self.jobs, name, run).is_some_and(|key| {
+                    !self.model.succeeded.contains_key(&key) || is_unfinished(key.1) || leaves_gap(key.1)
+                }) {
                     continue;
                 }
                 assert!(

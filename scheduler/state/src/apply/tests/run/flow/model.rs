@@ -1,7 +1,9 @@
 //! Compares random mapped groups with a model that takes one item at a time through the tasks in order. The results must
 //! not depend on the order of execution, the work budget, or a cancellation that is followed by a retry.
 
-use berth_types::job_spec::{ResultCounts, StepResult, TriggerDecision};
+use std::collections::BTreeSet;
+
+use berth_types::job_spec::{Boundary, ResultCounts, StepResult, TriggerDecision, link_groups};
 use berth_types::model::Retention;
 use proptest::prelude::*;
 
@@ -24,7 +26,10 @@ impl Member {
     }
 
     fn spec(&self, position: u16) -> TaskSpec {
-        let mut task = member(&format!("t{position}"), &self.upstream(position));
+        let mut task = member(
+            &format!("g.t{position}"),
+            &Vec::from_iter(self.upstream(position).iter().map(|at| at + 1)),
+        );
         if !task.after.is_empty() {
             task.trigger = self.trigger;
         }
@@ -33,6 +38,17 @@ impl Member {
             self.excluded.map(|item| Predicate::parse(&format!("task.index != {item}")).unwrap());
         task
     }
+}
+
+fn group_of(members: &[Member], max_parallel: Option<u32>) -> Vec<TaskSpec> {
+    let boundary =
+        |boundary| TaskSpec { count: member("", &[]).count, ..TaskSpec::for_boundary("g".into(), boundary) };
+    let mut exit = boundary(Boundary::Exit);
+    exit.placement.max_parallel = max_parallel;
+    let members = (0..).zip(members).map(|(position, member)| member.spec(position));
+    let mut tasks = Vec::from_iter(std::iter::once(boundary(Boundary::Entry)).chain(members).chain([exit]));
+    link_groups(&mut tasks);
+    tasks
 }
 
 fn members() -> impl Strategy<Value = Vec<Member>> {
@@ -78,11 +94,16 @@ fn drive(run: &mut Scenario, members: &[Member], picks: impl Iterator<Item = usi
             return;
         }
         let state = &run.cluster.state;
+        let steps = || state.task_steps(state.run(run.run));
+        let ready_items =
+            steps().flat_map(|step| state.index().ready_tasks_of(step)).map(|task| state.task(task).index);
+        let limit = state.group_limit(run.step(0)).unwrap_or(3);
+        assert!(BTreeSet::from_iter(ready_items).len() <= limit as usize, "too many items are in progress");
         let steps = state.index().queue.iter().map(|key| state.step(key.step));
         let ready: Vec<(u16, u32)> = steps
             .map(|step| {
                 (
-                    step.position,
+                    step.position - 1,
                     state
                         .index()
                         .ready_tasks_of(step)
@@ -103,8 +124,16 @@ fn drive(run: &mut Scenario, members: &[Member], picks: impl Iterator<Item = usi
     }
 }
 
+fn assert_finished(run: &Scenario) {
+    let state = &run.cluster.state;
+    let steps = Vec::from_iter(state.run(run.run).step_handles().map(|step| state.step(step)));
+    let tasks =
+        Vec::from_iter(state.tables().tasks.iter().map(|(_, task)| (task.step, task.index, &task.state)));
+    assert!(run.result().is_some(), "the run is stuck: {steps:?} {tasks:?}");
+}
+
 fn assert_matches_model(run: &Scenario, members: &[Member]) {
-    assert!(run.result().is_some(), "the run is stuck");
+    assert_finished(run);
     for item in 0..3 {
         for (position, expected) in (0..).zip(expected_results(members, item as usize)) {
             assert_eq!(
@@ -114,15 +143,16 @@ fn assert_matches_model(run: &Scenario, members: &[Member]) {
             );
         }
     }
-    let fails =
-        (0..).zip(members).any(|(position, member)| !member.may_fail && run.step(position).failed > 0);
+    let fails = (0..3).flat_map(|item| expected_results(members, item).into_iter().zip(members)).any(
+        |(result, member)| result == StepResult::NotRun || (result == StepResult::Failed && !member.may_fail),
+    );
     assert_eq!(run.result() != Some(OK), fails);
 }
 
 /// Returns the latest attempt of each of these items in each step.
 fn attempts_of(run: &Scenario, items: &[u32]) -> Vec<Option<AttemptHandle>> {
     let state = &run.cluster.state;
-    let steps = state.run(run.run).step_handles().map(|step| state.step(step));
+    let steps = state.task_steps(state.run(run.run));
     steps
         .flat_map(|step| items.iter().map(move |item| Some(state.attempt_numbered(step, *item, None)?.0)))
         .collect()
@@ -136,14 +166,14 @@ proptest! {
         mut members in members(),
         picks in prop::collection::vec(0..60usize, 0..20),
         transitions in prop::sample::select(vec![3, 10_000]),
+        max_parallel in prop::option::of(1..3u32),
         cancels: bool,
         compacts: bool,
         interruption in prop::option::of(0..8usize),
     ) {
         let mut cluster = Cluster::new();
         cluster.state.limits.transitions = transitions;
-        let tasks = (0..).zip(&members).map(|(position, member)| member.spec(position)).collect();
-        let mut run = Scenario::on(cluster, test_job("j", tasks));
+        let mut run = Scenario::on(cluster, test_job("j", group_of(&members, max_parallel)));
         drive(&mut run, &members, picks.into_iter());
         if cancels {
             run.cancel();
@@ -172,9 +202,10 @@ proptest! {
             run.cluster.advance_all();
         }
         for _ in 0..2 {
-            if run.states().contains(&Failed) {
+            if run.result() != Some(OK) || run.states().contains(&Failed) {
                 run.retry(None);
                 drive(&mut run, &members, 0..500);
+                assert_finished(&run);
             }
         }
         assert_matches_model(&run, &members);

@@ -4,11 +4,6 @@ use berth_types::reason::SkipReason;
 
 use super::*;
 
-#[track_caller]
-fn assert_rejected(reply: Reply, expected: &str) {
-    assert!(matches!(&reply, Reply::Rejected(error) if error.to_string().contains(expected)), "{reply:?}");
-}
-
 #[test]
 fn retry_cannot_start_a_task_against_its_condition_or_without_approval() {
     let mut run = Scenario::parse(
@@ -16,8 +11,11 @@ fn retry_cannot_start_a_task_against_its_condition_or_without_approval() {
 tasks: [{ name: release, if: params.prod, tasks: [{ name: ok, approval: {} }, { name: deploy, after: [ok], FAKE }] }]",
     );
     run.cluster.resolve_conditions();
-    assert_rejected(run.try_retry(Some("deploy")), "`all_success` is not met; use `--from");
-    run.retry(Some("ok"));
+    assert_rejected(
+        run.try_retry(Some("release.deploy")),
+        "its group `release` did not; use `--from release`",
+    );
+    run.retry(Some("release"));
     run.cluster.resolve_conditions();
     assert!(run.states().iter().all(|state| *state == Skipped));
 }
@@ -38,10 +36,10 @@ finally: [{ name: clean, FAKE }]",
 const FALLBACK: &str = "tasks:
 - { name: ok, allow_failure: MAY_FAIL, approval: {} }
 - { name: primary, after: [ok], allow_failure: true, FAKE }
-- { name: mirror, after: [primary], when: all_failed, FAKE }
-- { name: use, after: [primary, mirror], when: one_success, FAKE }
-- { name: repair, after: [primary], when: all_done, if: tasks.primary.failed || tasks.primary.skipped, FAKE }
-- { name: tell, after: [ok], when: all_done, if: tasks.ok.rejected, FAKE }";
+- { name: mirror, after: [primary], trigger_rule: all_failed, FAKE }
+- { name: use, after: [primary, mirror], trigger_rule: one_success, FAKE }
+- { name: repair, after: [primary], trigger_rule: all_done, if: tasks.primary.failed || tasks.primary.skipped, FAKE }
+- { name: tell, after: [ok], trigger_rule: all_done, if: tasks.ok.rejected, FAKE }";
 
 #[test]
 fn rejection_starts_no_fallback_and_cannot_be_tolerated_or_marked_away() {
@@ -62,9 +60,9 @@ fn task_that_never_started_has_not_failed_but_still_raises_an_alert() {
         "tasks:
 - { name: prepare, FAKE }
 - { name: primary, after: [prepare], FAKE }
-- { name: mirror, after: [primary], when: all_failed, FAKE }
-- { name: repair, after: [primary], when: all_done, if: tasks.primary.failed, FAKE }
-- { name: alert, after: [primary], when: one_failed, FAKE }",
+- { name: mirror, after: [primary], trigger_rule: all_failed, FAKE }
+- { name: repair, after: [primary], trigger_rule: all_done, if: tasks.primary.failed, FAKE }
+- { name: alert, after: [primary], trigger_rule: one_failed, FAKE }",
     );
     run.finish(0, 0, BAD, "");
     run.cluster.resolve_conditions();
@@ -77,7 +75,7 @@ fn rejection_in_a_child_run_is_final_in_its_parent() {
     cluster.execute(submit(parse_job("child", "tasks: [{ name: ok, approval: {} }]"), None));
     let tasks = "tasks:
 - { name: call, job: { name: child }, retry: { max_attempts: 3 } }
-- { name: fallback, after: [call], when: all_failed, fake: {} }";
+- { name: fallback, after: [call], trigger_rule: all_failed, fake: {} }";
     let mut run = Scenario::on(cluster, parse_job("j", tasks));
     run.cluster.start_control_tasks();
     let parent = std::mem::replace(&mut run.run, RunHandle(1));
@@ -95,7 +93,7 @@ fn result_does_not_depend_on_whether_a_skip_or_a_failure_comes_first() {
     for order in [[(0, SKIP), (1, BAD)], [(1, BAD), (0, SKIP)]] {
         let mut run = Scenario::parse(
             "tasks: [{ name: opt, skip_exit_codes: 99, FAKE }, { name: test, FAKE }, { name: extra, after: [opt, test], FAKE },
-  { name: publish, after: [extra], when: none_failed, FAKE }]",
+  { name: publish, after: [extra], trigger_rule: none_failed, FAKE }]",
         );
         order.into_iter().for_each(|(position, reason)| run.finish(position, 0, reason, ""));
         assert_eq!(run.states(), [Skipped, Failed, Failed, Failed]);
@@ -104,8 +102,8 @@ fn result_does_not_depend_on_whether_a_skip_or_a_failure_comes_first() {
 
 const BILLING: &str = "params: { rate: { default: old }, mode: { default: old } }
 tasks:
-- { name: price, count: [de, fr, xx], env: { R: '${params.rate}' }, timeout: 1h, FAKE }
-- { name: bill, after: [price], count: [de, fr, xx], env: { M: '${params.mode}' }, FAKE }";
+- { name: price, for_each: [de, fr, xx], env: { R: '${params.rate}' }, timeout: 1h, FAKE }
+- { name: bill, after: [price], for_each: [de, fr, xx], env: { M: '${params.mode}' }, FAKE }";
 
 #[test]
 fn retry_keeps_no_result_of_a_task_that_has_changed() {
@@ -172,20 +170,20 @@ finally: [{ name: clean, FAKE }]",
 }
 
 const CHECKS: &str = "tasks:
-- { name: each, count: [a, b, c], tasks: [{ name: check, FAKE }, { name: ship, after: [check], FAKE }] }
+- { name: each, for_each: [a, b, c], tasks: [{ name: check, FAKE }, { name: ship, after: [check], FAKE }] }
 - { name: report, after: [each], FAKE }";
 
 #[test]
 fn retry_and_mark_address_single_items() {
     let mut run = Scenario::parse(CHECKS);
     assert_eq!(run.drain(&["check1", "check2"]), ["check0", "check1", "check2", "ship0"]);
-    assert_rejected(run.try_mark("check[3]", true), "has no task `check[3]`");
-    assert_eq!(run.try_mark("check[1]", true), Reply::Done);
+    assert_rejected(run.try_mark("each.check[3]", true), "has no task `each.check[3]`");
+    assert_eq!(run.try_mark("each.check[1]", true), Reply::Done);
     assert_eq!(run.drain(&[]), ["ship1"]);
-    run.retry(Some("check[0]"));
+    run.retry(Some("each.check[0]"));
     assert_eq!(run.drain(&[]), ["check0", "ship0"]);
     assert_ne!(run.result(), Some(OK));
-    run.retry(Some("check[2]"));
+    run.retry(Some("each.check[2]"));
     assert_eq!(run.drain(&[]), ["check2", "ship2", "report0"]);
     assert_eq!(run.result(), Some(OK));
 }
@@ -195,7 +193,7 @@ fn failed_item_is_retried_while_the_others_are_running() {
     let mut run = Scenario::parse(CHECKS);
     let running = run.start(0, 0).unwrap();
     run.finish(0, 1, BAD, "");
-    assert_rejected(run.try_retry(Some("check[0]")), "task `check[0]` has not finished");
+    assert_rejected(run.try_retry(Some("each.check[0]")), "task `each.check[0]` has not finished");
     run.retry(None);
     assert_eq!(run.drain(&[]), ["check1", "check2", "ship1", "ship2"]);
     run.cluster.end(running, OK);
@@ -205,13 +203,13 @@ fn failed_item_is_retried_while_the_others_are_running() {
 
 #[test]
 fn items_can_be_addressed_after_a_retry_was_cancelled_before_it_started() {
-    let mut run = Scenario::parse(&format!("max_active_runs: 1\n{CHECKS}"));
+    let mut run = Scenario::parse(&format!("concurrency: 1\n{CHECKS}"));
     run.drain(&["check1"]);
     let other = run.cluster.run(run.cluster.state.spec_of(run.cluster.state.run(run.run).job));
     run.retry(None);
     run.cancel();
     run.cluster.execute(Command::CancelRun { run: run.cluster.state.run(other).id, skip_finally: false });
-    assert_eq!(run.try_mark("check[1]", true), Reply::Done);
+    assert_eq!(run.try_mark("each.check[1]", true), Reply::Done);
     run.cluster.advance_all();
     assert_eq!(run.drain(&[]), ["ship1", "report0"]);
 }
@@ -220,7 +218,7 @@ fn items_can_be_addressed_after_a_retry_was_cancelled_before_it_started() {
 fn repeated_setup_does_not_wait_for_a_task_that_it_holds() {
     let mut run = Scenario::parse(
         "tasks: [{ name: fetch, FAKE }, { name: prepare, after: [fetch], FAKE },
-  { name: up, after: [prepare], when: all_done, setup: true, FAKE }, { name: work, after: [up, prepare], FAKE }]",
+  { name: up, after: [prepare], trigger_rule: all_done, setup: true, FAKE }, { name: work, after: [up, prepare], FAKE }]",
     );
     assert_eq!(run.drain(&["fetch0"]), ["fetch0", "up0"]);
     assert_eq!(run.try_mark("fetch", true), Reply::Done);
@@ -244,7 +242,7 @@ fn each_retry_of_a_conditional_array_keeps_its_successes() {
 #[test]
 fn failure_of_a_task_with_postconditions_starts_its_fallback() {
     let mut run = Scenario::parse(
-        "tasks: [{ name: primary, postconditions: /out, FAKE }, { name: mirror, after: [primary], when: all_failed, FAKE }]",
+        "tasks: [{ name: primary, postconditions: /out, FAKE }, { name: mirror, after: [primary], trigger_rule: all_failed, FAKE }]",
     );
     assert_eq!(run.drain(&["primary0"]), ["primary0", "mirror0"]);
 }
@@ -257,19 +255,19 @@ fn marks_cannot_release_an_item_that_was_never_approved() {
     );
     run.finish(0, 0, OK, "");
     run.finish(0, 1, BAD, "");
-    run.decide("ok", Some(0), true);
+    run.decide("each.ok", Some(0), true);
     run.finish(2, 0, BAD, "");
-    for task in ["deploy", "deploy[1]"] {
+    for task in ["each.deploy", "each.deploy[1]"] {
         assert_rejected(run.try_mark(task, true), "without approval");
     }
-    assert_eq!(run.try_mark("deploy[0]", true), Reply::Done);
+    assert_eq!(run.try_mark("each.deploy[0]", true), Reply::Done);
     assert_eq!(run.drain(&[]), ["announce0"]);
 }
 
 #[test]
 fn mark_in_an_unfinished_run_starts_a_task_that_needs_only_one_success() {
     let mut run = Scenario::parse(
-        "tasks: [{ name: a, FAKE }, { name: ok, approval: {} }, { name: c, after: [a, ok], when: one_success, FAKE }]",
+        "tasks: [{ name: a, FAKE }, { name: ok, approval: {} }, { name: c, after: [a, ok], trigger_rule: one_success, FAKE }]",
     );
     run.finish(0, 0, BAD, "");
     assert_eq!(run.try_mark("a", true), Reply::Done);
