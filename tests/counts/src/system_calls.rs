@@ -23,6 +23,9 @@ const OPERATIONS: [(&str, &[&str]); 3] = [
     ("disk syncs", &["fsync", "fdatasync", "syncfs"]),
 ];
 
+/// Parts of the commands with which an agent checks its firewall and routes. Their number depends only on the time.
+const PERIODIC: [&str; 2] = ["tables-save", r#""rule", "show""#];
+
 struct Job {
     name: &'static str,
     /// Returns the YAML list of that many tasks.
@@ -74,18 +77,21 @@ fn trace(tasks: &str) -> Result<BTreeMap<String, f64>> {
     // A task that mounts a directory under /tmp cannot reuse a sandbox.
     let dir = tempfile::tempdir_in("/run")?;
     let spec = dir.path().join("job.yaml");
-    let summary = dir.path().join("summary");
+    let log = dir.path().join("log");
     fs::write(&spec, format!("apiVersion: berth/v1\nkind: Job\nname: counts\ntasks:\n{tasks}"))?;
     let mut strace = Command::new("strace");
-    strace
-        .args(["--follow-forks", "--summary-only", "--summary-columns=name,calls", "--output"])
-        .arg(&summary);
+    let counted = Vec::from_iter(OPERATIONS.iter().flat_map(|(_, calls)| calls.iter().copied()));
+    strace.args(["--follow-forks", "--trace", &counted.join(","), "--output"]).arg(&log);
     strace.arg(env::current_exe()?.with_file_name("berth")).args(["dev", "--run"]).arg(spec);
     let output = strace.output().context("cannot run strace")?;
     ensure!(output.status.success(), "the job failed: {}", String::from_utf8_lossy(&output.stderr));
-    let parse = |line: &str| {
-        let (name, calls) = line.trim().split_once(' ')?;
-        Some((name.to_owned(), calls.trim().parse().ok()?))
-    };
-    Ok(fs::read_to_string(summary)?.lines().filter_map(parse).collect())
+    let mut made = BTreeMap::new();
+    for line in fs::read_to_string(log)?.lines() {
+        // A call starts with a line such as `1234  fsync(7) = 0`.
+        let name = line.split_whitespace().nth(1).and_then(|call| call.split_once('('));
+        if let Some((name, _)) = name.filter(|_| !PERIODIC.iter().any(|arguments| line.contains(arguments))) {
+            *made.entry(name.to_owned()).or_default() += 1.0;
+        }
+    }
+    Ok(made)
 }
