@@ -13,6 +13,7 @@ use std::time::UNIX_EPOCH;
 
 use berth_proto::v1::file_part::Part;
 use berth_proto::v1::{FileEntry, FileKind, ReadFilesRequest as Wanted};
+use berth_shim::project::PROJECT_IN_SANDBOX;
 use berth_shim::{TMP_DIR, WORK_DIR};
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
 
@@ -90,7 +91,8 @@ pub fn serve(roots: &Roots, request: &Wanted, mut emit: impl FnMut(Part) -> bool
 pub(crate) fn open(dir: &Path, path: &str) -> Result<File, Error> {
     let beneath = |root: &Path| Path::new(path).strip_prefix(root).ok().and_then(Path::to_str);
     let in_tmp = beneath(&dir.join(TMP_DIR)).or_else(|| beneath(Path::new("/tmp")));
-    let (name, root, relative) = match (beneath(&dir.join(WORK_DIR)), in_tmp) {
+    let in_work_dir = beneath(&dir.join(WORK_DIR)).or_else(|| beneath(Path::new(PROJECT_IN_SANDBOX)));
+    let (name, root, relative) = match (in_work_dir, in_tmp) {
         (None, Some(relative)) => ("tmp", TMP_DIR, relative),
         (relative, _) => ("work", WORK_DIR, relative.unwrap_or(path)),
     };

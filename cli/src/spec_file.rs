@@ -1,8 +1,9 @@
 //! Loads specs from YAML, JSON and Python files and from stdin, together with the directories to upload.
 
+mod pins;
 mod python;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -11,11 +12,13 @@ use std::sync::Arc;
 use berth_client::{Upload, Violation, too_large, with_spec_dir};
 use berth_spec::limits::TEXT_BYTES_MAX;
 use berth_spec::{Code, Diagnostic, Parsed, Report, Severity};
+use berth_types::name::pluralize;
 
+pub(crate) use self::pins::Pinner;
 use self::python::Python;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
-use crate::output::Output;
+use crate::output::{Output, units};
 use crate::session::contexts::{default_tenant, split_qualified};
 
 /// The file name that means stdin.
@@ -23,6 +26,8 @@ pub(crate) const STDIN: &str = "-";
 /// Maximum number of bytes to read. One more than the spec size limit, so that oversized input can be
 /// detected.
 const READ_MAX: u64 = TEXT_BYTES_MAX as u64 + 1;
+/// Maximum number of files that a message names.
+const FILES_SHOWN: usize = 8;
 
 /// Returns true if an argument names a file rather than a job.
 pub(crate) fn is_file(argument: &str) -> bool {
@@ -51,6 +56,10 @@ pub(crate) struct Spec {
     pub(crate) parsed: Parsed,
     /// The files to upload before the spec is submitted.
     pub(crate) upload: Option<Arc<Upload>>,
+    /// The directory that the upload was read from.
+    pub(crate) root: Option<PathBuf>,
+    /// Warnings about the project, which have no position in the spec.
+    pub(crate) warnings: Vec<String>,
 }
 
 /// The directory to upload with a spec.
@@ -132,14 +141,14 @@ impl Loader {
         if !self.upload.is_enabled() {
             let parsed = parse(&with_spec_dir(text.clone(), &dir)?, name)?;
             if !parsed.job.needs_upload() {
-                return self.finish(file, parsed, None);
+                return self.finish(file, parsed);
             }
         }
         let root = self.upload.explicit_dir()?.unwrap_or_else(|| dir.clone());
         let mounted = Path::new(Upload::MOUNT_PATH).join(dir.strip_prefix(&root).unwrap_or(Path::new("")));
-        let parsed = parse(&with_spec_dir(text, &mounted)?, name)?;
-        let upload = self.read_directory(&root)?;
-        self.finish(file, parsed, Some(upload))
+        let text = with_spec_dir(text, &mounted)?;
+        let spec = self.finish(file, parse(&text, name)?)?;
+        Ok(spec.with_upload(&root, self.read_directory(&root)?, &text))
     }
 
     fn load_python(&mut self, file: &str) -> Result<Vec<Spec>, Failure> {
@@ -149,31 +158,47 @@ impl Loader {
         }
         if self.upload.explicit_dir()?.is_some_and(|dir| dir != export.root) {
             let message = format!("`{file}` is uploaded with its project, {}", export.root.display());
-            return Err(
-                Failure::usage(message).help("remove --upload; the nearest pyproject.toml marks the project")
-            );
+            return Err(Failure::usage(message)
+                .help("remove --upload; to upload another directory, use `@berth.job(upload=DIR)`"));
         }
         let mut upload = self.read_directory(&export.root)?;
         for (path, text) in export.extra_files {
             Arc::make_mut(&mut upload).add_file(&path, text.into_bytes())?;
         }
-        let specs = export.jobs.iter().map(|job| {
-            let name = format!("<spec of {} in {file}>", job["name"].as_str().unwrap_or("a job"));
-            let text = with_spec_dir(format!("{job:#}").into_bytes(), Path::new(Upload::MOUNT_PATH))?;
-            self.finish(file, parse(&text, &name)?, Some(Arc::clone(&upload)))
+        let specs = export.jobs.into_iter().map(|job| {
+            let name = format!("<spec of {} in {file}>", job.spec["name"].as_str().unwrap_or("a job"));
+            let text = with_spec_dir(format!("{:#}", job.spec).into_bytes(), Path::new(Upload::MOUNT_PATH))?;
+            let spec = Spec { warnings: job.warnings, ..self.finish(file, parse(&text, &name)?)? };
+            Ok(spec.with_upload(&export.root, Arc::clone(&upload), &text))
         });
         specs.collect()
     }
 
     fn read_directory(&mut self, dir: &Path) -> Result<Arc<Upload>, Failure> {
         if !self.directories.contains_key(dir) {
-            self.directories.insert(dir.to_owned(), Arc::new(Upload::read(dir)?));
+            let upload = Upload::read(dir)?;
+            self.describe(dir, &upload);
+            self.directories.insert(dir.to_owned(), Arc::new(upload));
         }
         Ok(Arc::clone(&self.directories[dir]))
     }
 
-    /// Sets a spec's tenant and upload.
-    fn finish(&self, file: &str, mut parsed: Parsed, upload: Option<Arc<Upload>>) -> Result<Spec, Failure> {
+    fn describe(&self, dir: &Path, upload: &Upload) {
+        let count = pluralize(upload.files().len(), "file");
+        let size = units::bytes(upload.files().iter().map(|file| file.content.size).sum());
+        let left_out = left_out(upload).map(|names| format!("; left out: {names}")).unwrap_or_default();
+        self.output
+            .info(&berth_spec::escape(&format!("upload of {}: {count}, {size}{left_out}", dir.display())));
+        if let Some(file) = upload.left_out_env_files().next() {
+            self.output.info(&berth_spec::escape(&format!(
+                "note: {} stays on this machine, so tasks do not have its variables; pass them with `env` or as secrets",
+                file.display()
+            )));
+        }
+    }
+
+    /// Sets a spec's tenant.
+    fn finish(&self, file: &str, mut parsed: Parsed) -> Result<Spec, Failure> {
         if !parsed.has_field("tenant") {
             self.tenant.as_deref().unwrap_or(default_tenant()).clone_into(&mut parsed.job.tenant);
         } else if let Some(tenant) = self.tenant.as_ref().filter(|tenant| **tenant != parsed.job.tenant) {
@@ -182,10 +207,51 @@ impl Loader {
             return Err(Failure::usage(message)
                 .help("remove --tenant and BERTH_TENANT, or remove `tenant` from the spec"));
         }
-        if let Some(upload) = &upload {
-            parsed.job.upload = Some(upload.name(&parsed.job.tenant));
-        }
-        Ok(Spec { file: file.to_owned(), parsed, upload })
+        Ok(Spec { file: file.to_owned(), parsed, upload: None, root: None, warnings: Vec::new() })
+    }
+}
+
+impl Spec {
+    /// Adds the upload of `root`, and warns of the files that `text`, the spec, names but the upload leaves out.
+    fn with_upload(mut self, root: &Path, upload: Arc<Upload>, text: &[u8]) -> Spec {
+        let text = String::from_utf8_lossy(text);
+        let words = text.split(|c: char| !c.is_alphanumeric() && !"._-/".contains(c)).map(Path::new);
+        let paths = words
+            .map(|word| word.strip_prefix(Upload::MOUNT_PATH).or(word.strip_prefix(".")).unwrap_or(word));
+        let is_left_out = |path: &&Path| {
+            path.ancestors().any(|dir| upload.left_out().contains(dir)) && root.join(path).is_file()
+        };
+        self.warnings.extend(BTreeSet::from_iter(paths.filter(is_left_out)).into_iter().map(|path| {
+            // As in Git, a file cannot be included while its directory is excluded.
+            let excluded = path.ancestors().find(|dir| upload.left_out().contains(*dir)).unwrap_or(path);
+            format!(
+                "job `{}` names {}, which the upload leaves out; if a task reads it, add `!/{}` to .berthignore",
+                self.parsed.job.name,
+                path.display(),
+                excluded.display()
+            )
+        }));
+        self.parsed.job.upload = Some(upload.name(&self.parsed.job.tenant));
+        Spec { upload: Some(upload), root: Some(root.to_owned()), ..self }
+    }
+
+    /// Prints the warnings about the project, and returns them as JSON.
+    pub(crate) fn print_project_warnings(&self, output: Output) -> Vec<serde_json::Value> {
+        self.warnings.iter().for_each(|message| output.warn(&berth_spec::escape(message)));
+        self.warnings
+            .iter()
+            .map(|message| serde_json::json!({ "severity": "warning", "message": message }))
+            .collect()
+    }
+}
+
+/// Names what an upload leaves out, or returns `None` if that is nothing.
+pub(crate) fn left_out(upload: &Upload) -> Option<String> {
+    let names =
+        Vec::from_iter(upload.left_out().iter().take(FILES_SHOWN).map(|path| path.display().to_string()));
+    match upload.left_out().len() - names.len() {
+        0 => (!names.is_empty()).then(|| names.join(", ")),
+        more => Some(format!("{} and {more} more", names.join(", "))),
     }
 }
 

@@ -2,12 +2,30 @@
 
 use std::path::{Path, PathBuf};
 
+use berth_shim::project::Project;
 use berth_shim::record::{self, FileSpec};
 use berth_types::assignment::{FileSource, LaunchFile, Part};
+use berth_types::job_spec::upload::PINS_DIR;
+
+use crate::executor::Launch;
 
 /// Returns the directory of an upload's files. The agent fills it before it starts an attempt that needs it.
 pub fn upload_dir(uploads: &Path, name: &str) -> PathBuf {
     uploads.join(name).join("files")
+}
+
+/// Returns the directory of the launch's upload, unless that has only the pins of Python packages.
+pub(crate) fn project_dir(uploads: &Path, launch: &Launch) -> Option<PathBuf> {
+    let dir = upload_dir(uploads, launch.params.upload.as_ref()?);
+    let has_other_files =
+        || dir.read_dir().into_iter().flatten().flatten().any(|entry| entry.file_name() != PINS_DIR);
+    (!dir.join(PINS_DIR).exists() || has_other_files()).then_some(dir)
+}
+
+/// Returns the project that a container works on, if its job has one.
+pub(crate) fn project(uploads: &Path, launch: &Launch) -> Option<Project> {
+    let files = launch.params.files.iter().map(|file| file.path.as_str());
+    Some(Project::new(&project_dir(uploads, launch)?, &launch.dir, files))
 }
 
 /// Converts task files to the shim's format.
@@ -34,4 +52,19 @@ pub(crate) fn record_parts(parts: &[Part]) -> Vec<record::Part> {
         Part::Secret(name) => record::Part::Secret(name),
     };
     parts.iter().cloned().map(convert).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_shim::project;
+    use berth_types::job_spec::upload;
+    use berth_types::model::Outputs;
+
+    /// The shim does not depend on the crate of the types, to stay small.
+    #[test]
+    fn shim_and_servers_use_the_same_names() {
+        assert_eq!(project::PROJECT_IN_SANDBOX, upload::UPLOAD_DIR);
+        assert_eq!(project::PINS_DIR, upload::PINS_DIR);
+        assert_eq!(project::LEFT_BEHIND_KEY, Outputs::LEFT_BEHIND_KEY);
+    }
 }

@@ -1,16 +1,15 @@
-//! Evaluates Python job files with the SDK's `berth._export`, whose sources are embedded in the binary (ADR 114).
-
-mod environment;
+//! Evaluates Python job files and resolves dependencies with the SDK, whose sources are embedded in the binary (ADR 114).
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::{env, fs};
 
 use serde::Deserialize;
-use serde_json::Value;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tempfile::TempDir;
 
-use self::environment::Environments;
 use super::cannot_read;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
@@ -28,16 +27,23 @@ pub(super) struct Export {
     pub(super) root: PathBuf,
     /// Files to add to the upload of `root`, by path.
     pub(super) extra_files: BTreeMap<String, String>,
-    pub(super) jobs: Vec<Value>,
+    pub(super) jobs: Vec<ExportedJob>,
     /// What the file printed while it was imported.
     #[serde(skip)]
     pub(super) printed: String,
 }
 
+#[derive(Debug, Deserialize)]
+pub(super) struct ExportedJob {
+    pub(super) spec: Value,
+    pub(super) warnings: Vec<String>,
+}
+
 /// Inspects and evaluates Python files.
 #[derive(Debug, Default)]
 pub(super) struct Python {
-    environments: Environments,
+    /// Holds the SDK's sources, and the virtualenvs that have been built so far. Created on first use.
+    scratch: Option<TempDir>,
 }
 
 impl Python {
@@ -55,32 +61,81 @@ impl Python {
         let inspect =
             |python: PathBuf| run(Command::new(python).args(["-I", "-c", DEFINES_JOBS, file]), file);
         // Parsing needs no dependencies, but it may need the project's version of Python.
-        let output = inspect(environment::existing_interpreter(file)?)
-            .or_else(|_| inspect(self.environments.interpreter(file)?))?;
+        let output = inspect(default_interpreter()).or_else(|_| inspect(self.interpreter(file)?))?;
         Ok(output.stdout.trim_ascii().ends_with(b"True"))
     }
 
     /// Imports a file and returns its jobs.
     pub(super) fn export(&mut self, file: &str) -> Result<Export, Failure> {
-        let mut command = Command::new(self.environments.interpreter(file)?);
-        let dir = tempfile::Builder::new().prefix("berth-python-").tempdir()?;
-        for (path, text) in SDK {
-            let path = dir.path().join(path);
-            let written =
-                path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&path, text));
-            written.map_err(|error| Failure::cannot_write(&path, &error))?;
+        let interpreter = self.interpreter(file)?;
+        let (export, printed) = self.call(&interpreter, "export", &json!({ "file": file }), file)?;
+        Ok(Export { printed, ..export })
+    }
+
+    /// Resolves the dependencies that `file` declares. The request and the reply are those of `berth._cli.pin`.
+    pub(super) fn pin<T: DeserializeOwned>(&mut self, request: &Value, file: &str) -> Result<T, Failure> {
+        Ok(self.call(&default_interpreter(), "pin", request, file)?.0)
+    }
+
+    /// Returns an interpreter that has the dependencies of `file`, as far as that is possible.
+    fn interpreter(&mut self, file: &str) -> Result<PathBuf, Failure> {
+        fs::metadata(file).map_err(|error| cannot_read(file, &error))?;
+        if let Some(python) = configured_interpreter() {
+            return Ok(python);
         }
-        let result = dir.path().join("export.json");
-        command.args(["-m", "berth._export", file]).arg(&result);
+        let request = json!({ "file": file, "environments": self.scratch()?.join("environments") });
+        Ok(self.call(&default_interpreter(), "interpreter", &request, file)?.0)
+    }
+
+    /// Calls a function of `berth._cli`. Returns its reply and what it printed.
+    fn call<T: DeserializeOwned>(
+        &mut self,
+        interpreter: &Path,
+        function: &str,
+        request: &Value,
+        file: &str,
+    ) -> Result<(T, String), Failure> {
+        let scratch = self.scratch()?;
+        let dir = tempfile::tempdir_in(scratch)?;
+        fs::write(dir.path().join("request.json"), request.to_string())?;
+        let mut command = Command::new(interpreter);
+        command.args(["-m", "berth._cli", function]).arg(dir.path());
         // Tasks cannot import from the caller's PYTHONPATH or working directory, so neither may the file.
-        command.env("PYTHONPATH", dir.path()).env("PYTHONSAFEPATH", "1");
+        command.env("PYTHONPATH", scratch.join("sdk")).env("PYTHONSAFEPATH", "1");
         // A file that iterates over a set must yield the same spec each time.
         command.env("PYTHONHASHSEED", "0");
         let printed = printed(&run(&mut command, file)?);
-        let json = fs::read(&result).map_err(|_| cannot_load(file, "it exited while it was imported"))?;
-        let export = serde_json::from_slice(&json).map_err(|error| cannot_load(file, &error.to_string()))?;
-        Ok(Export { printed, ..export })
+        let json = fs::read(dir.path().join("reply.json"));
+        let json = json.map_err(|_| cannot_load(file, "it exited while it was imported"))?;
+        let reply: Result<T, String> =
+            serde_json::from_slice(&json).map_err(|error| cannot_load(file, &error.to_string()))?;
+        Ok((reply.map_err(|message| cannot_load(file, &message))?, printed))
     }
+
+    fn scratch(&mut self) -> Result<&Path, Failure> {
+        let dir = self.scratch.take().map_or_else(unpack_sdk, Ok)?;
+        Ok(self.scratch.insert(dir).path())
+    }
+}
+
+fn unpack_sdk() -> Result<TempDir, Failure> {
+    let dir = tempfile::Builder::new().prefix("berth-python-").tempdir()?;
+    for (path, text) in SDK {
+        let path = dir.path().join("sdk").join(path);
+        let written = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&path, text));
+        written.map_err(|error| Failure::cannot_write(&path, &error))?;
+    }
+    Ok(dir)
+}
+
+fn configured_interpreter() -> Option<PathBuf> {
+    let variable = |name: &str| env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    variable("BERTH_PYTHON").or_else(|| Some(variable("VIRTUAL_ENV")?.join("bin/python")))
+}
+
+/// Returns an interpreter that need not have any packages.
+fn default_interpreter() -> PathBuf {
+    configured_interpreter().unwrap_or_else(|| "python3".into())
 }
 
 /// Returns true for the files in which pytest finds tests or fixtures. Their jobs are not meant for a cluster.

@@ -93,6 +93,12 @@ pub(crate) fn show(run: &RunView, failed: &[FailedTask], now_ms: u64) -> String 
             }
         }
     }
+    for step in run.steps.iter().filter(|step| !step.warning.is_empty()) {
+        text.push_str(&format!(
+            "\nwarning: {}\n",
+            berth_spec::escape(&format!("`{}` {}", step.name, step.warning))
+        ));
+    }
     text.push_str(&super::control::paragraphs(run, now_ms));
     let mut after_lines = true;
     for failed in failed {

@@ -225,7 +225,7 @@ pub(crate) fn launch(
         _ => prepare("prepare the layout of the task's root file system")(error),
     })?;
     let prepared = Prepared {
-        args: ExecArgs::new(spec, &resolve_program(spec, &work_dir, sandbox.as_ref())?, &work_dir)?,
+        args: ExecArgs::new(spec, &resolve_program(spec, &work_dir, sandbox.as_ref())?, &spec.work_dir(dir))?,
         null: OpenOptions::new()
             .read(true)
             .write(true)

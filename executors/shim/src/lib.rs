@@ -36,6 +36,7 @@ pub mod launch;
 pub mod log;
 pub mod process;
 pub mod progress;
+pub mod project;
 pub mod record;
 pub mod sandbox;
 pub mod supervisor;

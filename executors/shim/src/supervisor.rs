@@ -21,6 +21,7 @@ use crate::launch::{self, Task};
 use crate::log::{Stream, Writer};
 use crate::process::{Pidfd, Process};
 use crate::progress::socket::ProgressSocket;
+use crate::project::Project;
 use crate::record::{LaunchSpec, LogEnds, Outcome};
 use crate::sandbox::init;
 use crate::sys::{self, ExitStatus};
@@ -239,16 +240,30 @@ impl<'a> Supervisor<'a> {
         self.reap();
         self.progress.receive();
         self.progress.save(true);
+        let outcome = self.outcome();
+        if !has_survivors && !self.is_building {
+            self.check_project(&outcome);
+        }
         let log_lost = self.outputs.iter().map(|output| output.log.lost()).sum();
         let [stdout, stderr] = self.outputs.each_ref().map(|output| Some(output.log.offset()));
         let stopped = self.termination.is_stopping();
-        TaskResult {
-            outcome: self.outcome(),
-            log_lost,
-            has_survivors,
-            stopped,
-            log_ends: LogEnds { stdout, stderr },
+        TaskResult { outcome, log_lost, has_survivors, stopped, log_ends: LogEnds { stdout, stderr } }
+    }
+
+    /// Reports the files that a successful task has left in its copy of the project, and deletes the rest of the copy.
+    fn check_project(&mut self, outcome: &Outcome) {
+        let here = Path::new(".");
+        let Some(comparison) = self.spec.project_in(here).map(Project::compare) else { return };
+        if let Some(summary) = comparison.summary().filter(|_| *outcome == Outcome::Exited(0)) {
+            let [_, stderr] = &mut self.outputs;
+            let line = format!(
+                "berth: warning: no other task or run sees what this task left in its working directory: {summary}\n"
+            );
+            stderr.log.write(line.as_bytes());
+            // On failure, the log still has the warning.
+            let _ = comparison.add_to_outputs(here);
         }
+        comparison.remove_unchanged();
     }
 
     /// Like [`Supervisor::run`], for the builder that precedes the task.

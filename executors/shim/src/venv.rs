@@ -25,7 +25,7 @@ pub const VENV_DIR: &str = "venv";
 pub const VENV_IN_SANDBOX: &str = "/berth/venv";
 /// The builder's own attempt directory, relative to the task's. If it could write to the task's directories, it could
 /// replace them with symlinks before they are mounted.
-pub(crate) const BUILDER_DIR: &str = "task/builder";
+pub const BUILDER_DIR: &str = "task/builder";
 /// The builder's result, relative to the attempt directory.
 pub const BUILD_DIR: &str = "task/builder/task/venv";
 /// The builder's explanation of its failure, relative to the attempt directory.
@@ -105,6 +105,8 @@ impl Build {
             fs::rename(VENV_DIR, venv)?;
         }
         let _ = fs::remove_file(self.entry.join(BUILD_LOCK));
+        // The builder has a copy of the project. This function follows no symlinks.
+        let _ = fs::remove_dir_all(BUILDER_DIR);
         Ok(())
     }
 

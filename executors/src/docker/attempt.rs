@@ -14,10 +14,12 @@ use std::time::Duration;
 
 use berth_shim::clock;
 use berth_shim::disconnect::containers::DISCONNECTED_FILE;
+use berth_shim::project::Project;
 use berth_shim::record::{ExitRecord, FailureSource, Outcome};
 use berth_types::time::{Millis, Timestamp};
 use tokio::select;
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::container::init::{Ending, STOP_REQUEST};
@@ -25,6 +27,7 @@ use super::engine::phase::{Exit, Phase, parse_phase};
 use super::output_log::OutputLog;
 use super::{Shared, engine, storage};
 use crate::executor::{AttemptResult, Event, Kind, Launch, PublishedPort, Registration, exit};
+use crate::staging;
 use record::ContainerRecord;
 use usage::Usage;
 
@@ -194,7 +197,7 @@ impl Attempt {
     async fn report_end(&self, end: AttemptResult) -> Result<(), SinkClosed> {
         if let Some(registry) = self.shared.config.registry.clone() {
             let name = self.launch.name.clone();
-            let _ = tokio::task::spawn_blocking(move || registry.detach(&name)).await;
+            let _ = spawn_blocking(move || registry.detach(&name)).await;
         }
         self.shared.config.devices.release(self.launch.attempt);
         self.shared.config.secrets.remove(Kind::Docker, &self.launch.name);
@@ -258,7 +261,19 @@ async fn record_exit(
         stopped,
         log_ends: log.ends(),
     };
+    let project = staging::project(&shared.config.uploads, launch);
+    let comparing = spawn_blocking(move || project.map(Project::compare));
+    let comparison = comparing.await.expect("the blocking task does not panic");
+    if let Some(comparison) = comparison.as_ref().filter(|_| record.outcome == Outcome::Exited(0))
+        && let Err(error) = comparison.add_to_outputs(&launch.dir)
+    {
+        tracing::warn!(attempt = launch.name, %error, "cannot report the files that the task left behind");
+    }
     exit::write(&launch.dir, &record);
+    // Only now, because a restarted agent that finds no result compares the files again.
+    if let Some(comparison) = comparison {
+        spawn_blocking(|| comparison.remove_unchanged()).await.expect("the blocking task does not panic");
+    }
     exit::end(&launch.dir, record)
 }
 

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use berth_shim::{OUTPUT_FILE, SOCKET_IN_SANDBOX};
 use berth_types::assignment::FileSource;
+use berth_types::job_spec::upload::UPLOAD_DIR;
 use berth_types::job_spec::{TaskFile, VolumeMount};
 use berth_types::name::NameKind;
 use bollard::models::{
@@ -19,6 +20,7 @@ use super::Config;
 use super::attempt::record::ContainerRecord;
 use crate::cgroups;
 use crate::executor::{Launch, Program};
+use crate::staging;
 use permissions::{User, Writable};
 use program::Command;
 
@@ -153,7 +155,8 @@ pub(super) fn body(
         labels.push(format!("berth.image={image}"));
     }
     let labels = labels.iter().filter_map(|label| label.split_once('='));
-    let work_dir = command.work_dir.as_deref().unwrap_or(work.as_ref());
+    let own_dir = if staging::project_dir(&config.uploads, launch).is_some() { UPLOAD_DIR } else { &work };
+    let work_dir = command.work_dir.as_deref().unwrap_or(own_dir.as_ref());
     Ok(ContainerCreateBody {
         image: Some(image_id.to_owned()),
         cmd: Some(command.words.clone()),

@@ -1,8 +1,9 @@
-//! Node identities: gives tokens of the node's cloud identity to the transfers of the tenants that its policy names.
+//! Node identities: gives tokens of the node's cloud identity to the tasks of the tenants that its policy names.
 //!
 //! Tasks cannot reach the cloud's metadata service. The agent runs `berth-transfer --fetch-token` outside the
 //! sandbox, gives the task the token as a secret file, and replaces that file before the token expires. The
 //! list of an attempt's tokens is stored with its secrets, so a restarted agent continues to renew them.
+//! A transfer reads the files itself. For other programs, `berth-transfer` passes them on to the cloud's SDKs.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -15,12 +16,13 @@ use std::{fs, thread};
 use berth_shim::launch::secrets::{SecretDir, SecretValues};
 use berth_shim::process::Pidfd;
 use berth_shim::record::{FileSource, FileSpec, LaunchSpec, Part};
+use berth_transfer_spec::connection::{self, Cloud, Settings, uses_node_identity};
 use berth_types::assignment::TRANSFER_DIR;
 use berth_types::job_spec::CONNECTION_PREFIX;
 use serde::{Deserialize, Serialize};
 
 use super::Host;
-use crate::executor::Kind;
+use crate::executor::{Kind, Launch, Program};
 use crate::policy::{Identity, Policy};
 
 /// Interval at which the tokens of running attempts are checked.
@@ -35,6 +37,8 @@ const FAILURE_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_FETCH_INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// The file in an attempt's secrets directory that lists its [`TokenGrant`]s. Tasks cannot read it.
 const GRANTS_FILE: &str = "grants";
+/// The directory in a program's working directory that holds its cloud connections and their tokens.
+const CONNECTIONS_DIR: &str = ".berth-connections";
 
 /// A token that an attempt holds.
 #[derive(Debug, Serialize, Deserialize)]
@@ -73,22 +77,70 @@ impl Identities {
         Identities { program, by_name: policy.identities.iter().map(entry).collect() }
     }
 
-    /// Adds a token file to a transfer for each of its connections that uses a node identity.
+    /// Gives a task the credentials of its cloud connections.
     ///
     /// # Errors
-    /// Returns the reason if the policy does not grant the identity to `tenant`, or no token can be fetched.
-    pub(super) fn issue_tokens(&self, tenant: &str, spec: &mut LaunchSpec) -> Result<(), String> {
-        let Some(dir) = &spec.secrets else { return Ok(()) };
+    /// Returns the reason if the task cannot use a node identity that it needs.
+    pub(super) fn provide(&self, launch: &Launch, spec: &mut LaunchSpec) -> Result<(), String> {
+        let Some(dir) = spec.secrets.clone() else { return Ok(()) };
+        let values = dir.values().map_err(|error| format!("cannot read the task's secrets: {error}"))?;
+        let files_dir = if launch.params.program == Program::Transfer {
+            TRANSFER_DIR
+        } else {
+            self.wrap_command(launch, &values, spec)?;
+            CONNECTIONS_DIR
+        };
+        self.issue_tokens(&launch.params.labels.tenant, &dir, values, files_dir, spec)
+    }
+
+    /// Starts a program through `berth-transfer` if it has cloud connections.
+    fn wrap_command(
+        &self,
+        launch: &Launch,
+        values: &SecretValues,
+        spec: &mut LaunchSpec,
+    ) -> Result<(), String> {
+        let connections = Vec::from_iter(cloud_connections(values));
+        // An image may lack the libraries that `berth-transfer` needs.
+        let has_image = spec.sandbox.as_ref().is_some_and(|sandbox| sandbox.image.is_some());
+        let Some(program) = self.program.as_ref().filter(|_| !has_image && !connections.is_empty()) else {
+            // The other connections have their secrets in variables.
+            let Some((name, _)) = connections.iter().find(|(_, settings)| uses_node_identity(settings))
+            else {
+                return Ok(());
+            };
+            let cause = if has_image { "the task has an image" } else { "berth-transfer is not installed" };
+            return Err(format!("cannot use the node identity of connection `{name}`: {cause}"));
+        };
+        spec.files.extend(connections.iter().map(|(name, _)| FileSpec {
+            path: format!("{CONNECTIONS_DIR}/{name}.connection"),
+            executable: false,
+            source: FileSource::SecretText(vec![Part::Secret(format!("{CONNECTION_PREFIX}{name}"))]),
+        }));
+        let dir = spec.work_dir(&launch.dir).join(CONNECTIONS_DIR).display().to_string();
+        spec.command.splice(..0, [program.display().to_string(), "--with-connections".to_owned(), dir]);
+        if let Some(sandbox) = &mut spec.sandbox {
+            sandbox.read_only_paths.push(program.clone());
+        }
+        Ok(())
+    }
+
+    /// Adds a token file in `files_dir` for each connection that uses a node identity. Fails if the policy does not
+    /// grant the identity to `tenant`, or no token can be fetched.
+    fn issue_tokens(
+        &self,
+        tenant: &str,
+        dir: &SecretDir,
+        mut values: SecretValues,
+        files_dir: &str,
+        spec: &mut LaunchSpec,
+    ) -> Result<(), String> {
         let failed = |error: io::Error| format!("cannot store a token of the node's identity: {error}");
-        let SecretValues(mut values) = dir.values().map_err(failed)?;
         let (mut grants, mut tokens) = (Vec::new(), Vec::new());
-        for (name, text) in &values {
-            let Some(connection) = name.strip_prefix(CONNECTION_PREFIX) else { continue };
-            let (settings, _) = berth_transfer_spec::connection::parse(text);
+        for (connection, settings) in
+            cloud_connections(&values).filter(|(_, settings)| uses_node_identity(settings))
+        {
             let setting = |name| settings.get(name).map(String::as_str);
-            if setting("auth") != Some("node") {
-                continue;
-            }
             let grant = TokenGrant {
                 tenant: tenant.to_owned(),
                 identity: setting("identity").unwrap_or_default().to_owned(),
@@ -99,7 +151,7 @@ impl Identities {
             let secret = format!("token:{connection}");
             tokens.push((secret.clone(), self.token(&grant)?));
             spec.files.push(FileSpec {
-                path: format!("{TRANSFER_DIR}/{connection}.token"),
+                path: format!("{files_dir}/{connection}.token"),
                 executable: false,
                 source: FileSource::SecretText(vec![Part::Secret(secret)]),
             });
@@ -108,8 +160,8 @@ impl Identities {
         if grants.is_empty() {
             return Ok(());
         }
-        values.extend(tokens);
-        dir.set_values(&SecretValues(values)).map_err(failed)?;
+        values.0.extend(tokens);
+        dir.set_values(&values).map_err(failed)?;
         let grants = serde_json::to_vec(&grants).map_err(|error| failed(error.into()))?;
         dir.write_private(GRANTS_FILE, &grants).map_err(failed)
     }
@@ -181,6 +233,15 @@ impl Identities {
             }
         }
     }
+}
+
+/// Returns the name and the settings of each connection to a cloud among a task's secrets.
+fn cloud_connections(values: &SecretValues) -> impl Iterator<Item = (&str, Settings)> {
+    let connections = values
+        .0
+        .iter()
+        .filter_map(|(name, text)| Some((name.strip_prefix(CONNECTION_PREFIX)?, connection::parse(text).0)));
+    connections.filter(|(_, settings)| Cloud::of(settings).is_some())
 }
 
 /// Renews the tokens of all attempts until the executor is dropped.

@@ -164,12 +164,7 @@ impl Launcher {
             sandbox.groups.extend(devices.groups);
         }
         spec.secrets = self.host.config.secrets.prepare(launch)?;
-        if launch.params.program == executor::Program::Transfer {
-            self.host
-                .identities
-                .issue_tokens(&launch.params.labels.tenant, &mut spec)
-                .map_err(Error::Refused)?;
-        }
+        self.host.identities.provide(launch, &mut spec).map_err(Error::Refused)?;
         let has_memory = launch.params.limits.memory_max.is_none_or(|bytes| bytes >= MIN_MEMORY_FOR_REUSE);
         let array = launch.array().filter(|_| has_memory);
         if let Some(cgroups) = self.host.cgroups() {

@@ -1,6 +1,7 @@
 //! Turns a `python` task into a command and, if it has dependencies, a cached environment (`docs/adr/0112`).
 //!
-//! This module computes the cache key and describes the build. The shim runs `python/build.py` on a cache miss.
+//! This module computes the cache key and describes the build. The shim runs `python/build.py` on a cache miss. The
+//! launcher runs as root and outside the task's limits, so it parses none of the project's files.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -13,19 +14,22 @@ use std::sync::OnceLock;
 use berth_shim::DEFAULT_PATH;
 use berth_shim::launch::is_proxy;
 use berth_shim::record::{FailureSource, FileSource, FileSpec, LaunchSpec, Part, VenvSpec};
-use berth_shim::venv::{BUILD_DIR, ERROR_FILE, VENV_DIR, VENV_IN_SANDBOX};
+use berth_shim::venv::{BUILD_DIR, BUILDER_DIR, ERROR_FILE, VENV_DIR, VENV_IN_SANDBOX};
 use berth_types::blob::Digest;
 use berth_types::job_spec::upload::UPLOAD_DIR;
 use berth_types::job_spec::{Python, PythonEntry};
 use serde::Serialize;
 
 use crate::executor::Launch;
-use dependencies::Dependencies;
-
-mod dependencies;
 
 pub(super) const INTERPRETER: &str = "python3";
 const BUILDER: &str = include_str!("python/build.py");
+/// The module with which clients resolve dependencies. The builder needs it to install them, and for specs without pins.
+const DEPENDENCIES: &str = include_str!("../../../sdk/python/src/berth/_dependencies.py");
+/// The first line of a script's inline metadata (PEP 723).
+const METADATA_START: &str = "# /// script";
+/// The maximum size of a script or of pins, in bytes.
+const FILE_BYTES_MAX: u64 = 16 << 20;
 const INDEX_VARIABLE: &str = "UV_DEFAULT_INDEX";
 
 /// Environment variables that may contain secrets.
@@ -53,15 +57,14 @@ pub struct PythonConfig {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
     #[error(
-        "cannot find `{0}` among the job's uploaded files; check the path, and that no ignore file excludes it"
+        "cannot find `{0}` among the job's uploaded files; check the path, and if Git ignores the file, add `!{0}` to \
+         .berthignore"
     )]
     NotUploaded(String),
-    #[error("cannot find dependencies in `{0}`; declare them there, or remove `dependencies` from the task")]
-    Undeclared(String),
     #[error("cannot read `{path}`: {source}")]
     Read { path: String, source: io::Error },
-    #[error("cannot read the dependencies in `{path}`: it is larger than {max} bytes")]
-    TooLarge { path: String, max: usize },
+    #[error("cannot read `{0}`: it is larger than {FILE_BYTES_MAX} bytes")]
+    TooLarge(String),
     #[error(
         "cannot install the task's dependencies: `uv` is not in the agent's PATH; install it on the node"
     )]
@@ -75,7 +78,7 @@ impl Error {
         match self {
             Error::NoUv | Error::Encode(_) => FailureSource::MissingProgram,
             Error::Read { source, .. } => FailureSource::of_file_error(source),
-            Error::NotUploaded(_) | Error::Undeclared(_) | Error::TooLarge { .. } => FailureSource::Task,
+            Error::NotUploaded(_) | Error::TooLarge(_) => FailureSource::Task,
         }
     }
 }
@@ -85,7 +88,12 @@ impl Error {
 struct Request<'a> {
     plan: &'a Plan<'a>,
     uv: &'a Path,
-    upload: Option<&'a Path>,
+    /// The builder's copy of the upload, if there is one.
+    root: Option<PathBuf>,
+    /// Whether tasks find the project at the same path as the builder, so that it can be installed as editable.
+    has_fixed_root: bool,
+    /// The path of the pins in the upload. If `None`, the builder resolves the dependencies.
+    pins: Option<&'a str>,
     output: PathBuf,
     error_file: PathBuf,
 }
@@ -93,7 +101,7 @@ struct Request<'a> {
 /// The inputs of a build. Their hash is the cache key.
 #[derive(Serialize)]
 struct Plan<'a> {
-    dependencies: Dependencies,
+    source: &'a Source<'a>,
     /// The name of the upload, if any of its files can affect the result.
     upload: Option<&'a String>,
     index: Option<&'a String>,
@@ -105,6 +113,78 @@ struct Plan<'a> {
     interpreters: Vec<PathBuf>,
     /// Distinguishes a tenant from a deleted one of the same name.
     tenant_user: Option<u32>,
+}
+
+/// Where the builder learns which packages to install.
+#[derive(Serialize)]
+#[serde(rename_all = "snake_case")]
+enum Source<'a> {
+    /// The client has resolved the dependencies.
+    Pinned {
+        /// Tasks with equal pins share an environment, whatever they have declared.
+        #[serde(skip)]
+        path: String,
+        digest: String,
+        /// Whether some packages are part of the upload.
+        has_local_packages: bool,
+    },
+    /// The fields of a `Declaration` in [`DEPENDENCIES`].
+    Declared {
+        script: Option<&'a str>,
+        /// The inline metadata of the task's `code`, and possibly some comments after it.
+        code: Option<String>,
+        dependencies: Option<&'a str>,
+        requirements: &'a [String],
+    },
+}
+
+impl<'a> Source<'a> {
+    /// Returns `None` if the program needs no environment. `upload` is a host path, and contains no symlinks.
+    fn find(python: &'a Python, upload: Option<&Path>) -> Result<Option<Source<'a>>, Error> {
+        let require = |path: &str| read(upload, path)?.ok_or_else(|| Error::NotUploaded(path.to_owned()));
+        let (script, text) = match &python.entry {
+            PythonEntry::Script(path) => (Some(path.as_str()), require(path)?),
+            PythonEntry::Code(text) => (None, text.clone()),
+            PythonEntry::Module(_) => (None, String::new()),
+        };
+        let path = python.pins_path();
+        if let Some(pins) = read(upload, &path)? {
+            let has_local_packages = pins.lines().any(|line| line.starts_with("-e "));
+            let source = Source::Pinned { path, digest: sha256(&pins), has_local_packages };
+            return Ok((!pins.is_empty()).then_some(source));
+        }
+        let dependencies = python.dependencies.as_deref();
+        dependencies.map(require).transpose()?;
+        let lines = text.lines().skip_while(|line| *line != METADATA_START);
+        let metadata: String =
+            lines.take_while(|line| line.starts_with('#')).flat_map(|line| [line, "\n"]).collect();
+        let exists = |path: PathBuf| upload.is_some_and(|root| root.join(path).is_file());
+        let is_project =
+            |dir: &Path| ["pyproject.toml", "requirements.txt"].iter().any(|name| exists(dir.join(name)));
+        let may_declare = dependencies.is_some()
+            || !python.requirements.is_empty()
+            || !metadata.is_empty()
+            || Path::new(script.unwrap_or_default()).ancestors().any(is_project);
+        let code = script.is_none().then_some(metadata);
+        Ok(may_declare.then_some(Source::Declared {
+            script,
+            code,
+            dependencies,
+            requirements: &python.requirements,
+        }))
+    }
+}
+
+/// Reads an uploaded file, if it exists.
+fn read(upload: Option<&Path>, path: &str) -> Result<Option<String>, Error> {
+    let Some(dir) = upload else { return Ok(None) };
+    let mut bytes = Vec::new();
+    match File::open(dir.join(path)).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)) {
+        Ok(length) if length as u64 > FILE_BYTES_MAX => Err(Error::TooLarge(path.to_owned())),
+        Ok(_) => Ok(Some(String::from_utf8_lossy(&bytes).trim_start_matches('\u{feff}').to_owned())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(Error::Read { path: path.to_owned(), source }),
+    }
 }
 
 /// Prepares `python` tasks.
@@ -128,10 +208,10 @@ impl PythonTasks {
         upload: Option<&Path>,
         spec: &mut LaunchSpec,
     ) -> Result<(), Error> {
-        let root = upload.map(|dir| if spec.sandbox.is_some() { Path::new(UPLOAD_DIR) } else { dir });
+        let root = spec.project.as_ref().map(|_| spec.work_dir(&launch.dir));
         let entry = match &python.entry {
             PythonEntry::Script(path) => {
-                let root = root.ok_or_else(|| Error::NotUploaded(path.clone()))?;
+                let root = root.as_ref().ok_or_else(|| Error::NotUploaded(path.clone()))?;
                 vec![root.join(path).display().to_string()]
             }
             PythonEntry::Module(name) => vec!["-m".to_owned(), name.clone()],
@@ -146,8 +226,13 @@ impl PythonTasks {
         if let Some(root) = root {
             prepend_path(spec, "PYTHONPATH", format!("{0}:{0}/src", root.display()));
         }
-        let Some(dependencies) = Dependencies::find(python, upload)? else { return Ok(()) };
-        let venv = self.venv(launch, dependencies, self.variables(python, spec), root)?;
+        let Some(source) = Source::find(python, upload)? else { return Ok(()) };
+        let builder_root = upload.map(|dir| match (&spec.sandbox, &spec.project) {
+            (Some(_), _) => PathBuf::from(UPLOAD_DIR),
+            (None, Some(_)) => spec.work_dir(&launch.dir.join(BUILDER_DIR)),
+            (None, None) => dir.to_owned(),
+        });
+        let venv = self.venv(launch, &source, self.variables(python, spec), builder_root)?;
         let mut dir = venv.entry.join(VENV_DIR);
         if let Some(sandbox) = &mut spec.sandbox {
             sandbox.venv = Some(std::mem::replace(&mut dir, VENV_IN_SANDBOX.into()));
@@ -162,20 +247,26 @@ impl PythonTasks {
     fn venv(
         &self,
         launch: &Launch,
-        dependencies: Dependencies,
+        source: &Source<'_>,
         variables: Variables,
-        upload: Option<&Path>,
+        root: Option<PathBuf>,
     ) -> Result<VenvSpec, Error> {
         let (config, uv) = (&self.config, self.uv().ok_or(Error::NoUv)?);
         // The node's other sources would take precedence over the index that the task asks for.
         let uses_defaults = !variables.contains_key(INDEX_VARIABLE);
         let settings: Vec<String> =
             variables.iter().map(|(name, parts)| format!("{name}={parts:?}")).collect();
-        // The builder sees the upload, so a variable such as `UV_FIND_LINKS` can point into it.
-        let uses_upload = dependencies.uses_upload || settings.iter().any(|text| text.contains(UPLOAD_DIR));
+        let has_fixed_root = root.as_deref() == Some(Path::new(UPLOAD_DIR));
+        let (pins, uses_upload) = match source {
+            // An editable package only refers to the project, whereas the others are copied from it.
+            Source::Pinned { path, has_local_packages, .. } => {
+                (Some(path.as_str()), *has_local_packages && !has_fixed_root)
+            }
+            Source::Declared { .. } => (None, true),
+        };
         let plan = Plan {
+            source,
             upload: launch.params.upload.as_ref().filter(|_| uses_upload),
-            dependencies,
             index: config.index.as_ref().filter(|_| uses_defaults),
             extra_indexes: if uses_defaults { config.extra_indexes.as_slice() } else { &[] },
             find_links: if uses_defaults { config.find_links.as_slice() } else { &[] },
@@ -185,14 +276,24 @@ impl PythonTasks {
         };
         let key = sha256(&serde_json::to_string(&plan)?);
         let (output, error_file) = (launch.dir.join(BUILD_DIR), launch.dir.join(ERROR_FILE));
-        let request = serde_json::to_string(&Request { plan: &plan, uv, upload, output, error_file })?;
+        let request = serde_json::to_string(&Request {
+            plan: &plan,
+            uv,
+            root,
+            has_fixed_root,
+            pins,
+            output,
+            error_file,
+        })?;
         let sources = plan.find_links.iter().chain(plan.extra_indexes).chain(plan.index);
         let wheel_dirs = sources
             .map(|url| PathBuf::from(url.trim_start_matches("file://")))
             .filter(|path| path.is_absolute());
         Ok(VenvSpec {
             entry: config.cache.join(format!("{}.{key}", launch.params.labels.tenant)),
-            command: [INTERPRETER, "-I", "-Xutf8", "-c", BUILDER, request.as_str()].map(str::to_owned).into(),
+            command: [INTERPRETER, "-I", "-Xutf8", "-c", BUILDER, DEPENDENCIES, request.as_str()]
+                .map(str::to_owned)
+                .into(),
             variables: variables.into_iter().collect(),
             read_only_paths: wheel_dirs.chain([uv.to_owned()]).chain(config.ca_file.clone()).collect(),
         })
@@ -267,4 +368,47 @@ fn prepend_path(spec: &mut LaunchSpec, variable: &str, dirs: String) {
 
 fn sha256(text: &str) -> String {
     Digest::of(text.as_bytes()).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns whether the script `jobs/main.py` needs an environment.
+    fn needs_environment(files: &[(&str, &str)]) -> bool {
+        let dir = tempfile::tempdir().unwrap();
+        for (path, text) in [("jobs/main.py", "")].iter().chain(files) {
+            fs::create_dir_all(dir.path().join(path).parent().unwrap()).unwrap();
+            fs::write(dir.path().join(path), text).unwrap();
+        }
+        Source::find(&script(), Some(dir.path())).unwrap().is_some()
+    }
+
+    fn script() -> Python {
+        let entry = PythonEntry::Script("jobs/main.py".to_owned());
+        Python { entry, requirements: Vec::new(), dependencies: None, index: None }
+    }
+
+    #[test]
+    fn pins_decide_if_there_are_any() {
+        let pins = script().pins_path();
+        assert!(!needs_environment(&[("other/pyproject.toml", "")]));
+        assert!(
+            needs_environment(&[("jobs/pyproject.toml", "")])
+                && needs_environment(&[("requirements.txt", "")])
+        );
+        assert!(!needs_environment(&[("pyproject.toml", ""), (&pins, "")]));
+        assert!(needs_environment(&[(&pins, "a==1")]));
+    }
+
+    #[test]
+    fn hostile_files_cannot_crash_the_search() {
+        berth_fuzz::check_parser(
+            &["#!/bin/python\n# /// script\n# dependencies = ['a']\n# ///\nimport a\n"],
+            |text| {
+                needs_environment(&[(&script().pins_path(), text)])
+                    && needs_environment(&[("jobs/main.py", text)])
+            },
+        );
+    }
 }

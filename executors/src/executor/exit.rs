@@ -13,6 +13,11 @@ use berth_types::time::Timestamp;
 
 use crate::executor::AttemptResult;
 
+/// Starts the output of a task that has not done its work, whatever its exit code. The rest of the line says why. The
+/// Python runtime writes this first and erases it last, because a function can end its process with `os._exit(0)`.
+const UNFINISHED: &[u8] = b"berth-unfinished=";
+const UNFINISHED_BYTES_MAX: usize = 200;
+
 /// Returns the recorded result, including the attempt's output, or `None` if there is no complete record.
 pub(crate) fn recorded(dir: &Path) -> Option<AttemptResult> {
     record(dir).map(|record| end(dir, record))
@@ -50,6 +55,12 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         }
         Vec::new()
     });
+    if let Some(rest) = output.strip_prefix(UNFINISHED).filter(|_| reason.is_success()) {
+        let message = rest.iter().take_while(|byte| **byte != b'\n').take(UNFINISHED_BYTES_MAX).copied();
+        reason = EndReason::PostconditionFailed(
+            String::from_utf8_lossy(&Vec::from_iter(message)).into_owned().into(),
+        );
+    }
     AttemptResult {
         reason,
         started: record.started_ms.map(Timestamp),

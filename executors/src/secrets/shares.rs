@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use berth_shim::launch::secrets::{SecretDir, SecretValues};
 use berth_types::assignment::{FileSource, Launch, Part, Program};
+use berth_types::job_spec::CONNECTION_PREFIX;
 
 use super::SecretError;
 
@@ -18,7 +19,7 @@ pub(super) const TMPFS_BYTES: u64 = 256 << 20;
 const CAPACITY: u64 = TMPFS_BYTES / 4 * 3;
 /// Files in a tmpfs take whole pages.
 const PAGE_BYTES: u64 = 4 << 10;
-/// Allowance for the tokens of node identities, which the agent adds to a transfer's secrets.
+/// Allowance for the tokens of node identities, and for the files that give a program its connections.
 const TOKEN_BYTES: u64 = 32 << 10;
 /// The file in an attempt's secrets directory from which a restarted agent reads its [`Charge`].
 const CHARGE_FILE: &str = "charge";
@@ -45,7 +46,8 @@ impl Charge {
         });
         // Escaping can double the length of a value.
         let stored: u64 = values.iter().map(|(name, value)| 2 * (name.len() + value.len()) as u64).sum();
-        let tokens = if launch.program == Program::Transfer { TOKEN_BYTES } else { 0 };
+        let has_connections = values.iter().any(|(name, _)| name.starts_with(CONNECTION_PREFIX));
+        let tokens = if has_connections { TOKEN_BYTES } else { 0 };
         // A container reads its variables from a file.
         let environment = matches!(launch.program, Program::Docker { .. }).then(|| {
             let entry = |(name, parts): &(String, Vec<Part>)| {

@@ -96,7 +96,7 @@ impl Node {
         self.log(launch, Stream::Stdout)
     }
 
-    /// Returns how often a package has been resolved.
+    /// Returns how often a package has been looked up: once to resolve it, and once to install it.
     fn requests(&self) -> usize {
         fs::read_to_string(self.path("requests")).unwrap_or_default().lines().count()
     }
@@ -154,7 +154,7 @@ subprocess.run(['alpha'], check=True)";
         launch.params.labels.tenant = tenant.to_owned();
         launch.params.env.push(("CACHE".to_owned(), node.path("venvs").display().to_string()));
         assert_eq!(node.run(&mut agent, &launch), "tool 2\n");
-        assert_eq!((node.requests(), node.environments()), (builds, builds));
+        assert_eq!((node.requests(), node.environments()), (2 * builds, builds));
     }
 }
 
@@ -186,7 +186,7 @@ fn concurrent_tasks_share_a_build_despite_kills_and_restarts() {
     fs::remove_file(node.path("hold")).unwrap();
     assert_eq!([(); 2].map(|()| next_end(&agent).reason), [EndReason::Succeeded, EndReason::Succeeded]);
     assert_eq!([first, second].map(|launch| node.log(&launch, Stream::Stdout)), ["2\n", "2\n"]);
-    assert_eq!(node.requests(), 2);
+    assert_eq!(node.requests(), 3);
 }
 
 #[test]
@@ -275,7 +275,7 @@ fn installs_what_the_upload_declares() {
             "project",
             &[
                 ("pyproject.toml", "project = { name = 'p', version = '1', dependencies = ['alpha==2'] }"),
-                ("requirements.txt", "alpha==1"),
+                ("requirements.txt", "alpha"),
             ],
         );
         let project =
@@ -301,6 +301,25 @@ fn installs_what_the_upload_declares() {
             assert_eq!(node.run(&mut agent, &launch), version, "{name}");
         }
     }
+}
+
+#[test]
+fn installs_exactly_the_pins_and_shares_them_between_uploads() {
+    let Some(node) = Node::new(Best) else { return };
+    let mut agent = node.fixture.start();
+    let launch = |upload: &str, requirement: &str, pins: &str| {
+        let python = code(PRINT_VERSION, &[requirement]);
+        node.upload(upload, &[(&python.pins_path(), pins), ("pyproject.toml", upload)]);
+        let mut launch = node.launch(python);
+        launch.params.upload = Some(upload.to_owned());
+        launch
+    };
+    assert_eq!(node.run(&mut agent, &launch("a=1", "alpha", "alpha==1\n")), "1\n");
+    assert_eq!(node.run(&mut agent, &launch("a=2", "alpha>0", "alpha==1\n")), "1\n");
+    assert_eq!(node.environments(), 1);
+    let forged = launch("a=3", "alpha", &format!("alpha==1 --hash=sha256:{}\n", "0".repeat(64)));
+    let message = start_failure(&mut agent, forged, FailureSource::Task);
+    assert!(message.contains("Hash mismatch"), "{message}");
 }
 
 #[derive(Debug)]
@@ -348,7 +367,7 @@ fn hostile_build_sees_neither_cache_nor_task_and_cannot_publish_a_symlink() {
         node.path("venvs").display(),
         launch.dir.join(berth_shim::TMP_DIR).display()
     );
-    node.upload("hostile", &[("requirements.txt", "."), ("venv", attack.as_str()), ("pip", "")]);
+    node.upload("hostile", &[(&code("pass", &[]).pins_path(), "a"), ("venv", attack.as_str()), ("pip", "")]);
     let message = start_failure(&mut node.fixture.start(), launch, FailureSource::Task);
     assert!(message.contains("cannot add it to the cache: not a directory"), "{message}");
 }

@@ -66,6 +66,7 @@ fn sample_spec(boot_id: String) -> LaunchSpec {
         sandbox: None,
         cgroups: Default::default(),
         files: vec![],
+        project: None,
         venv: None,
         shim_cgroups: vec![],
         stop_with: None,

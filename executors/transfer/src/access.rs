@@ -10,6 +10,7 @@ mod aws;
 mod credential;
 mod providers;
 mod renewal;
+pub mod sdks;
 pub(crate) mod tls;
 mod token_client;
 

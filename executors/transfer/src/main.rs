@@ -1,5 +1,6 @@
 //! `berth-transfer DIR`: runs the transfer, wait, SQL statements or remote job specified in `DIR`.
 
+use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
@@ -7,6 +8,7 @@ use std::process::{self, ExitCode};
 use std::thread;
 use std::time::Duration;
 
+use berth_transfer::access::sdks;
 use berth_transfer::copy::{Plan, Summary};
 use berth_transfer::error::{Error, Kind};
 use berth_transfer::modes::backup::{Generation, Trailer};
@@ -28,6 +30,8 @@ const OUTPUT: &str = "BERTH_OUTPUT";
 const DELETE_SPEC_FLAG: &str = "--delete-spec";
 /// Makes this process obtain a token for a node identity. The agent passes it instead of a directory.
 const FETCH_TOKEN_FLAG: &str = "--fetch-token";
+/// Followed by a directory of connections and a command, makes this process execute that command with their credentials.
+const WITH_CONNECTIONS_FLAG: &str = "--with-connections";
 /// The message that explains why repeating a `rows: append` transfer adds no rows.
 const ALREADY_APPENDED: &str = "this run already appended its rows (berth_receipts)";
 /// Number of warnings that the `warnings` output quotes. The log has more.
@@ -46,6 +50,17 @@ impl Drop for DirGuard<'_> {
 }
 
 fn main() -> ExitCode {
+    // The command would inherit the signal mask that the other modes set.
+    let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
+    let failure = match arguments.as_slice() {
+        [flag, dir, command @ ..] if flag == WITH_CONNECTIONS_FLAG => sdks::exec(dir.as_ref(), command).err(),
+        [flag, dir] if flag == sdks::SERVE_FLAG => sdks::serve(dir.as_ref()).err(),
+        _ => None,
+    };
+    if let Some(error) = failure {
+        log(&error.message);
+        return ExitCode::from(error.kind as u8);
+    }
     shutdown::install_signal_handler();
     let Some(dir) = std::env::args_os().nth(1) else {
         log("usage: berth-transfer DIR, where DIR contains a transfer spec; `berth cp FROM TO` creates one");

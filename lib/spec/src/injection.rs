@@ -63,7 +63,8 @@ pub(crate) fn warnings(parsed: &Parsed) -> Vec<Diagnostic> {
 fn is_unchecked(job: &JobSpec, task: &TaskSpec, variable: &Variable) -> bool {
     let is_free = |name| {
         job.param(name).is_some_and(|param| {
-            matches!(param.kind, ParamKind::Text | ParamKind::List) && param.options.is_empty()
+            matches!(param.kind, ParamKind::Text | ParamKind::List | ParamKind::Json)
+                && param.options.is_empty()
         })
     };
     match &task.count {

@@ -138,6 +138,28 @@ pub enum Auth {
     DelegationToken,
 }
 
+/// A provider of cloud storage, whose stores accept the same credentials.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Cloud {
+    Aws,
+    Azure,
+    Google,
+}
+
+impl Cloud {
+    /// Returns the cloud and the store of a connection, or `None` for other stores such as databases.
+    pub fn of(settings: &Settings) -> Option<(Cloud, Store)> {
+        let store = Store::from_scheme(get(settings, "kind").unwrap_or("az"))?;
+        let clouds = [(Cloud::Aws, AWS), (Cloud::Azure, AZURE), (Cloud::Google, GOOGLE)];
+        clouds.into_iter().find(|(_, stores)| stores.contains(&store)).map(|(cloud, _)| (cloud, store))
+    }
+}
+
+/// Returns whether a connection's credentials are the tokens of a node identity.
+pub fn uses_node_identity(settings: &Settings) -> bool {
+    get(settings, "auth") == Some(Auth::Node.name())
+}
+
 /// One row of the provider table.
 struct Provider {
     auth: Auth,

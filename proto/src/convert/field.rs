@@ -117,7 +117,7 @@ choice!(InstanceState: Requested, Starting, Up, Terminating, Off);
 choice!(Missed: Latest, Skip, All);
 choice!(NotificationTrigger: Failed, EveryFailure, Recovered, Resolved, Late, NeverStarted, Succeeded, Stale, Rebuilt, RepairEnded, ApprovalRequested);
 choice!(Overlap: Skip, AllowAll, BufferOne, BufferAll, CancelOther);
-choice!(ParamKind: Text, Integer, Bool, Date, Float, List, Choice, Timestamp);
+choice!(ParamKind: Text, Integer, Bool, Date, Float, List, Choice, Timestamp, Json);
 choice!(Role: Viewer, Submitter, Admin, Operator, Node, Server);
 choice!(SkipReason: Overlap, CatchUp, Full, Superseded, Upstream, Paused, AlreadySucceeded,
     Condition, ExitCode, Timeout, NoItems, Promotion, NotApproved);

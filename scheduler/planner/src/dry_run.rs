@@ -41,7 +41,10 @@ pub fn simulate_run(
     };
     let spec = JobSpec { params: spec.params.iter().map(with_default).collect(), upload: None, ..spec };
     let (tenant, job, start) = (spec.tenant.clone(), spec.name.clone(), Some(RequestId(state.hash())));
+    // The run follows an apply, which may replace a deployed job.
+    let registered = state.tenant_named(&tenant).and_then(|tenant| state.job_named(tenant, &job));
     let submit = Submit {
+        source: registered.and_then(|job| state.job(job).source.clone()),
         tenant,
         job,
         spec: Some(Arc::new(spec)),

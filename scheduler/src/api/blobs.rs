@@ -11,7 +11,7 @@ use berth_proto::v1::{self, ErrorCode};
 use berth_types::blob::{Blob, Digest};
 use berth_types::command::{Command, CommitBlobs};
 use berth_types::id::{AttemptHandle, RunHandle, TenantHandle};
-use berth_types::job_spec::upload::{self, MANIFEST_BYTES_MAX, Manifest};
+use berth_types::job_spec::upload::{self, MANIFEST_BYTES_MAX, Manifest, PINS_DIR};
 use berth_types::model::{BlobHolder, BlobRecord};
 use berth_types::time::Millis;
 use tokio::task::spawn_blocking;
@@ -124,18 +124,12 @@ impl<'a> TenantBlobs<'a> {
 
     /// Checks that nodes can unpack an upload, and that it consists of exactly these blobs.
     async fn check_manifest(&self, digest: Digest, blobs: &[Blob]) -> Result<(), Status> {
-        let rejected = |error: upload::Error| {
-            error_status(ErrorCode::Invalid, format!("cannot store the upload: {error}"))
-        };
         let mismatch = || invalid("blobs", "must be the manifest and the files that it lists");
         let manifest = *blobs.iter().find(|blob| blob.digest == digest).ok_or_else(mismatch)?;
         if manifest.size > MANIFEST_BYTES_MAX {
-            return Err(rejected(upload::Error::ManifestTooLarge));
+            return Err(rejected(&upload::Error::ManifestTooLarge));
         }
-        let file = self.admitted.server.blobs.open_verified((self.tenant, digest)).await?;
-        // This runs on the tenant's threads, whose number also bounds the memory for manifests.
-        let text = std::io::read_to_string(file).map_err(|_| rejected(upload::Error::Encoding))?;
-        let mut listed = Manifest::decode(text.as_bytes()).map_err(rejected)?.blobs();
+        let mut listed = read_manifest(&self.admitted, (self.tenant, digest)).await?.blobs();
         listed.insert(manifest);
         if listed == blobs.iter().copied().collect::<BTreeSet<_>>() { Ok(()) } else { Err(mismatch()) }
     }
@@ -152,6 +146,18 @@ impl<'a> TenantBlobs<'a> {
     fn tenant_name(&self) -> String {
         self.view.state.tenant(self.tenant).name.clone()
     }
+}
+
+/// Decodes a manifest whose size has been checked.
+async fn read_manifest(admitted: &Authorized<'_>, key: (TenantHandle, Digest)) -> Result<Manifest, Status> {
+    let file = admitted.server.blobs.open_verified(key).await?;
+    // This runs on the tenant's threads, whose number also bounds the memory for manifests.
+    let text = std::io::read_to_string(file).map_err(|_| upload::Error::Encoding);
+    text.and_then(|text| Manifest::decode(text.as_bytes())).map_err(|error| rejected(&error))
+}
+
+fn rejected(error: &upload::Error) -> Status {
+    error_status(ErrorCode::Invalid, format!("cannot store the upload: {error}"))
 }
 
 #[tonic::async_trait]
@@ -195,10 +201,23 @@ impl Blobs for Api {
         let TenantBlobs { admitted, view, tenant, .. } =
             TenantBlobs::of_tenant(admitted, &request.tenant).await?;
         let digest = convert::digest_from_proto(&request.digest, "digest").map_err(malformed)?;
-        let blob = view.state.stored_blob((tenant, digest)).ok_or(Error::NotFound(digest))?;
-        // Viewers see the manifest's digest in the spec, and it would lead them to all uploaded files.
-        if view.state.tables().manifests.get(&(tenant, digest)).is_some() && !admitted.may(Action::Submit) {
+        let mut blob = view.state.stored_blob((tenant, digest)).ok_or(Error::NotFound(digest))?;
+        let is_manifest = view.state.tables().manifests.get(&(tenant, digest)).is_some();
+        // Viewers see the manifest's digest in the spec, and it would lead them to all uploaded files. They need the
+        // pins to plan a deployment.
+        let is_pins = request.path.split_once('/').is_some_and(|(dir, _)| dir == PINS_DIR);
+        if is_manifest && !is_pins && !admitted.may(Action::Submit) {
             return Err(error_status(ErrorCode::Denied, "reading an upload requires the submitter role"));
+        }
+        if !request.path.is_empty() {
+            if !is_manifest {
+                return Err(invalid("path", "requires the digest of an upload's manifest"));
+            }
+            let manifest = read_manifest(&admitted, (tenant, digest)).await?;
+            let file = manifest.files().iter().find(|file| file.path == request.path);
+            blob = file
+                .ok_or_else(|| error_status(ErrorCode::UnknownBlob, "the upload has no such file"))?
+                .content;
         }
         let data = admitted.server.blobs.download(tenant, blob, request.offset).await?;
         Ok(Response::new(v1::ReadBlobReply { data, size: blob.size }))

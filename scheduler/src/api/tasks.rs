@@ -102,6 +102,7 @@ impl Tasks for Api {
             Resource::within(request.task.as_ref().map_or("", |task| &task.tenant))
         })?;
         let (source, run) = admitted.locate(request.task.take().unwrap_or_default()).await?;
+        admitted.check_upload_access(&run)?;
         let files = Files { attempt: source.attempt.0, run_dir: run.dir_name(), request: Some(request) };
         let inspection = admitted.inspection(&source, Purpose::Files(files)).await?;
         let parts = unfold(Some((inspection, admitted.revoked())), |open| async {
@@ -190,7 +191,7 @@ impl Authorized<'_> {
         Ok((source, run))
     }
 
-    /// Keeps a child tenant out of the sandboxes that contain its parent's upload, which usually includes the
+    /// Keeps a child tenant out of the sandboxes and working directories that contain its parent's upload, which usually includes the
     /// template's source and thus the values of all children.
     fn check_upload_access(&self, run: &Run) -> Result<(), Status> {
         let view = self.server.log.latest();
@@ -202,7 +203,7 @@ impl Authorized<'_> {
             return Ok(());
         }
         let message = format!(
-            "cannot run a command in this task: it contains files that tenant `{parent}` uploaded; use a token of \
+            "cannot look inside this task: it contains files that tenant `{parent}` uploaded; use a token of \
              that tenant"
         );
         Err(error_status(ErrorCode::Denied, message))

@@ -13,12 +13,12 @@ use std::{fmt, iter};
 use berth_logstore::text;
 use berth_state::State;
 use berth_tls::{Credentials, LiveKeys, SecretsKey};
-use berth_transfer_spec::connection::fields;
+use berth_transfer_spec::connection::{self, fields};
 use berth_types::assignment::SECRET_BYTES_MAX;
 use berth_types::encoding::Bytes;
 use berth_types::id::{RunHandle, SpecHandle, TenantHandle};
 use berth_types::job_spec::template::{Template, Variable};
-use berth_types::job_spec::{CONNECTION_PREFIX, TaskSpec};
+use berth_types::job_spec::{CONNECTION_PREFIX, ProgramSpec, TaskSpec};
 use berth_types::time::Timestamp;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
@@ -104,8 +104,18 @@ impl Vault {
         for variable in task.templates().flat_map(Template::variables) {
             let Variable::Connection { field, .. } = variable else { continue };
             let text = variable.stored_secret().and_then(|name| values.get(&name));
-            let value = fields::value(text.map_or("", String::as_str), field)
-                .map_err(|error| format!("cannot use `{variable}`: {error}"))?;
+            let text = text.map_or("", String::as_str);
+            let is_container = matches!(task.program, ProgramSpec::Docker { .. });
+            if is_container
+                && field == "password"
+                && connection::uses_node_identity(&connection::parse(text).0)
+            {
+                return Err(format!(
+                    "cannot use `{variable}`: a container cannot use a node identity; use an `exec` or `python` task"
+                ));
+            }
+            let value =
+                fields::value(text, field).map_err(|error| format!("cannot use `{variable}`: {error}"))?;
             values.extend(variable.delivered_secret().map(|name| (name, value)));
         }
         Ok(values.into_iter().collect())
@@ -349,7 +359,7 @@ fn is_displayable(name: &str, value: &str) -> bool {
     match name {
         "kind" => true,
         "endpoint" | "authority" => !value.contains(['@', '?']),
-        _ => berth_transfer_spec::connection::SETTINGS.iter().any(|setting| setting.name == name),
+        _ => connection::SETTINGS.iter().any(|setting| setting.name == name),
     }
 }
 

@@ -151,9 +151,12 @@ impl Evaluation<'_> {
         };
         self.charge(text.len() as u64)?;
         Ok(match param.kind {
-            ParamKind::Text | ParamKind::Date | ParamKind::Timestamp | ParamKind::Choice => {
-                Some(Value::String(text))
-            }
+            _ if param.is_optional() => Some(Value::String(text)),
+            ParamKind::Text
+            | ParamKind::Date
+            | ParamKind::Timestamp
+            | ParamKind::Choice
+            | ParamKind::Json => Some(Value::String(text)),
             ParamKind::List => {
                 self.charge(JSON_COST * text.len() as u64)?;
                 json::items(&text).map(Value::List)

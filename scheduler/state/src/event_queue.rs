@@ -32,7 +32,7 @@ pub enum BlockReason {
 impl BlockReason {
     pub fn describe(self) -> &'static str {
         match self {
-            BlockReason::Stopped => "the job is stopped; run `berth job apply` to start it again",
+            BlockReason::Stopped => "the job is stopped; run `berth job resume` to start it again",
             BlockReason::Paused => "the job is paused; run `berth job resume` to resume it",
             BlockReason::Busy => {
                 "earlier runs have not finished; raise `concurrency` to allow more concurrent runs"

@@ -148,7 +148,11 @@ impl<'a> StepOutput<'a> {
     /// the step wrote only other keys, because the key is then probably misspelled.
     fn check_key(self) -> Result<(), Error> {
         if self.lists().next().is_none()
-            && let Some(other) = self.state.outputs_of(self.step).find_map(|outputs| outputs.keys().next())
+            && let Some(other) = self
+                .state
+                .outputs_of(self.step)
+                .flat_map(Outputs::keys)
+                .find(|key| *key != Outputs::LEFT_BEHIND_KEY)
         {
             let (task, key) = (self.name().to_owned(), self.key.to_owned());
             return Err(Error::OtherKeys { task, key, other: other.clone() });

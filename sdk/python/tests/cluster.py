@@ -3,11 +3,13 @@
 import json
 import os
 import re
+import shlex
 import shutil
 import socket
 import subprocess
 import sys
 import tempfile
+import textwrap
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -47,6 +49,13 @@ def free_address() -> str:
             return f"127.0.0.1:{port}"
 
 
+def write(directory: Path, files: dict[str, str]) -> Path:
+    for name, text in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(textwrap.dedent(text))
+    return directory
+
+
 def fake(**settings: object) -> dict[str, Any]:
     """Returns the field of the executor for tests, which the SDK's types leave out."""
     return {"fake": settings}
@@ -65,6 +74,7 @@ class Cluster:
         self.dir.chmod(0o777)
         # Other users may not have access to the target directory.
         self.program = shutil.copy(Path(os.environ["BERTH_TEST_PROGRAMS"], "berth"), self.dir)
+        shutil.copy(Path(os.environ["BERTH_TEST_PROGRAMS"], "berth-transfer"), self.dir)
         self.servers = [free_address() for _ in range(3)]
         self.socket = f"unix:{self.dir}/0.sock"
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
@@ -80,7 +90,7 @@ class Cluster:
         self.berth("tenant apply acme")
         self.token: str = self.berth("token create acme/ann --role submitter")["token"]
 
-    def start_agent(self) -> None:
+    def start_agent(self, name: str = "node", *options: str) -> None:
         settings = {
             "BERTH_AGENT_JOIN": self.berth("operator join-token agent")["join"],
             "BERTH_AGENT_EXECUTORS": "exec,fake",
@@ -90,7 +100,8 @@ class Cluster:
             "BERTH_POLICY_HOST_NETWORK": "true",
             "BERTH_POLICY_WRITABLE_PATHS": str(self.dir),
         }
-        self._start("agent", f"agent --name node --data-dir {self.dir}/node", settings, NOBODY)
+        line = f"agent --name {name} --data-dir {self.dir}/{name} {' '.join(options)}"
+        self._start("agent" if name == "node" else name, line, settings, NOBODY)
 
     def start_server(self, address: str, **env: str) -> None:
         number = self.servers.index(address)
@@ -120,6 +131,13 @@ class Cluster:
         return subprocess.run(
             command, cwd=directory, env=env, text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
         )
+
+    def check(self, directory: Path, line: str, *expected: str, succeeds: bool = True) -> str:
+        """Runs a command line with `run_in`, and checks its exit status and parts of its output."""
+        process = self.run_in(directory, *shlex.split(line))
+        assert (process.returncode == 0) == succeeds, process.stdout
+        assert all(text in process.stdout for text in expected), process.stdout
+        return process.stdout
 
     def leader_first(self) -> list[str]:
         """Waits until all servers are voters, and returns their addresses with the leader first."""

@@ -129,9 +129,9 @@ def test_condition_rejects_items_that_would_never_compare_equal() -> None:
     job = berth.job(lambda: berth.group(lambda item: same.options(if_=item == "GET")()).map(same()))
     files = json.loads(job.text)["tasks"][0]["files"]
     uses = json.loads(files[".berth-call/call.json"])["derived"]
-    assert "berth_items=GET" in derived.output_lines(["GET"], uses, Files(""))
+    assert "berth_items=GET" in derived.output_lines(["GET"], uses, Files("", {}))
     with pytest.raises(ValueError, match="plain strings"):
-        derived.output_lines([HTTPMethod.GET], uses, Files(""))
+        derived.output_lines([HTTPMethod.GET], uses, Files("", {}))
 
 
 def test_requirements_add_up() -> None:
@@ -152,7 +152,7 @@ def priced(dollars: int) -> None:
     same(f"${dollars}")
 
 
-def optional(who: str | None = None) -> None: ...
+def optional(who: str | int | None = None) -> None: ...
 
 
 def leaks_item() -> None:
@@ -178,7 +178,7 @@ def leaks_item() -> None:
         (lambda: berth.task(lambda: 1)(), "nodes cannot import"),
         (lambda: same(str.upper(f"{berth.RUN_DATE:%b}")), "changed the placeholder"),
         (priced, "escapes it"),
-        (optional, "cannot be None"),
+        (optional, "must be annotated"),
         (leaks_item, "if the mapped group returns it"),
     ],
 )

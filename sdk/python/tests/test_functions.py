@@ -49,7 +49,7 @@ def test_map_creates_one_task_per_value(berth_run: RunJob, client: berth.Client)
     results = berth_run(flows.maps)
     assert (results["empty"], results["nested"]) == ([], [[1, 1]])
     assert results["mixed"] == ["dede", "", (1, 1), "truetrue"]
-    assert results["collect"] == [[], [0, 2], ["aa", "11"], [1.0, 8], ["x" * 10], [1, None, 3]]
+    assert results["collect"] == [[], [0, 2], ["aa", "11"], [1.0, 8], ["x" * 10], [1, 2, 3]]
     assert client.tasks(results.run, "mixed")[0].value == "de"
     progress = client.tasks(results.run, "noisy")[0].view.attempts[0].progress
     assert (progress.done, progress.total, progress.note, progress.unit) == (42, 100, "showing", "rows")

@@ -1,5 +1,6 @@
 """Whole projects, through the CLI, a script and the pytest plugin."""
 
+import json
 import shutil
 import subprocess
 import sys
@@ -8,7 +9,7 @@ from importlib.metadata import version
 from pathlib import Path
 
 import pytest
-from cluster import ROOT, Cluster
+from cluster import ROOT, Cluster, write
 
 JOB = """
 import berth, dataclasses, pathlib
@@ -31,12 +32,6 @@ if __name__ == "__main__":
     assert not client.apply(layout).changed
     assert client.result(next(client.runs("layout")), "add") == Price(123)
 """
-
-
-def write(directory: Path, files: dict[str, str]) -> None:
-    for name, text in files.items():
-        (directory / name).parent.mkdir(parents=True, exist_ok=True)
-        (directory / name).write_text(text)
 
 
 @pytest.mark.parametrize(
@@ -108,7 +103,8 @@ def test_version_is_that_of_the_workspace() -> None:
 def test_unguarded_write_is_rejected_before_connecting(tmp_path: Path, call: str) -> None:
     script = tmp_path / "unguarded.py"
     script.write_text(f"import berth\nberth.Client('127.0.0.1:1', timeout=1).{call}\n")
-    export = [sys.executable, "-m", "berth._export", str(script), str(tmp_path / "jobs.json")]
+    (tmp_path / "request.json").write_text(json.dumps({"file": str(script)}))
+    export = [sys.executable, "-m", "berth._cli", "export", str(tmp_path)]
     result = subprocess.run(export, capture_output=True, text=True, check=False)
     assert result.returncode == 1
     assert "move it under `if __name__" in result.stderr

@@ -6,6 +6,7 @@ use berth_proto::v1::{
     CommitBlobsRequest, MissingBlobs, ReadBlobRequest, ReserveBlobsRequest, TaskView, WriteBlobsRequest,
 };
 use berth_types::blob::{BLOB_BYTES_MAX, Blob, BlobRange, Digest, batches};
+use berth_types::job_spec::upload::parse_name;
 
 use crate::client::{Client, call};
 use crate::error::{Error, ServerFailure};
@@ -19,20 +20,38 @@ impl Client {
     /// # Errors
     /// Returns [`Error::NotFound`] if the tenant has no such blob.
     pub async fn read_blob(&self, tenant: &str, digest: Digest) -> Result<Vec<u8>, Error> {
-        let mut content = Vec::new();
-        loop {
-            let offset = content.len() as u64;
-            let request = ReadBlobRequest { tenant: tenant.to_owned(), digest: digest.to_string(), offset };
-            let reply = self.read(call!(BlobsClient::read, request)).await?;
-            content.extend_from_slice(&reply.data);
-            if reply.data.is_empty() || content.len() as u64 >= reply.size.min(BLOB_BYTES_MAX) {
-                break;
-            }
-        }
+        let content = self.download(tenant, digest, "").await?;
         if Digest::of(&content) == digest {
             Ok(content)
         } else {
             Err(Error::Malformed { what: "an intact copy of the blob" })
+        }
+    }
+
+    /// Downloads one file of an upload. `upload` is the name that a spec has in its field of that name.
+    ///
+    /// # Errors
+    /// Returns [`Error::NotFound`] if there is no such upload or file.
+    pub async fn read_uploaded_file(&self, upload: &str, path: &str) -> Result<Vec<u8>, Error> {
+        let (tenant, manifest) =
+            parse_name(upload).ok_or(Error::Malformed { what: "the name of an upload" })?;
+        self.download(tenant, manifest, path).await
+    }
+
+    async fn download(&self, tenant: &str, digest: Digest, path: &str) -> Result<Vec<u8>, Error> {
+        let mut content = Vec::new();
+        loop {
+            let request = ReadBlobRequest {
+                tenant: tenant.to_owned(),
+                digest: digest.to_string(),
+                offset: content.len() as u64,
+                path: path.to_owned(),
+            };
+            let reply = self.read(call!(BlobsClient::read, request)).await?;
+            content.extend_from_slice(&reply.data);
+            if reply.data.is_empty() || content.len() as u64 >= reply.size.min(BLOB_BYTES_MAX) {
+                return Ok(content);
+            }
         }
     }
 

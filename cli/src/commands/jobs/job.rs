@@ -83,14 +83,14 @@ pub(crate) enum Job {
     Backfill(backfill::Backfill),
     /// Pause a job's schedule; active runs continue
     Pause(control::Pause),
-    /// Resume a paused job's schedule from now
+    /// Resume a paused or stopped job's schedule from now
     Resume(control::Selection),
     /// Delete a job that has no active runs
     Delete {
         #[command(flatten)]
         job: JobArg,
     },
-    /// Stop a job's schedule and cancel its active runs
+    /// Stop a job's schedule and cancel its active runs, until it is resumed
     Stop {
         #[command(flatten)]
         job: JobArg,

@@ -155,7 +155,7 @@ async fn describe_wait_for_first_run(client: &Client, tenant: &str, job: &str) -
 async fn describe_job_waits(client: &Client, job_view: &JobView) -> String {
     let JobView { tenant, name: job, spec, .. } = job_view;
     let mut text = match (job_view.enabled, &job_view.pause) {
-        (false, _) => "the job is stopped; run `berth job apply` to re-enable it\n".to_owned(),
+        (false, _) => "the job is stopped; run `berth job resume` to start it again\n".to_owned(),
         (true, Some(_)) => format!("the job is paused; run `berth job resume {tenant}/{job}` to resume it\n"),
         (true, None) => String::new(),
     };

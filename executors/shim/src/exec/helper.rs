@@ -15,7 +15,7 @@ use nix::unistd::{Gid, Pid, Uid, dup2_stderr, dup2_stdin, dup2_stdout, fchown};
 
 use super::relay::{Relay, winsize};
 use super::{ExecSpec, Frame, Resize};
-use crate::launch::{self, ExecArgs, WORK_DIR};
+use crate::launch::{self, ExecArgs};
 use crate::log::Stream;
 use crate::process::Pidfd;
 use crate::record::{LAUNCH_SPEC_FILE, LaunchSpec, Record};
@@ -89,7 +89,7 @@ impl ExecProcess {
         spec.command = request.command;
         spec.environment.retain(|(key, _)| request.environment.iter().all(|(name, _)| name != key));
         spec.environment.extend(request.environment);
-        let work_dir = dir.join(WORK_DIR);
+        let work_dir = spec.work_dir(&dir);
         let program = launch::resolve_program(&spec, &work_dir, None)?;
         let security = spec.sandbox.as_ref().map(SecurityContext::new);
         let (stdio, input, outputs) = match request.terminal {

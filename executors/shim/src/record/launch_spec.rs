@@ -1,13 +1,15 @@
 //! `order.rec`: the launch spec, which describes the task that a shim runs.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use nix::sys::signal::Signal;
 
 use super::{Error, Fields, Record, SandboxSpec};
 use crate::cgroup::CgroupSet;
+use crate::launch::WORK_DIR;
 use crate::launch::secrets::SecretDir;
 use crate::process::Process;
+use crate::project::{PROJECT_IN_SANDBOX, Project};
 
 /// Log rotation settings for each output stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,6 +67,8 @@ pub struct LaunchSpec {
     pub sandbox: Option<SandboxSpec>,
     /// Files to place in the working directory before the task starts.
     pub files: Vec<FileSpec>,
+    /// The uploaded project to copy into the working directory. See [`crate::project`].
+    pub project: Option<PathBuf>,
     /// The Python environment that the task runs in.
     pub venv: Option<VenvSpec>,
     /// The task's cgroups, already created and configured. May be empty.
@@ -251,6 +255,22 @@ impl DisconnectSpec {
     }
 }
 
+impl LaunchSpec {
+    /// Returns the project that the attempt in `dir` works on, if it has one.
+    pub(crate) fn project_in(&self, dir: &Path) -> Option<Project> {
+        Some(Project::new(self.project.as_ref()?, dir, self.files.iter().map(|file| file.path.as_str())))
+    }
+
+    /// Returns the working directory of the attempt in `dir`, as its task sees it.
+    pub fn work_dir(&self, dir: &Path) -> PathBuf {
+        if self.project.is_some() && self.sandbox.is_some() {
+            PROJECT_IN_SANDBOX.into()
+        } else {
+            dir.join(WORK_DIR)
+        }
+    }
+}
+
 impl Record for LaunchSpec {
     const KIND: &'static str = "order";
 
@@ -282,6 +302,7 @@ impl Record for LaunchSpec {
         for file in &self.files {
             file.write_fields(&mut fields);
         }
+        fields.put_optional("project", self.project.as_ref().map(|dir| dir.display()));
         if let Some(venv) = &self.venv {
             venv.write_fields(&mut fields);
         }
@@ -333,6 +354,7 @@ impl Record for LaunchSpec {
             namespaces: fields.require("namespaces")?,
             sandbox: SandboxSpec::from_fields(fields)?,
             files: FileSpec::from_fields(fields)?,
+            project: fields.get("project")?,
             venv: VenvSpec::from_fields(fields)?,
             cgroups: CgroupSet::from_fields(fields),
             shim_cgroups: fields.all("shim_group").map(PathBuf::from).collect(),

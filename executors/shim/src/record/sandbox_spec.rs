@@ -35,7 +35,8 @@ pub struct SandboxSpec {
     /// The task's hostname; `None` for the host's.
     pub hostname: Option<String>,
     pub volumes: Vec<VolumeSpec>,
-    /// The directory of the files that were uploaded with the job spec.
+    /// The directory of the files that were uploaded with the job spec. If the task has a copy of them, that is mounted
+    /// over it.
     pub upload: Option<PathBuf>,
     /// The directory of the task's Python environment.
     pub venv: Option<PathBuf>,

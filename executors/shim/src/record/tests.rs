@@ -57,6 +57,7 @@ fn sample_spec() -> LaunchSpec {
         ],
         run_dir: Some("/runs/a b".into()),
         needs_run_dir: true,
+        project: Some("/uploads/a/files".into()),
         venv: Some(VenvSpec {
             entry: "/venvs/a.1".into(),
             command: vec!["python3".into(), "two\nlines".into()],

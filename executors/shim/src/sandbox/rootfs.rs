@@ -17,8 +17,10 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, SFlag, mknod};
 use nix::unistd::{chdir, fchdir, mkdir, pivot_root, symlinkat};
 
+use crate::launch::WORK_DIR;
 use crate::launch::secrets::SecretDir;
 use crate::progress::socket::{PROGRESS_SOCKET, SOCKET_IN_SANDBOX};
+use crate::project::PROJECT_IN_SANDBOX;
 use crate::record::{LaunchSpec, SandboxSpec};
 use crate::sandbox::idmap::DetachedMount;
 use crate::sys::{self, MountAttributes};
@@ -54,8 +56,6 @@ const MINIMAL_SYSTEM_PATHS: [&str; 15] = [
     "/etc/passwd",
     "/etc/group",
 ];
-/// Mount point of the files that were uploaded with the job spec.
-const UPLOAD_DIR: &str = "/berth/files";
 /// Mount point of the task's cgroup. Runtimes such as the JVM read their limits from it.
 const CGROUP_DIR: &str = "/sys/fs/cgroup";
 
@@ -154,8 +154,8 @@ impl Rootfs {
             plan.add_passwd_entry(user, dir, sandbox.image.as_deref())?;
         }
         if let Some(upload) = &sandbox.upload {
-            plan.dir(Path::new(UPLOAD_DIR))?;
-            plan.bind(upload, Path::new(UPLOAD_DIR), Phase::ReadOnly)?;
+            plan.dir(Path::new(PROJECT_IN_SANDBOX))?;
+            plan.bind(upload, Path::new(PROJECT_IN_SANDBOX), Phase::ReadOnly)?;
         }
         if let Some(venv) = &sandbox.venv {
             plan.dir(Path::new(VENV_IN_SANDBOX))?;
@@ -187,6 +187,9 @@ impl Rootfs {
         for path in [&task_dir].into_iter().chain(&spec.run_dir).chain(&secrets) {
             plan.dir(path)?;
             plan.bind_per_task(path, path, Phase::Writable)?;
+        }
+        if spec.project.is_some() {
+            plan.bind_per_task(&dir.join(WORK_DIR), Path::new(PROJECT_IN_SANDBOX), Phase::Writable)?;
         }
         if let Some(secrets) = &secrets {
             // All tasks share the tmpfs, and the agent replaces tokens in this directory.

@@ -19,6 +19,7 @@ use crate::launch::secrets::SecretDir;
 use crate::launch::{self, Task, WORK_DIR, files, run_dir};
 use crate::process::Process;
 use crate::progress::socket::{self, PROGRESS_SOCKET, ProgressSocket};
+use crate::project::Project;
 use crate::record::preallocated::PreallocatedRecord;
 use crate::record::{EXIT_FILE, ExitRecord, LaunchSpec, Outcome, RUN_FILE, Record, RunRecord, format, fsync};
 use crate::sandbox::rootfs::{TASK_DIR, TMP_DIR};
@@ -140,8 +141,11 @@ impl Shim<'_> {
         // The task's secret files are not mounted.
         builder.secrets = None;
         let own_dir = dir.join(BUILDER_DIR);
+        let owner = spec.sandbox.as_ref().and_then(|sandbox| sandbox.user).map(|user| (user, user));
+        let project = spec.project.as_ref().map(|source| Project::for_builder(source, &own_dir));
         create_dir(&own_dir)
             .and_then(|()| create_task_dirs(&own_dir, spec))
+            .and_then(|()| project.map_or(Ok(()), |project| project.copy(owner)))
             .and_then(|()| symlink(dir.join(PROGRESS_SOCKET), own_dir.join(PROGRESS_SOCKET)))
             .map_err(launch::Error::Files)?;
         launch::launch(&builder, &own_dir, None, Some(&build.lock), control)
@@ -232,7 +236,7 @@ fn update_run_record(pid: i32) -> io::Result<()> {
     RunRecord { task: Process::from_pid(pid)?, ..record }.write_atomically(Path::new(RUN_FILE))
 }
 
-/// Creates the run's shared directory and writes the task's inline files.
+/// Creates the run's shared directory and fills the working directory.
 fn prepare_files(spec: &LaunchSpec) -> Result<(), launch::Error> {
     let users = spec.sandbox.as_ref().and_then(|sandbox| sandbox.owner.zip(sandbox.user));
     if let Some(dir) = &spec.run_dir {
@@ -243,6 +247,7 @@ fn prepare_files(spec: &LaunchSpec) -> Result<(), launch::Error> {
     }
     let user = users.map(|(_, user)| (user, user));
     files::write_inline(Path::new(WORK_DIR), &spec.files, user, spec.secrets.as_ref())
+        .and_then(|()| spec.project_in(Path::new(".")).map_or(Ok(()), |project| project.copy(user)))
         .map_err(launch::Error::Files)
 }
 

@@ -179,8 +179,10 @@ impl Attempt {
             .expect("the blocking task does not panic")?;
         let (wanted, files) = (writable.clone(), self.launch.params.files.clone());
         let (secret_dir, variables) = (secrets.clone(), self.launch.params.secret_env.clone());
+        let project = staging::project(&config.uploads, &self.launch);
+        let has_project = project.is_some();
         let preparing = spawn_blocking(move || {
-            wanted.prepare(user, &files, secret_dir.as_ref())?;
+            wanted.prepare(user, &files, project, secret_dir.as_ref())?;
             wanted.prepare_secret_env(user, &variables, secret_dir.as_ref())
         });
         let secret_env = preparing.await.expect("the blocking task does not panic")?;
@@ -209,12 +211,8 @@ impl Attempt {
         let read_only =
             self.host_paths(mounts, image_config.working_dir.as_deref().unwrap_or_default()).await;
         mounts.extend(read_only);
-        if let Some(name) = &self.launch.params.upload {
-            mounts.push(volumes::bind(
-                &staging::upload_dir(&config.uploads, name),
-                UPLOAD_DIR.as_ref(),
-                true,
-            ));
+        if has_project {
+            mounts.push(volumes::bind(&writable.work(), UPLOAD_DIR.as_ref(), false));
         }
         if let Some(secrets) = secrets {
             mounts.push(volumes::bind(&secrets.files(), &secrets.files(), true));

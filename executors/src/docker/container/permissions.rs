@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use berth_shim::launch::run_dir;
 use berth_shim::launch::secrets::SecretDir;
+use berth_shim::project::Project;
 use berth_shim::{TASK_DIR, TMP_DIR, WORK_DIR};
 use berth_types::assignment::{LaunchFile, Part};
 use berth_types::job_spec::upload::UPLOAD_DIR;
@@ -92,6 +93,7 @@ impl Writable {
         &self,
         user: User,
         files: &[LaunchFile],
+        project: Option<Project>,
         secrets: Option<&SecretDir>,
     ) -> Result<(), Error> {
         for path in [self.private_dir(), self.work(), self.tmp()] {
@@ -109,6 +111,7 @@ impl Writable {
             .map_err(|source| Error::Make { path: self.passwd_file(), source })?;
         let to_user = self.owner.map(|_| (user.id, user.group));
         berth_shim::launch::files::write_inline(&self.work(), &staging::file_specs(files), to_user, secrets)
+            .and_then(|()| project.map_or(Ok(()), |project| project.copy(to_user)))
             .map_err(|source| Error::Make { path: self.work(), source })?;
         let Some(run) = &self.run else { return Ok(()) };
         run_dir::create(run, self.needs_run, self.owner)?;

@@ -48,7 +48,8 @@ impl Launcher {
         let config = &self.host.config;
         // A Python program finds its files through its own path and `PYTHONPATH`, wherever they are.
         let is_python = matches!(launch.params.program, executor::Program::Python { .. });
-        if launch.params.upload.is_some() && !is_python && !self.host.isolation.sandbox {
+        let project = staging::project_dir(&config.uploads, launch);
+        if project.is_some() && !is_python && !self.host.isolation.sandbox {
             return Err(Error::no_sandbox("uploaded files require"));
         }
         // Security settings need a root agent, because an unprivileged user namespace maps only one user and
@@ -143,6 +144,8 @@ impl Launcher {
             namespaces: self.host.isolation.namespaces,
             sandbox,
             files: staging::file_specs(&launch.params.files),
+            // A transfer only reads the upload.
+            project: project.filter(|_| launch.params.program != executor::Program::Transfer),
             venv: None,
             secrets: None,
             cgroups: CgroupSet::default(),

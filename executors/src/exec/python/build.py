@@ -1,10 +1,10 @@
-"""Builds a task's virtual environment with uv, inside the task's sandbox.
+"""Builds a task's virtual environment, inside the task's sandbox.
 
-The only argument is the JSON form of `Request` in `python.rs`. `berth_shim::venv` describes the protocol.
+The arguments are the source of the SDK's `_dependencies.py`, and the JSON form of `Request` in `python.rs`.
+`berth_shim::venv` describes the protocol.
 """
 
 import fcntl
-import importlib
 import json
 import os
 import re
@@ -13,54 +13,25 @@ import ssl
 import subprocess
 import sys
 import tempfile
-from collections import deque
 from pathlib import Path
+from types import ModuleType
 
-
-class BuildError(Exception):
-    pass
+dependencies = sys.modules["dependencies"] = ModuleType("dependencies")
+exec(sys.argv[1], vars(dependencies))
 
 
 def log(message):
     print(f"berth: {message}", file=sys.stderr, flush=True)
 
 
-def run(*command):
-    """Runs a command, and copies its messages to the log as they appear."""
-    messages = deque(maxlen=40)
-    with subprocess.Popen(
-        command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, errors="replace"
-    ) as process:
-        for line in process.stderr:
-            sys.stderr.write(line)
-            if re.match("error:|  \u00d7", line):
-                messages.clear()
-            messages.append(line)
-    if process.returncode != 0:
-        # uv draws the chain of causes with symbols and box-drawing characters.
-        words = re.sub("^error:|[\u00d7\u2500-\u25ff]", "", "".join(messages)).replace("\n  cause:", ":").split()
-        raise BuildError(" ".join(words) or f"{command[0]} failed with status {process.returncode}")
-
-
-def sets_index(path, seen):
-    """Returns whether a requirements file, or one that it includes, has an `--index-url`."""
-    if path.resolve() in seen or not path.is_file():
-        return False
-    seen.add(path.resolve())
-    text = path.read_text(errors="replace")
-    if re.search(r"^\s*(-i|--index-url)", text, re.MULTILINE):
-        return True
-    included = re.findall(r"^\s*(?:-r|--requirement)[ =]*(\S+)", text, re.MULTILINE)
-    return any(sets_index(path.parent / name, seen) for name in included)
-
-
 def configure(plan, manifest, scratch):
     """Makes the node's defaults uv's user-level configuration, which projects and tasks override."""
     # uv would prefer its configuration to the option in a requirements file.
-    index = None if manifest and sets_index(manifest, set()) else plan["index"]
+    options = dependencies.index_options(manifest) if manifest and manifest.suffix not in (".py", ".toml") else []
+    index = None if any(re.match(r"\s*(-i|--index-url)", option) for option in options) else plan["index"]
     settings = {"index-url": index, "extra-index-url": plan["extra_indexes"], "find-links": plan["find_links"]}
     lines = [f"{key} = {json.dumps(value, ensure_ascii=False)}" for key, value in settings.items() if value]
-    (scratch / "uv").mkdir()
+    (scratch / "uv").mkdir(exist_ok=True)
     (scratch / "uv/uv.toml").write_text("\n".join(lines))
     os.environ.update(
         HOME=str(scratch),
@@ -84,139 +55,22 @@ def configure(plan, manifest, scratch):
             os.environ.setdefault(name, value)
 
 
-def copy_inputs(request, project):
-    """Copies only what the cache key covers, so that a reference to another file fails instead of going stale."""
-    declared = request["plan"]["dependencies"]
-    if declared["uses_upload"] and request["upload"]:
-        shutil.copytree(request["upload"], project)
-        run("chmod", "-R", "u+w", project)
-    else:
-        project.mkdir()
-        for name in declared["files"]:
-            (project / name).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copyfile(Path(request["upload"], name), project / name)
-    if declared["inline_metadata"]:
-        script = project / declared["candidates"][0]
-        script.parent.mkdir(parents=True, exist_ok=True)
-        script.write_text(declared["inline_metadata"])
-
-
-def parse_toml(name, text):
-    # Python has included a parser since 3.11. Before that, pip brings the same one.
-    for module in ["tomllib", "tomli", "pip._vendor.tomli"]:
-        try:
-            parser = importlib.import_module(module)
-        except ImportError:
-            continue
-        try:
-            return parser.loads(text)
-        except (ValueError, RecursionError) as error:
-            raise BuildError(f"cannot read the dependencies in `{name}`: invalid TOML: {error}")
-    raise BuildError(f"cannot read `{name}`: this node's Python has no TOML parser; install `tomli` or Python 3.11")
-
-
-def lookup(document, *keys):
-    for key in keys:
-        document = document.get(key) if isinstance(document, dict) else None
-    return document
-
-
-def script_toml(metadata):
-    """Removes the delimiters and comment signs of a script's metadata block (PEP 723)."""
-    return "\n".join(line[2:] for line in metadata.split("\n")[1:-2])
-
-
-def find_manifest(declared, project):
-    """Returns the file that lists packages, its lock file, and the required version of Python. Each may be None."""
-
-    def read(name):
-        return (project / name).read_text(encoding="utf-8-sig", errors="replace")
-
-    def existing(path):
-        return path if path.is_file() else None
-
-    def top_level_python():
-        name = "pyproject.toml"
-        return existing(project / name) and lookup(parse_toml(name, read(name)), "project", "requires-python")
-
-    for name in declared["candidates"]:
-        path = project / name
-        if declared["inline_metadata"]:
-            metadata = parse_toml(name, script_toml(declared["inline_metadata"]))
-            has_packages, python = metadata.get("dependencies"), metadata.get("requires-python")
-            lock = existing(project / f"{name}.lock")
-        elif path.name == "pyproject.toml":
-            document = parse_toml(name, read(name))
-            has_packages, python = (lookup(document, "project", key) for key in ["dependencies", "requires-python"])
-            if has_packages is None:
-                # The build backend computes dynamic dependencies.
-                is_dynamic = "dependencies" in str(lookup(document, "project", "dynamic"))
-                has_packages = is_dynamic or lookup(document, "tool", "poetry") is not None
-                if not has_packages:
-                    continue
-            lock = existing(path.with_name("uv.lock"))
-        else:
-            has_packages, python, lock = re.search(r"^\s*[^#\s]", read(name), re.MULTILINE), top_level_python(), None
-        return (path, lock, python) if has_packages else (None, None, python)
-    if declared["is_explicit"]:
-        raise BuildError(
-            f"cannot find dependencies in `{declared['candidates'][0]}`; declare them there, or remove `dependencies` "
-            "from the task"
-        )
-    return None, None, top_level_python()
-
-
-def normalize(name):
-    return re.sub(r"[-_.]+", "_", name).lower()
-
-
-def report_unlocked(venv, lock):
-    locked = {normalize(name) for name in re.findall(r'^name = "(.+)"', lock.read_text(), re.MULTILINE)}
-    installed = {normalize(path.name.split("-")[0]) for path in venv.glob("lib/*/site-packages/*.dist-info")}
-    if installed - locked:
-        log(f"warning: {lock.name} does not pin {', '.join(sorted(installed - locked))}")
-
-
 def install(request, scratch, venv):
-    uv, declared = request["uv"], request["plan"]["dependencies"]
-    project = scratch / "project"
-    copy_inputs(request, project)
-    manifest, lock, requires_python = find_manifest(declared, project)
-    configure(request["plan"], manifest, scratch)
-    os.chdir(manifest.parent if manifest else project)
-    python = requires_python or sys.executable
-    has_packages = manifest or declared["requirements"]
-    # A task that only selects an interpreter sees its packages, like a task without an environment.
-    site = [] if has_packages else ["--system-site-packages"]
-    try:
-        run(uv, "venv", "--quiet", "--no-project", "--relocatable", *site, f"--python={python}", venv)
-    except BuildError as error:
-        if "No interpreter found" in str(error):
-            raise BuildError(f"{error}; run `uv python install` as the agent's user, or relax `requires-python`")
-        raise
-    if not has_packages:
-        return
-    options = [f"--python={venv}", "--compile-bytecode", "--no-editable"]
-    if manifest:
-        options += [f"--requirements=./{manifest.name}"]
-    if "tool.uv" in (declared["inline_metadata"] or ""):
-        # `uv pip` reads settings such as indexes from projects, but not from scripts.
-        (scratch / "script").mkdir()
-        (scratch / "script/pyproject.toml").write_text(script_toml(declared["inline_metadata"]))
-        options += [f"--project={scratch / 'script'}"]
-    if lock:
-        # As constraints, the locked versions and hashes also apply to a mirror and to additional requirements.
-        export = [uv, "export", "--quiet", "--frozen", "--no-emit-local", f"--python={venv}"]
-        if declared["inline_metadata"]:
-            export += [f"--script={manifest}"]
-        run(*export, "--output-file=.berth-locked.txt")
-        options += ["--constraints=.berth-locked.txt"]
-    if declared["ships_sdk"]:
-        Path(".berth-excluded.txt").write_text("berth")
-        options += ["--excludes=.berth-excluded.txt"]
-    run(uv, "pip", "install", *options, "--", *declared["requirements"])
-    if lock:
-        report_unlocked(venv, lock)
+    plan, root = request["plan"], Path(request["root"] or ".").absolute()
+    declaration = dependencies.Declaration(**plan["source"].get("declared", {}))
+    configure(plan, None, scratch)
+    uv = dependencies.Uv(request["uv"], logs=True)
+    if request["pins"]:
+        pins = (root / request["pins"]).read_text()
+    else:
+        log("the job's client did not pin its dependencies, so they are resolved here")
+        resolver = dependencies.Resolver(root, declaration, uv, scratch, is_universal=False)
+        manifest = resolver.manifest
+        is_project = manifest and manifest.name == dependencies.PYPROJECT
+        configure(plan, manifest.with_name(dependencies.REQUIREMENTS) if is_project else manifest, scratch)
+        pins = resolver.resolve()
+    configure(plan, root / dependencies.header(pins).get("declared-in", ""), scratch)
+    dependencies.install(root, pins, venv, uv, editable=request["has_fixed_root"])
 
 
 def build(request):
@@ -225,13 +79,12 @@ def build(request):
     os.umask(0o022)
     with tempfile.TemporaryDirectory(dir=venv.parent) as scratch:
         install(request, Path(scratch), venv)
-        os.chdir("/")
-    run("chmod", "-R", "a+rX", venv)
-    run("sync", "-f", venv)
+    subprocess.run(["chmod", "-R", "a+rX", venv], check=True)
+    subprocess.run(["sync", "-f", venv], check=True)
 
 
 def main():
-    request = json.loads(sys.argv[1])
+    request = json.loads(sys.argv[2])
     try:
         fcntl.flock(sys.stdin, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
@@ -242,7 +95,7 @@ def main():
     log("building the Python environment")
     try:
         build(request)
-    except (BuildError, OSError) as error:
+    except (dependencies.DependencyError, subprocess.SubprocessError, OSError) as error:
         shutil.rmtree(request["output"], ignore_errors=True)
         Path(request["error_file"]).write_text(str(error))
         sys.exit(1)

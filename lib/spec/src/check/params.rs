@@ -42,10 +42,10 @@ pub(super) fn check(job: &JobFields, reader: &mut Reader<'_>) {
             );
         }
         let Some(kind) = fields.kind.value() else { continue };
-        if default.value.is_list && kind.0 != ParamKind::List {
+        if default.value.is_list && !matches!(kind.0, ParamKind::List | ParamKind::Json) {
             let message = format!("a list is not a valid value of type `{}`", kind.0.as_str());
             reader.report(default.diagnostic(Code::IllegalValue, message).help("set `type: list`"));
-        } else if template.variables().next().is_none() && !kind.0.accepts(&template.to_string()) {
+        } else if template.to_literal().is_some_and(|text| !text.is_empty() && !kind.0.accepts(&text)) {
             let message = format!(
                 "{} is not a valid value of type `{}`",
                 quote(&template.to_string()),

@@ -7,7 +7,8 @@ use crate::shape::template::AnyText;
 use crate::shape::text::FreeText;
 
 object! {
-    /// Runs one of `script`, `module` and `code`. The node installs the dependencies with `uv`, and caches them.
+    /// Runs one of `script`, `module` and `code`. The dependencies are pinned with `uv` when the job is applied, and
+    /// nodes cache them.
     PythonFields, "python" {
         /// Path of a script, relative to the spec's directory. That directory is uploaded with the job, and its
         /// modules can be imported.
@@ -21,7 +22,7 @@ object! {
         /// Packages to install in addition to `dependencies`, such as `["pandas>=2"]`.
         optional requirements: Vec<Spanned<FreeText>>, aka "packages", aka "pip", aka "with";
         /// Path of a `pyproject.toml`, a requirements file, or a script with inline metadata (PEP 723). Defaults
-        /// to the program's own metadata, then to `pyproject.toml`, then to `requirements.txt`.
+        /// to the program's own metadata, then to the nearest project.
         optional dependencies: FreeText, aka "project", aka "requirements_file";
         /// Package index to install from. Defaults to the node's.
         optional index: IndexFields, aka "index_url", aka "index_urls";

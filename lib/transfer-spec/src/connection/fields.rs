@@ -23,8 +23,8 @@ pub fn exists(field: &str) -> bool {
 /// Returns a field of the connection with this text. It is empty if the connection does not set it.
 ///
 /// # Errors
-/// Returns an error if the connection is malformed, or if its password is requested and only Berth can obtain its
-/// credentials.
+/// Returns an error if the connection is malformed, or if its password is requested and it uses the identity of the
+/// machine.
 pub fn value(text: &str, field: &str) -> Result<String, Error> {
     let (settings, secret) = parse(text);
     let (password, client_key) = split_secret(&settings, secret);
@@ -37,10 +37,10 @@ pub fn value(text: &str, field: &str) -> Result<String, Error> {
         "database" => endpoint.database.to_owned(),
         "user" => setting("account").to_owned(),
         "password" => match Auth::of(store, &settings)? {
-            auth if auth == Auth::Node || auth.is_ambient() => {
+            auth if auth.is_ambient() => {
                 // Quoting the setting would get it masked, like every line of a connection.
                 let message = format!(
-                    "a connection with `{}` authentication has no password; only built-in tasks can use it",
+                    "a connection with `{}` authentication works only in `berth cp`; tasks need a node identity",
                     auth.name()
                 );
                 return Err(Error::new(field, message));
@@ -174,7 +174,8 @@ mod tests {
 
     #[test]
     fn node_identity_has_no_password() {
-        let error = value("kind=az\naccount=acme\nauth=node\nidentity=lake\n\n", "password").unwrap_err();
-        assert!(error.message.contains("only built-in tasks"), "{error}");
+        assert_eq!(value("kind=az\naccount=acme\nauth=node\nidentity=lake\n\n", "password").unwrap(), "");
+        let error = value("kind=az\naccount=acme\nauth=managed-identity\n\n", "password").unwrap_err();
+        assert!(error.message.contains("need a node identity"), "{error}");
     }
 }

@@ -6,6 +6,10 @@ use std::collections::BTreeMap;
 
 use serde_json::value::RawValue;
 
+pub fn is_valid(text: &str) -> bool {
+    serde_json::from_str::<&RawValue>(text).is_ok()
+}
+
 /// Returns the items of a JSON array, or `None` if `text` is not one or an item contains a NUL.
 pub fn items(text: &str) -> Option<Vec<String>> {
     serde_json::from_str::<Vec<&RawValue>>(text).ok()?.into_iter().map(|item| unquote(item.get())).collect()

@@ -37,8 +37,17 @@ impl Param {
         format!("BERTH_PARAM_{}", self.name.to_uppercase().replace('-', "_"))
     }
 
+    /// Returns whether the parameter may have no value, which is written as the empty string. That is so if its default
+    /// is empty.
+    pub fn is_optional(&self) -> bool {
+        self.default.as_ref().and_then(Template::to_literal).is_some_and(|default| default.is_empty())
+    }
+
     /// Describes what was expected, if `value` is not valid for this parameter.
     pub fn mismatch(&self, value: &str) -> Option<String> {
+        if value.is_empty() && self.is_optional() {
+            return None;
+        }
         if !self.kind.accepts(value) {
             return Some(self.kind.description().to_owned());
         }
@@ -113,12 +122,14 @@ pub enum ParamKind {
     Choice,
     /// An RFC 3339 timestamp, such as `2026-01-31T02:00:00Z`.
     Timestamp,
+    /// Any JSON value (RFC 8259).
+    Json,
 }
 
-canonical!(enum ParamKind { 0: Text, 1: Integer, 2: Bool, 3: Date, 150: Float, 151: List, 152: Choice, 153: Timestamp });
+canonical!(enum ParamKind { 0: Text, 1: Integer, 2: Bool, 3: Date, 150: Float, 151: List, 152: Choice, 153: Timestamp, 154: Json });
 
 impl ParamKind {
-    pub const ALL: [ParamKind; 8] = [
+    pub const ALL: [ParamKind; 9] = [
         ParamKind::Text,
         ParamKind::Integer,
         ParamKind::Float,
@@ -127,6 +138,7 @@ impl ParamKind {
         ParamKind::Timestamp,
         ParamKind::Choice,
         ParamKind::List,
+        ParamKind::Json,
     ];
 
     /// Returns the name used in specs.
@@ -140,6 +152,7 @@ impl ParamKind {
             ParamKind::List => "list",
             ParamKind::Choice => "choice",
             ParamKind::Timestamp => "timestamp",
+            ParamKind::Json => "json",
         }
     }
 
@@ -153,6 +166,7 @@ impl ParamKind {
             ParamKind::Float => value.parse().is_ok_and(f64::is_finite),
             ParamKind::List => json::items(value).is_some(),
             ParamKind::Timestamp => is_timestamp(value),
+            ParamKind::Json => json::is_valid(value),
         }
     }
 }
@@ -195,6 +209,7 @@ impl ParamKind {
             ParamKind::Date => "a date such as `2026-01-31`",
             ParamKind::Float => "a number such as `0.5`",
             ParamKind::List => r#"a JSON array such as `["de", "fr"]`"#,
+            ParamKind::Json => r#"a JSON value such as `{"rows": 10}`"#,
             ParamKind::Timestamp => "a timestamp with a UTC offset, such as `2026-01-31T02:00:00Z`",
         }
     }
@@ -212,6 +227,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn only_an_empty_default_allows_an_empty_value() {
+        for kind in [ParamKind::Integer, ParamKind::Date, ParamKind::Json, ParamKind::List] {
+            let param =
+                |default| Param { kind, default: Some(Template::literal(default)), ..Param::default() };
+            assert_eq!(param("").mismatch(""), None);
+            assert!(param("").mismatch("x").is_some() && param("1").mismatch("").is_some());
+        }
+    }
+
+    #[test]
     fn validates_values_by_type() {
         for (kind, good, bad) in [
             (ParamKind::Integer, "-3", "3.5"),
@@ -224,6 +249,7 @@ mod tests {
             (ParamKind::Timestamp, "2026-01-31T02:00:00.5+01:00", "2026-01-31T02:00:00"),
             (ParamKind::Timestamp, "2026-01-31T02:00:00Z", "2026-01-31T02:00:00Z[a=b]"),
             (ParamKind::Text, "", "a\0"),
+            (ParamKind::Json, r#"{"a": [1, null]}"#, "{a: 1}"),
         ] {
             assert!(kind.accepts(good) && !kind.accepts(bad), "{kind:?}");
         }

@@ -1,6 +1,8 @@
 //! The `python` task, which runs a script, a module or inline code with its dependencies (`docs/adr/0112`).
 
+use super::upload::PINS_DIR;
 use super::{TEXT_BYTES_MAX, TaskFile};
+use crate::blob::Digest;
 use crate::encoding::canonical::canonical;
 use crate::name::is_secret_name;
 
@@ -15,7 +17,7 @@ pub struct Python {
     pub entry: PythonEntry,
     /// Dependency specifiers (PEP 508), in addition to those of `dependencies`.
     pub requirements: Vec<String>,
-    /// The path of the uploaded file that declares the dependencies. If `None`, the node looks for one.
+    /// The path of the uploaded file that declares the dependencies. If `None`, the project's file is used.
     pub dependencies: Option<String>,
     /// `None` uses the node's default.
     pub index: Option<PackageIndex>,
@@ -78,6 +80,18 @@ impl Python {
     /// Returns true if the program refers to files next to its spec.
     pub fn needs_upload(&self) -> bool {
         !matches!(self.entry, PythonEntry::Code(_)) || self.dependencies.is_some()
+    }
+
+    /// Returns the path in the upload at which a client stores the resolved versions of the program's packages. It
+    /// depends on all fields that declare them, so a changed declaration never finds the old versions.
+    /// `docs/reference/api.md` specifies it.
+    pub fn pins_path(&self) -> String {
+        let (field, value) = self.entry.field();
+        let dependencies = self.dependencies.as_deref().unwrap_or_default();
+        let index = self.index.as_ref().map_or("", |index| &index.url);
+        let requirements = self.requirements.iter().map(String::as_str);
+        let parts: Vec<&str> = [field, value, dependencies, index].into_iter().chain(requirements).collect();
+        format!("{PINS_DIR}/{}.txt", Digest::of(parts.join("\0").as_bytes()))
     }
 
     /// Returns the name of the secret that holds the password for the index.

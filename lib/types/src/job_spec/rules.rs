@@ -274,7 +274,7 @@ fn check_params(params: &[Param], starts_automatically: bool) -> Checked {
         )?;
         let error = match default.to_literal() {
             Some(value) => param.mismatch(&value).map(|expected| format!("expected {expected}")),
-            None => matches!(kind, ParamKind::Choice | ParamKind::List)
+            None => matches!(kind, ParamKind::Choice | ParamKind::List | ParamKind::Json)
                 .then(|| format!("the default of a {} cannot contain variables", kind.as_str())),
         };
         no_error(&field, error)?;

@@ -13,8 +13,10 @@ pub const UPLOAD_BYTES_MAX: u64 = BLOB_BYTES_MAX;
 pub const MANIFEST_BYTES_MAX: u64 = 4 << 20;
 /// The maximum number of files and directories in an upload. Each takes an inode and a block on the nodes.
 pub const ENTRIES_MAX: usize = 10_000;
-/// The mount point of the upload inside tasks.
+/// The path at which tasks find the upload.
 pub const UPLOAD_DIR: &str = "/berth/files";
+/// The directory in which a client records the versions of Python packages. See [`super::Python::pins_path`].
+pub const PINS_DIR: &str = ".berth-pins";
 
 const HEADER: &str = "berth upload 1\n";
 
@@ -39,9 +41,11 @@ pub struct Manifest {
 pub enum Error {
     #[error("its manifest is malformed")]
     Encoding,
-    #[error("it has more than {ENTRIES_MAX} files and directories; put them in an archive or an image")]
+    #[error(
+        "it has more than {ENTRIES_MAX} files and directories; list some in .berthignore, or put them in an archive"
+    )]
     TooManyEntries,
-    #[error("it exceeds the limit of {} MiB; its largest file is {largest}", UPLOAD_BYTES_MAX >> 20)]
+    #[error("it exceeds the limit of {} MiB; its largest file is {largest}; list what tasks do not need in .berthignore", UPLOAD_BYTES_MAX >> 20)]
     TooLarge { largest: String },
     #[error("its list of files exceeds {} MiB; use fewer files or shorter paths", MANIFEST_BYTES_MAX >> 20)]
     ManifestTooLarge,

@@ -91,6 +91,8 @@ impl<'a> OutputLine<'a> {
 impl Outputs {
     /// The text form of a file is this prefix followed by its digest.
     pub const FILE_PREFIX: &str = "blob:";
+    /// The key under which a node names the files that a task has left in its copy of the uploaded project.
+    pub const LEFT_BEHIND_KEY: &str = "berth-left-behind";
 
     /// Parses the outputs in a report. A repeated key appends to its values.
     ///

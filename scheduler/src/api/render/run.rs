@@ -4,7 +4,8 @@ use berth_proto::v1;
 use berth_state::State;
 use berth_types::id::{JobHandle, RunHandle, RunId, StepHandle};
 use berth_types::job_spec::{Count, UpstreamResult, scopes_of};
-use berth_types::model::{RunCause, RunState, RunSummary, Step, StepState};
+use berth_types::model::{Outputs, RunCause, RunState, RunSummary, Step, StepState};
+use berth_types::name::pluralize;
 use berth_types::reason::{EndReason, SkipReason};
 
 use super::control;
@@ -13,6 +14,8 @@ use crate::api::runs::list::FoundRun;
 
 /// Maximum number of jobs listed as blocked by a run.
 const BLOCKED_JOBS_MAX: usize = 20;
+/// Maximum length of the list of files in a step's warning, in bytes.
+const LEFT_BEHIND_BYTES_MAX: usize = 256;
 
 /// Renders a run without its steps.
 pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
@@ -184,7 +187,28 @@ pub(in crate::api) fn step(state: &State, handle: StepHandle) -> v1::StepView {
             at_ms: mark.at.0,
         }),
         note: state.last_note(step).filter(|_| step.is_ended()).unwrap_or_default().to_owned(),
+        warning: left_behind(state, step).unwrap_or_default(),
     }
+}
+
+/// Describes the files that a finished step's tasks have left in their copies of the project.
+fn left_behind(state: &State, step: &Step) -> Option<String> {
+    if !step.is_ended() || state.spec(state.run(step.run).spec).upload.is_none() {
+        return None;
+    }
+    let mut lists =
+        state.outputs_of(step).filter_map(|outputs| outputs.values(Outputs::LEFT_BEHIND_KEY).last());
+    let first = lists.next()?;
+    // A task can write this output itself.
+    let files = &first[..first.floor_char_boundary(LEFT_BEHIND_BYTES_MAX)];
+    let others = match lists.count() {
+        0 => String::new(),
+        count => format!(", as did {} of the array", pluralize(count, "other task")),
+    };
+    Some(format!(
+        "left {files} in its working directory{others}; later tasks and runs see only the uploaded files. To share a \
+         file within the run, write it to `${{run.dir}}`; to keep it, to a volume; to discard it, to /tmp"
+    ))
 }
 
 pub(in crate::api) fn step_state(step: &Step) -> v1::StepState {

@@ -39,8 +39,51 @@ impl Change<'_> {
             if spec.is_template() && submit.start.is_some() {
                 return Err(templates::not_runnable(&submit.job));
             }
+            if submit.start.is_some() && submit.source.is_none() {
+                self.check_not_deployed(spec)?;
+            }
         }
         self.register(submit)
+    }
+
+    /// Rejects a spec that is only being tried if it would replace a job that was applied from a directory.
+    fn check_not_deployed(&self, spec: &JobSpec) -> Result<(), Rejection> {
+        let job =
+            self.state.tenant_named(&spec.tenant).and_then(|tenant| self.state.job_named(tenant, &spec.name));
+        let Some(job) = job else { return Ok(()) };
+        match &self.state.job(job).source {
+            Some(source) if self.state.spec_of(job) != *spec => Err(Rejection::InUse(format!(
+                "cannot run this spec: it would replace job `{}`, which was deployed from {}; to try it, give it \
+                 another name, and to replace the job, apply it",
+                spec.name, source.path
+            ))),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Returns whether a submission leaves a stopped job stopped. Deploying a whole directory or starting one run says
+    /// nothing about whether this job should fire again, whereas applying its own spec does.
+    fn stays_stopped(&self, handle: JobHandle, spec: &JobSpec, submit: &Submit) -> bool {
+        let job = self.state.job(handle);
+        let is_incidental = submit.source.is_some() || (submit.start.is_some() && job.source.is_some());
+        // A service cannot roll out a new version while it is stopped.
+        !job.enabled && is_incidental && (spec.service.is_none() || self.state.spec_of(handle) == *spec)
+    }
+
+    /// Starts a stopped job again.
+    pub(super) fn enable_job(&mut self, job: JobHandle) -> Result<(), Rejection> {
+        self.state.check_not_instance(job, "resume", "resume the template")?;
+        let spec = Arc::new(self.state.spec_of(job));
+        self.check_not_poller(&spec)?;
+        self.atomically(|change| {
+            change.update_job(job, &spec, true);
+            change.sync_event_queue(&spec)
+        })?;
+        if let Some(dataset) = self.state.dataset_of(job) {
+            self.recheck_dataset(dataset);
+        }
+        self.sync_instances_later(job);
+        Ok(())
     }
 
     /// Registers a client's job or an instance, with its event queue and poller.
@@ -107,7 +150,9 @@ impl Change<'_> {
         let pinned = submit.spec.is_some();
         let (job, changed) = match (existing, submit.spec.take()) {
             (None, Some(spec)) => (self.add_job(tenant, &spec), true),
-            (Some(job), Some(spec)) => (job, self.update_job(job, &spec)),
+            (Some(job), Some(spec)) => {
+                (job, self.update_job(job, &spec, !self.stays_stopped(job, &spec, &submit)))
+            }
             (Some(job), None) => (job, false),
             (None, None) => unreachable!("rejected above"),
         };
@@ -234,15 +279,16 @@ impl Change<'_> {
         handle
     }
 
-    /// Enables a job, and creates a new version if the spec differs. Returns true if anything changed.
-    fn update_job(&mut self, handle: JobHandle, spec: &Arc<JobSpec>) -> bool {
+    /// Creates a new version if the spec differs. Only a stopped job can remain not `enabled`. Returns true if anything
+    /// changed.
+    fn update_job(&mut self, handle: JobHandle, spec: &Arc<JobSpec>, enabled: bool) -> bool {
         let job = self.state.job(handle);
         let before = job.spec;
         let was_enabled = job.enabled;
         let old_schedule = self.state.spec(before).schedule.clone();
         let spec = &Arc::new(spec.body());
         let same_spec = self.state.spec(before) == spec;
-        if same_spec && was_enabled {
+        if same_spec && was_enabled == enabled {
             return false;
         }
         let tenant = job.tenant;
@@ -258,7 +304,7 @@ impl Change<'_> {
         let version = self.state.tables.jobs.update(handle, |job| {
             job.spec = after;
             job.version += u64::from(!same_spec);
-            job.enabled = true;
+            job.enabled = enabled;
             job.updated = now;
             job.version
         });
@@ -292,8 +338,8 @@ impl Change<'_> {
                 job.past_schedules.drain(..job.past_schedules.len().saturating_sub(PAST_SCHEDULES_MAX));
             }
         });
-        // The schedule of a paused job begins when the pause ends.
-        if self.state.job(handle).pause.is_none() {
+        // The schedule of a paused or stopped job begins when the job is resumed.
+        if self.state.job(handle).enabled && self.state.job(handle).pause.is_none() {
             self.begin_schedule(handle, new, self.now);
         }
     }

@@ -53,7 +53,8 @@ impl Tenant {
     }
 
     async fn read(&mut self, content: &str) -> Result<Vec<u8>, Status> {
-        let request = v1::ReadBlobRequest { tenant: self.name.clone(), digest: digest(content), offset: 0 };
+        let request =
+            v1::ReadBlobRequest { tenant: self.name.clone(), digest: digest(content), ..Default::default() };
         Ok(self.client.read(request).await?.into_inner().data.into())
     }
 

@@ -8,7 +8,7 @@ import { Timeline } from "../components/timeline.js";
 import { plural, runCause, shortId, timestamp } from "../format.js";
 import { useFetch, useLive } from "../live/hooks.js";
 import { html } from "../ui.js";
-import { Cause, FAILURES_MAX, Waits } from "./run/banners.js";
+import { Cause, FAILURES_MAX, Waits, Warnings } from "./run/banners.js";
 import { ControlTasks, PendingApprovals } from "./run/control.js";
 import { Task } from "./run/task.js";
 import { Why } from "./run/why.js";
@@ -114,6 +114,7 @@ function Details({ run, query }) {
     ${(failed || run.status === "failed") && html`<${Cause} run=${run} failures=${failures} />`}
     <${PendingApprovals} run=${run} />
     <${Waits} run=${run} />
+    <${Warnings} run=${run} />
     <${Card} title="Tasks" tools=${tools}>
       ${isGraph ? html`<${Loaded} from=${withSpec}>${graph}<//>` : timeline}
     <//>

@@ -15,7 +15,8 @@ import sys
 
 _MODULES = {
     "_decorators": "TaskFunction GroupFunction branch group job task",
-    "_task": "Connection Skip connection output params progress secret",
+    "_task": "Connection Skip Stopped connection output params progress secret",
+    "_values.tagged": "register_type",
     "_authoring.blocks": "chain else_ finally_ if_ on_failure step",
     "_authoring.placeholders": "RUN_DATE",
     "_spec": "Job Spec",

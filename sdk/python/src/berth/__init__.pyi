@@ -33,11 +33,13 @@ from ._spec import Spec as Spec
 from ._sync import Client as Client
 from ._task import Connection as Connection
 from ._task import Skip as Skip
+from ._task import Stopped as Stopped
 from ._task import connection as connection
 from ._task import output as output
 from ._task import params as params
 from ._task import progress as progress
 from ._task import secret as secret
+from ._values.tagged import register_type as register_type
 from ._views import Applied as Applied
 from ._views import Calendar as Calendar
 from ._views import Run as Run

@@ -34,16 +34,25 @@ async def upload(pool: Pool, tenant: str, files: Upload) -> str:
 
 async def read(pool: Pool, tenant: str, digest: str) -> bytes:
     """Downloads and verifies a blob."""
+    content = await _download(pool, blobs_pb2.ReadBlobRequest(tenant=tenant, digest=digest))
+    if hashlib.sha256(content).hexdigest() != digest:
+        raise Internal(f"the server's copy of blob {digest} is corrupt")
+    return content
+
+
+async def read_uploaded_file(pool: Pool, upload: str, path: str) -> bytes:
+    tenant, _, manifest = upload.rpartition(".")
+    return await _download(pool, blobs_pb2.ReadBlobRequest(tenant=tenant, digest=manifest, path=path))
+
+
+async def _download(pool: Pool, request: blobs_pb2.ReadBlobRequest) -> bytes:
     content = bytearray()
     while True:
-        request = blobs_pb2.ReadBlobRequest(tenant=tenant, digest=digest, offset=len(content))
+        request.offset = len(content)
         reply = await pool.call("Blobs/Read", request, blobs_pb2.ReadBlobReply)
         content += reply.data
         if not reply.data or len(content) >= reply.size:
-            break
-    if hashlib.sha256(content).hexdigest() != digest:
-        raise Internal(f"the server's copy of blob {digest} is corrupt")
-    return bytes(content)
+            return bytes(content)
 
 
 def _batches(files: Upload, blobs: Iterable[blobs_pb2.Blob]) -> Iterator[list[blobs_pb2.BlobPart]]:

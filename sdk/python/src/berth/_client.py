@@ -4,13 +4,14 @@ import asyncio
 import hashlib
 import os
 import secrets
+import sys
 import warnings
 from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import date, datetime
 from typing import Any, Self
 
-from . import _blobs, _config, _context, _results, _runs, _upload
+from . import _blobs, _config, _context, _pins, _results, _runs, _upload
 from ._errors import (
     Conflict,
     Error,
@@ -87,8 +88,7 @@ class AsyncClient:
 
     async def validate(self, spec: Spec | Job) -> None:
         """Raises `Invalid`, listing all errors, if the cluster would reject the spec."""
-        await self._parse_and_validate(spec)
-        await _read_upload(spec)
+        await self._read_upload(spec, await self._parse_and_validate(spec))
 
     async def apply(self, spec: Spec | Job, *, idempotency_key: str | None = None) -> Applied:
         """Registers a job and activates its schedule, without starting a run.
@@ -146,7 +146,8 @@ class AsyncClient:
     ) -> str:
         """Starts a run with the logical date `as_of` (default: now), and returns its ID.
 
-        `job` is either a spec, which is also registered, or the name of a registered job (`NAME` or
+        `job` is either a spec, which is also registered (`Conflict` if that would replace a job that
+        was deployed from a directory), or the name of a registered job (`NAME` or
         `TENANT/NAME`). Parameters set to `None` are omitted.
 
         The run waits while the job is at its limit of concurrent runs, and, with `as_of` or `join: window`,
@@ -226,9 +227,12 @@ class AsyncClient:
                 outputs.setdefault(key, []).extend(values)
         return outputs
 
-    async def result(self, run: Run | str, task: str) -> Any:
-        """Returns the return value of a task's function or, for `map`, a list of those that succeeded."""
-        return await _results.result(self._pool, await self.get(run), task)
+    async def result(self, run: Run | str, task: str, *, allow_pickle: bool = False) -> Any:
+        """Returns the return value of a task's function or, for `map`, a list of those that succeeded.
+
+        A pickled result can run any code in this process, so it raises `Invalid` without `allow_pickle`.
+        """
+        return await _results.result(self._pool, await self.get(run), task, allow_pickle)
 
     def logs(
         self, run: Run | str, task: str | None = None, *, follow: bool = False
@@ -453,9 +457,19 @@ class AsyncClient:
             tenant, name = await self._split_name(job)
             return jobs_pb2.SubmitRequest(tenant=tenant, job=name)
         spec = await self._parse_and_validate(job)
-        if upload := await _read_upload(job):
+        if upload := await self._read_upload(job, spec):
             spec.upload = await _blobs.upload(self._pool, spec.tenant, upload)
         return jobs_pb2.SubmitRequest(tenant=spec.tenant, job=spec.name, spec=spec)
+
+    async def _read_upload(self, source: Spec | Job, spec: JobSpec) -> _upload.Upload | None:
+        extra_files = {**source.extra_files} if isinstance(source, Job) else {}
+        extra_files.update(await _pins.resolve(self._pool, spec, source.upload))
+        if source.upload is None and not extra_files:
+            return None
+        upload = await asyncio.to_thread(_upload.Upload, source.upload, extra_files)
+        if upload.description:
+            print(upload.description, file=sys.stderr)
+        return upload
 
     async def _parse_and_validate(self, spec: Spec | Job) -> JobSpec:
         text = jobs_pb2.ParseRequest(
@@ -469,7 +483,9 @@ class AsyncClient:
         report = "\n".join("; ".join(filter(None, [f"{v.path}: {v.message}", v.help])) for v in violations)
         if any(v.severity == SEVERITY_ERROR for v in violations):
             raise Invalid(report, violations=errors_among(violations))
-        for warning in filter(None, [parsed.report, report]):
+        for warning in filter(
+            None, [*(spec.warnings if isinstance(spec, Job) else []), parsed.report, report]
+        ):
             warnings.warn_explicit(warning, SpecWarning, spec.name, 0)
         return parsed.spec
 
@@ -491,13 +507,6 @@ def _writing(key: str | None = None) -> Iterator[None]:
         # An earlier call may have sent the same key, so only a leader can say that it had no effect.
         message = f"the request may have been applied earlier; retry with idempotency_key={key!r}\n{error}"
         raise OutcomeUnknown(message, key) from error
-
-
-async def _read_upload(spec: Spec | Job) -> _upload.Upload | None:
-    extra_files = spec.extra_files if isinstance(spec, Job) else {}
-    if spec.upload is None and not extra_files:
-        return None
-    return await asyncio.to_thread(_upload.Upload, spec.upload, extra_files)
 
 
 def _id(run: Run | str) -> str:

@@ -18,7 +18,7 @@ recorders: dict[int, Graph] = {}
 defined_jobs: list[Job] | None = None
 """Collects the jobs while the CLI or a task imports the user's module, and is otherwise `None`."""
 call: dict[str, Any] | None = None
-"""On a node, the function call that this process carries out."""
+"""On a node, the function call that this process carries out. Its `root` is the project's directory."""
 
 
 def recorder() -> Graph | None:

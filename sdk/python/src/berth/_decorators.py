@@ -79,7 +79,7 @@ def _decorate(wrap, name, fields):
 
 
 def task(name=None, **fields):
-    """Turns a function into a task. Takes a spec's task fields, `requirements` and `secrets`."""
+    """Turns a function into a task. Takes task fields, `requirements`, `secrets` and `serializer`."""
     return _decorate(TaskFunction, name, fields)
 
 

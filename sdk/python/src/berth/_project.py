@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-import re
+import functools
 import sysconfig
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -30,21 +31,46 @@ def runtime_files() -> dict[str, str]:
     return files
 
 
-def find_root(file: Path) -> Path:
-    """Returns the nearest directory in the Git work tree that declares dependencies.
+def find_top(file: Path) -> Path:
+    """Returns the outermost directory that can be a file's project: the root of its Git work tree.
 
     Without a work tree, only the file's own packages and `src` are left, so that a stray `requirements.txt`
     in a home directory does not upload all of it.
     """
     fallback = _package_parent(file)
     last = fallback.parent if fallback.name == "src" else fallback
-    last = next((directory for directory in file.parents if (directory / ".git").exists()), last)
-    for directory in file.parents:
-        if (directory / "pyproject.toml").is_file() or (directory / "requirements.txt").is_file():
-            return directory
-        if directory == last:
-            break
-    return file.parent
+    return next((directory for directory in file.parents if (directory / ".git").exists()), last)
+
+
+def find_project(file: Path) -> Path:
+    from . import _dependencies
+
+    return _dependencies.find_project(file.parent, find_top(file)) or file.parent
+
+
+@functools.cache
+def find_root(file: Path) -> Path:
+    """Returns the directory to upload: the file's project, or the uv workspace that it belongs to."""
+    from . import _dependencies
+
+    project = find_project(file)
+    if (project / _dependencies.PYPROJECT).is_file():
+        # Resolving the dependencies reports an invalid project, or that uv is missing.
+        with suppress(_dependencies.DependencyError):
+            return _dependencies.workspace_root(project, _dependencies.Uv())
+    return project
+
+
+def manifest(file: Path, project: Path, root: Path) -> str | None:
+    """Returns the path from the root to what declares a job file's dependencies."""
+    from . import _dependencies
+
+    is_script = _dependencies.inline_metadata(file.read_text("utf-8-sig", "replace")) is not None
+    candidates = (
+        [file] if is_script else [project / _dependencies.PYPROJECT, project / _dependencies.REQUIREMENTS]
+    )
+    found = next((path for path in candidates if path.is_file() and path.is_relative_to(root)), None)
+    return found.relative_to(root).as_posix() if found else None
 
 
 def _package_parent(file: Path, root: Path | None = None) -> Path:
@@ -60,7 +86,9 @@ def name_of_file(file: Path, root: Path) -> str:
 
 def search_path(file: Path, root: Path) -> list[Path]:
     """Returns the directories from which a file imports the project's other modules."""
-    directories = dict.fromkeys([_package_parent(file, root), root, root / "src", file.parent])
+    inside = [directory for directory in file.parents if directory.is_relative_to(root)]
+    project = next((directory for directory in inside if (directory / "pyproject.toml").is_file()), root)
+    directories = dict.fromkeys([_package_parent(file, root), project, project / "src", root, file.parent])
     return [directory for directory in directories if directory.is_dir()]
 
 
@@ -93,8 +121,3 @@ def locate(module: dict[str, Any], root: Path) -> tuple[str, list[Path]]:
         if base.is_relative_to(root):
             return name, [base]
     return name_of_file(file, root), [_package_parent(file, root)]
-
-
-def has_inline_metadata(file: Path) -> bool:
-    """Tests for a PEP 723 block."""
-    return bool(re.search(rb"(?m)^# /// script\r?$", file.read_bytes()))

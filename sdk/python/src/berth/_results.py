@@ -22,7 +22,7 @@ async def tasks(pool: Pool, run: str, name: str | None) -> list[Task]:
     return found
 
 
-async def result(pool: Pool, run: Run, name: str) -> Any:
+async def result(pool: Pool, run: Run, name: str, allow_pickle: bool) -> Any:
     missing = NotFound(f"`{name}` has no result: it did not succeed, or it is not a function task")
     step = next((step for step in run.view.steps if step.name == name), None)
     if not step or not (step.tolerated or step.state in (STEP_STATE_SUCCEEDED, STEP_STATE_SKIPPED)):
@@ -32,14 +32,14 @@ async def result(pool: Pool, run: Run, name: str) -> Any:
     if len(lines) != (step.succeeded if step.array else 1):
         raise missing
     try:
-        values = [await _decode(pool, run.tenant, line) for line in lines]
+        values = [await _decode(pool, run.tenant, line, allow_pickle) for line in lines]
     except CodecError as error:
         raise Invalid(f"cannot read the result of `{name}`: {error}") from None
     return values if step.array else values[0]
 
 
-async def _decode(pool: Pool, tenant: str, line: str) -> Any:
+async def _decode(pool: Pool, tenant: str, line: str, allow_pickle: bool) -> Any:
     if not line.startswith(FILE_PREFIX):
-        return Decoder().decode(from_line(line))
+        return Decoder(allow_pickle).decode(from_line(line))
     content = await _blobs.read(pool, tenant, line.removeprefix(FILE_PREFIX))
-    return await asyncio.to_thread(archive.read, BytesIO(content))
+    return await asyncio.to_thread(archive.read, BytesIO(content), allow_pickle)

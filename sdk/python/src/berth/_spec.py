@@ -8,7 +8,7 @@ import re
 from collections.abc import Mapping, Sequence
 from datetime import date, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import TYPE_CHECKING, Any, Literal, TypedDict
 
 from . import _context
 from ._errors import Invalid
@@ -96,6 +96,7 @@ class SharedFields(GroupFields, total=False):
 class FunctionFields(SharedFields, total=False):
     requirements: Sequence[str]
     secrets: Sequence[str]
+    serializer: Literal["pickle"]
 
 
 class FunctionJobFields(JobFields, total=False):
@@ -154,6 +155,8 @@ class Job:
         self.upload = None if upload is None else Path(upload).absolute()
         self._document: dict[str, Any] = {"apiVersion": "berth/v1", "kind": "Job", "name": name, **fields}
         self._module = _context.running_module()
+        self.warnings: list[str] = []
+        """What is probably a mistake in the job's code. Applying the job reports it."""
         if _context.defined_jobs is not None:
             _context.defined_jobs.append(self)
 
@@ -197,11 +200,11 @@ def as_text(value: object) -> str:
         return f"{value // timedelta(milliseconds=1)}ms"
     if isinstance(value, date):
         return value.isoformat()
-    if isinstance(value, (list, tuple)):
+    if isinstance(value, (list, tuple, Mapping)):
         return json.dumps(value, ensure_ascii=False, default=_to_json)
-    if value is None or isinstance(value, (set, Mapping, bytes)):
+    if value is None or isinstance(value, (set, bytes)):
         raise Invalid(
-            f"a parameter cannot be {type(value).__name__}; use a string, number, bool, date or list"
+            f"a parameter cannot be {type(value).__name__}; use a string, number, bool, date, list or dict"
         )
     return str(value)
 

@@ -28,6 +28,17 @@ class Skip(BaseException):
     """Raise this in a task function to end the task as skipped. `except Exception` does not catch it."""
 
 
+class Stopped(BaseException):
+    """Raised in a task function when its task is cancelled, preempted or timed out.
+
+    `finally` and `with` blocks then have `stop_grace` to clean up. `except Exception` does not catch it.
+    """
+
+    def __init__(self, signal_number: int) -> None:
+        super().__init__(signal_number)
+        self.signal_number = signal_number
+
+
 class Connection:
     """The settings of a connection. Those that it does not set are empty, or `None` for `port`."""
 

@@ -3,26 +3,32 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from itertools import islice
 from pathlib import Path
 
 from ._errors import Invalid
+from ._selection import Selection, is_env_file
 
 _BYTES_MAX = 1 << 30
 _ENTRIES_MAX = 10_000
-# The Rust SDK has the same list, so that both give an upload the same name.
-_EXCLUDED = {".git", ".mypy_cache", ".pytest_cache", ".ruff_cache", ".venv", "__pycache__", "node_modules"}
+_NAMES_SHOWN = 8
 
 
 class Upload:
     """A directory and generated files, as blobs. Files on disk are read again if the servers need them."""
 
     def __init__(self, directory: Path | None, extra_files: Mapping[str, str | bytes] | None = None) -> None:
+        self.description = ""
+        """What the directory contributes and what it does not, for the user."""
         self.sizes: dict[str, int] = {}
         self._sources: dict[str, Path | bytes] = {}
         try:
-            files: dict[str, Path | bytes] = {**_list(directory)} if directory else {}
+            files: dict[str, Path | bytes] = {}
+            if directory:
+                sizes = _list(directory, selection := Selection(directory))
+                files.update((path.as_posix(), directory / path) for path in sizes)
+                self.description = _describe(directory, sizes, sorted(selection.left_out))
             for path, content in (extra_files or {}).items():
                 files[path] = content.encode() if isinstance(content, str) else content
             records = "".join(self._record(path, files[path]) for path in sorted(files))
@@ -63,38 +69,30 @@ class Upload:
         return digest
 
 
-def _list(directory: Path) -> dict[str, Path]:
-    """Returns the files by relative path. Checks the limits before a huge directory is hashed or sent."""
-    files = {file.relative_to(directory): file for file in islice(_walk(directory), _ENTRIES_MAX + 1)}
+def _describe(directory: Path, sizes: Mapping[Path, int], left_out: list[Path]) -> str:
+    text = f"upload of {directory}: {len(sizes)} file{'s' * (len(sizes) != 1)}, {sum(sizes.values()):,} bytes"
+    if left_out:
+        more = f" and {len(left_out) - _NAMES_SHOWN} more" if left_out[_NAMES_SHOWN:] else ""
+        text += f"; left out: {', '.join(map(str, left_out[:_NAMES_SHOWN]))}{more}"
+    if file := next(filter(is_env_file, left_out), None):
+        text += f"\nnote: {file} stays on this machine, so tasks do not have its variables; "
+        text += "pass them with `env` or as secrets"
+    return text
+
+
+def _list(directory: Path, selection: Selection) -> dict[Path, int]:
+    """Returns the size of each file. Checks the limits before a huge directory is hashed or sent."""
+    files = list(islice(selection, _ENTRIES_MAX + 1))
     if len(files) + len({parent for path in files for parent in path.parents[:-1]}) > _ENTRIES_MAX:
         raise Invalid(
             f"cannot upload {directory}: it has more than {_ENTRIES_MAX} files and directories; "
-            "put them in an archive or an image"
+            "list some in .berthignore, or put them in an archive"
         )
-    sizes = {path: file.stat().st_size for path, file in files.items()}
+    sizes = {path: (directory / path).stat().st_size for path in files}
     if sum(sizes.values()) > _BYTES_MAX:
         raise Invalid(
             f"cannot upload {directory}: it exceeds the limit of {_BYTES_MAX >> 20} MiB; "
-            f"its largest file is {max(sizes, key=lambda path: sizes[path])}"
+            f"its largest file is {max(sizes, key=lambda path: sizes[path])}; "
+            "list what tasks do not need in .berthignore"
         )
-    return {path.as_posix(): file for path, file in files.items()}
-
-
-def _walk(directory: Path) -> Iterator[Path]:
-    for entry in directory.iterdir():
-        if _is_excluded(entry):
-            continue
-        if entry.is_file():
-            yield entry
-        elif entry.is_symlink():
-            raise Invalid(f"cannot upload {entry}: only symlinks to files are supported")
-        elif entry.is_dir():
-            yield from _walk(entry)
-
-
-def _is_excluded(entry: Path) -> bool:
-    if entry.is_dir():
-        # `pyvenv.cfg` marks a virtual environment (PEP 405).
-        return entry.name in _EXCLUDED or (entry / "pyvenv.cfg").is_file()
-    # These files usually contain credentials.
-    return entry.name == ".env" or entry.name.startswith(".env.")
+    return sizes

@@ -32,7 +32,7 @@ class Results(Mapping[str, Any]):
 
     def __getitem__(self, task: str) -> Any:
         try:
-            return self._client.result(self.run, task)
+            return self._client.result(self.run, task, allow_pickle=True)
         except berth.NotFound as error:
             raise KeyError(str(error)) from None
 

@@ -46,7 +46,7 @@ async def noisy(value: int) -> int:
     berth.progress(42, 100, "showing", unit="rows")
     berth.output(result=5)
     os.chdir("/")
-    return sys.exit(0) if value == 2 else value
+    return value
 
 
 collect = same.options("collect", trigger_rule="none_failed")

@@ -1,6 +1,8 @@
 //! Directories that are uploaded with a spec.
 
-use std::collections::BTreeMap;
+mod selection;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::io;
@@ -8,20 +10,17 @@ use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use berth_types::blob::{Blob, BlobRange, Digest};
-use berth_types::job_spec::upload::{self, ENTRIES_MAX, Manifest, UPLOAD_DIR, UploadedFile};
+use berth_types::job_spec::upload::{self, Manifest, UPLOAD_DIR, UploadedFile};
 
 use crate::client::Client;
 use crate::error::Error;
-
-/// Directories that are never uploaded. The Python SDK has the same list.
-const EXCLUDED_DIRS: [&str; 7] =
-    [".git", ".mypy_cache", ".pytest_cache", ".ruff_cache", ".venv", "__pycache__", "node_modules"];
 
 /// The files to upload with a spec. Those on disk are hashed at once, and read again if the servers need them.
 #[derive(Debug, Clone, Default)]
 pub struct Upload {
     manifest: Manifest,
     sources: BTreeMap<Digest, Source>,
+    left_out: BTreeSet<PathBuf>,
 }
 
 #[derive(Debug, Clone)]
@@ -34,15 +33,17 @@ impl Upload {
     /// The path at which tasks see the uploaded directory.
     pub const MOUNT_PATH: &str = UPLOAD_DIR;
 
-    /// Reads a directory recursively, skipping `.git`, `.env` files, virtual environments and caches. Symlinks to
-    /// files are followed.
+    /// Reads the files of a directory that Git would track, except `.env` files, virtual environments and caches.
+    /// A `.berthignore` file adds or lifts exclusions. Symlinks to files are followed.
     ///
     /// # Errors
     /// Returns [`Error::Invalid`] if a file cannot be read or the directory is too large.
     pub fn read(dir: &Path) -> Result<Upload, Error> {
         let validate = |files| Manifest::new(files).map_err(|error| cannot_upload(dir, error));
-        let (mut files, mut sources) = (Vec::new(), BTreeMap::new());
-        list(dir, "", &mut files)?;
+        let selection = selection::select(dir)?;
+        let mut files =
+            selection.files.iter().map(|path| describe(dir, path)).collect::<Result<Vec<_>, _>>()?;
+        let mut sources = BTreeMap::new();
         // Check the limits before hashing what may be a huge directory.
         validate(files.clone())?;
         for file in &mut files {
@@ -51,7 +52,22 @@ impl Upload {
                 File::open(&path).and_then(Blob::of_reader).map_err(|error| cannot_upload(&path, error))?;
             sources.insert(file.content.digest, Source::Disk(path));
         }
-        Ok(Upload { manifest: validate(files)?, sources })
+        Ok(Upload { manifest: validate(files)?, sources, left_out: selection.left_out })
+    }
+
+    pub fn files(&self) -> &[UploadedFile] {
+        self.manifest.files()
+    }
+
+    /// Returns the files and whole directories that [`Upload::read`] has left out, relative to its directory. Caches
+    /// and virtual environments are not listed.
+    pub fn left_out(&self) -> &BTreeSet<PathBuf> {
+        &self.left_out
+    }
+
+    /// Returns the `.env` files among those that were left out.
+    pub fn left_out_env_files(&self) -> impl Iterator<Item = &PathBuf> {
+        self.left_out.iter().filter(|path| selection::is_env_file(path))
     }
 
     /// Adds a file that is not on disk, or replaces the one at `path`.
@@ -109,45 +125,16 @@ impl Source {
     }
 }
 
-/// Lists a directory's files, without their digests. Stops once there are too many.
-fn list(dir: &Path, prefix: &str, files: &mut Vec<UploadedFile>) -> Result<(), Error> {
-    for entry in fs::read_dir(dir).map_err(|error| cannot_upload(dir, error))? {
-        if files.len() > ENTRIES_MAX {
-            break;
-        }
-        let entry = entry.map_err(|error| cannot_upload(dir, error))?;
-        let source = entry.path();
-        let name = entry.file_name().into_string();
-        let name = name.map_err(|_| cannot_upload(&source, "the file name is not valid UTF-8"))?;
-        if is_excluded(&source, &name) {
-            continue;
-        }
-        let metadata = fs::metadata(&source).map_err(|error| cannot_upload(&source, error))?;
-        let path = format!("{prefix}{name}");
-        if metadata.is_file() {
-            let content = Blob { digest: Digest::default(), size: metadata.len() };
-            files.push(UploadedFile {
-                path,
-                executable: metadata.permissions().mode() & 0o111 != 0,
-                content,
-            });
-        } else if source.is_symlink() {
-            return Err(cannot_upload(&source, "only symlinks to files are supported"));
-        } else if metadata.is_dir() {
-            list(&source, &format!("{path}/"), files)?;
-        }
-    }
-    Ok(())
-}
-
-fn is_excluded(path: &Path, name: &str) -> bool {
-    if path.is_dir() {
-        // `pyvenv.cfg` marks a virtual environment (PEP 405).
-        EXCLUDED_DIRS.contains(&name) || path.join("pyvenv.cfg").is_file()
-    } else {
-        // These files usually contain credentials.
-        name == ".env" || name.starts_with(".env.")
-    }
+/// Describes a file in `dir`, without its digest.
+fn describe(dir: &Path, path: &Path) -> Result<UploadedFile, Error> {
+    let source = dir.join(path);
+    let metadata = fs::metadata(&source).map_err(|error| cannot_upload(&source, error))?;
+    let path = path.to_str().ok_or_else(|| cannot_upload(&source, "the file name is not valid UTF-8"))?;
+    Ok(UploadedFile {
+        path: path.to_owned(),
+        executable: metadata.permissions().mode() & 0o111 != 0,
+        content: Blob { digest: Digest::default(), size: metadata.len() },
+    })
 }
 
 fn cannot_upload(path: &Path, cause: impl Display) -> Error {

@@ -46,6 +46,7 @@ fn uv_installs_declared_dependencies_unless_there_is_a_virtualenv() -> Result<()
         ("requirements.txt", "greeting\nberth", 0, "valid"),
         ("pyproject.toml", "[tool.ruff]", 0, "valid"),
         ("requirements.txt", "greeting==2", 3, "greeting==2"),
+        ("requirements.txt", "", 3, "No module named 'greeting'"),
         ("pyproject.toml", "[project]\nname = 'p'\nversion = '1'\ndependencies = ['greeting']", 0, "valid"),
     ] {
         fs::write(project.join(file), text)?;

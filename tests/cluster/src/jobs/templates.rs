@@ -71,7 +71,9 @@ fn children_run_the_parents_upload_with_their_own_values_and_secrets() {
             // The upload contains the template's file, with the values of both children.
             let read_upload = format!("exec {run} say -- cat /berth/files/report.yaml");
             check_output(&berth(&parent, &read_upload)?, 0, &[other])?;
-            for line in [read_upload.as_str(), "job show customers/report", "run list --job customers/report"]
+            let read_copy = format!("run files ls {run} --task say");
+            for line in
+                [&read_upload, &read_copy, "job show customers/report", "run list --job customers/report"]
             {
                 check_output(&berth(&child, line)?, 5, &["`customers`"])?;
             }

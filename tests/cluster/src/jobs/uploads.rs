@@ -36,7 +36,10 @@ fn uploaded_scripts_reach_every_node() {
         let home = tempfile::tempdir()?;
         let jobs = home.path().join("jobs");
         fs::create_dir_all(jobs.join("bin"))?;
-        fs::write(jobs.join("bin/say.sh"), "#!/bin/sh\ncat \"$WORDS\" && ! touch \"$WORDS\" 2> /dev/null\n")?;
+        fs::write(
+            jobs.join("bin/say.sh"),
+            "#!/bin/sh\ncat \"$WORDS\" && echo private > words.txt && grep -q private \"$WORDS\"\n",
+        )?;
         fs::set_permissions(jobs.join("bin/say.sh"), fs::Permissions::from_mode(0o755))?;
         // Large enough to need several upload parts.
         fs::write(jobs.join("large"), vec![7; 3 << 20])?;
@@ -54,7 +57,11 @@ fn uploaded_scripts_reach_every_node() {
         // A registered job no longer needs the local directory.
         fs::remove_dir_all(&jobs)?;
         let output = cluster.berth(&["job", "run", "scripts", "--wait"])?;
-        ensure!(output.status.success(), "{output:?}");
+        let warning = "left words.txt (changed) in its working directory, as did 19 other tasks";
+        ensure!(
+            output.status.success() && String::from_utf8_lossy(&output.stdout).contains(warning),
+            "{output:?}"
+        );
         Ok(())
     });
 }

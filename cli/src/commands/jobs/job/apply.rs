@@ -52,14 +52,15 @@ impl Apply {
         }
         let skipped = std::mem::take(&mut batch.skipped);
         // This fails unless every file has loaded, so a broken file never causes its jobs to be pruned.
-        let (specs, validations): (Vec<_>, Vec<_>) =
+        let (mut specs, mut validations): (Vec<_>, Vec<_>) =
             batch.validate(session, &client).await?.into_iter().unzip();
         let (mut orphans, mut kept) = (Vec::new(), BTreeSet::new());
         if self.prune {
             (orphans, kept) =
                 Box::pin(prune::find(&client, &checkouts, &specs, self.specs.tenant.as_deref())).await?;
         }
-        let takeovers = Box::pin(report_takeovers(session, &client, &checkouts, &specs)).await?;
+        let takeovers =
+            Box::pin(compare_sources(session, &client, &checkouts, &mut specs, &mut validations)).await?;
         let has_changes = !orphans.is_empty() || validations.iter().any(|validation| validation.changes);
         let (mut jobs, mut names) = (Vec::new(), Vec::new());
         for (spec, validation) in specs.into_iter().zip(&validations) {
@@ -144,22 +145,34 @@ fn print_text(session: &Session, text: &str) -> Result<(), Failure> {
     if session.output.is_json() { Ok(()) } else { session.output.raw(text.as_bytes()) }
 }
 
-/// Warns about the jobs that were last applied from another repository, and also returns them as JSON.
-async fn report_takeovers(
+/// Checks the specs that come from directories against the registered jobs. Warns about those that stay stopped, which
+/// is no change. Also warns about those that were last applied from another repository, and returns them as JSON.
+async fn compare_sources(
     session: &Session,
     client: &Client,
     checkouts: &[Checkout],
-    specs: &[Spec],
+    specs: &mut [Spec],
+    validations: &mut [Validation],
 ) -> Result<Vec<Value>, Failure> {
     let mut takeovers = Vec::new();
-    for spec in specs {
+    for (spec, validation) in specs.iter_mut().zip(validations) {
         let Some(source) = checkouts.iter().find_map(|checkout| checkout.source_of(spec)) else { continue };
         let (tenant, name, to) = (&spec.parsed.job.tenant, &spec.parsed.job.name, source.repository);
-        let previous = match client.job(tenant, name, 0).await {
-            Ok(job) => job.source.map(|source| source.repository),
-            Err(Error::NotFound { .. }) => None,
-            Err(error) => return Err(error.into()),
+        let registered = match client.job(tenant, name, 0).await {
+            Err(Error::NotFound { .. }) => continue,
+            found => found?,
         };
+        if !registered.enabled {
+            validation.changes = registered_spec(&registered)?.as_ref() != Some(&spec.parsed.job);
+            let remedy = match spec.parsed.job.service {
+                None => Some(format!("berth job resume {tenant}/{name}")),
+                Some(_) => (!validation.changes).then(|| format!("berth service apply {}", spec.file)),
+            };
+            spec.warnings.extend(
+                remedy.map(|command| format!("{tenant}/{name} stays stopped; to start it, run `{command}`")),
+            );
+        }
+        let previous = registered.source.map(|source| source.repository);
         if let Some(from) = previous.filter(|from| *from != to) {
             session.output.warn(&berth_spec::escape(&format!(
                 "{tenant}/{name} was last applied from `{from}`, and applying it from `{to}` replaces it; \
@@ -225,7 +238,7 @@ async fn plan(client: &Client, spec: &Spec, validation: &Validation) -> Result<(
     let outcome = match (validation.changes, &registered) {
         (false, _) => "unchanged",
         (true, None) => "would be created",
-        (true, Some(_)) if changes.is_empty() => "would be re-enabled or have its tasks reordered",
+        (true, Some(_)) if changes.is_empty() => "would be started again or have its tasks reordered",
         (true, Some(_)) => "would change",
     };
     // Templates and services have no run to simulate. Validation has reported what would be blocked.

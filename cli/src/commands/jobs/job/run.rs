@@ -5,13 +5,15 @@ use berth_client::api::{JobView, wait_reason};
 use berth_client::{Client, Error, IdempotencyKey, Submit, Submitted};
 use berth_proto::convert::job_spec::schedule_from_proto;
 use berth_types::encoding::canonical::Digested;
-use berth_types::job_spec::ScheduleOwner;
+use berth_types::job_spec::{JobSpec, ScheduleOwner};
+use berth_types::name::NAME_MAX;
 use berth_types::time::Timestamp;
 use berth_types::time::business::BusinessCalendar;
 use clap::{Args, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::{Value, json};
 
+use super::registered_spec;
 use super::specs::Batch;
 use crate::args::completion;
 use crate::args::duration::DurationArg;
@@ -25,6 +27,9 @@ use crate::output::labels::short_id;
 use crate::session::Session;
 use crate::session::contexts::{default_tenant, split_qualified};
 use crate::spec_file::{self, Loader, Spec, UploadArgs};
+
+/// Ends the name of the job that runs an edited file in place of the deployed job.
+const TRIAL_SUFFIX: &str = "-trial";
 
 #[derive(Debug, Args)]
 pub(crate) struct Run {
@@ -107,6 +112,10 @@ impl Run {
         let client = session.client()?;
         let target = self.target.load(session, self.upload).await?;
         let lacks_upload = matches!(&target, Target::File(spec) if spec.upload.is_none());
+        let left_out = match &target {
+            Target::File(spec) => spec.upload.as_deref().and_then(spec_file::left_out),
+            Target::Registered { .. } => None,
+        };
         let (has_date, has_params) = (self.as_of.is_some(), !self.params.is_empty());
         let configure = |submit| {
             let submit =
@@ -157,6 +166,12 @@ impl Run {
             || std::fs::read_to_string(&self.target.target).is_ok_and(|text| text.contains("${spec.dir}"));
         if exit == Exit::RunFailed && lacks_upload && uses_spec_dir() {
             session.output.info("if a task could not find its files in ${spec.dir}, rerun with --upload");
+        }
+        if let Some(names) = left_out.filter(|_| exit == Exit::RunFailed) {
+            session.output.info(&berth_spec::escape(&format!(
+                "if a task could not find a file: the upload leaves out {names}; to include one, add `!/PATH` to \
+                 .berthignore"
+            )));
         }
         Ok(exit)
     }
@@ -213,6 +228,37 @@ pub(crate) struct Started {
     pub(crate) warnings: Vec<Value>,
 }
 
+/// Turns a spec into a job of its own that never starts by itself, if it would replace a job that was applied from a
+/// directory. Returns true if it has.
+async fn rename_if_deployed(client: &Client, spec: &mut Spec) -> Result<bool, Failure> {
+    let job = &mut spec.parsed.job;
+    let deployed = match client.job(&job.tenant, &job.name, 0).await {
+        Err(Error::NotFound { .. }) => return Ok(false),
+        found => found?,
+    };
+    // Only one job can write a dataset, and its inputs would trigger the copy. The servers reject that spec.
+    if deployed.source.is_none() || job.data.is_some() || registered_spec(&deployed)?.as_ref() == Some(job) {
+        return Ok(false);
+    }
+    let name = format!("{}{TRIAL_SUFFIX}", &job.name[..job.name.len().min(NAME_MAX - TRIAL_SUFFIX.len())]);
+    spec.warnings.push(format!(
+        "`{}` was deployed from a directory and stays as it is, so this file runs as the job `{name}`, without \
+         triggers or notifications; to replace the deployed job, use `berth job apply`",
+        job.name
+    ));
+    *job = JobSpec {
+        name,
+        schedule: None,
+        after: None,
+        depends_on_past: false,
+        events: None,
+        deadline: None,
+        notify: Some(Vec::new()),
+        ..job.clone()
+    };
+    Ok(true)
+}
+
 /// Submits a job and starts a run.
 pub(crate) async fn start(
     session: &Session,
@@ -224,7 +270,10 @@ pub(crate) async fn start(
     let (submitted, warnings) = match target {
         Target::File(spec) => {
             let batch = Batch { specs: vec![*spec], ..Batch::default() };
-            let (spec, validation) = batch.sorted()?.validate(session, client).await?.remove(0);
+            let (mut spec, mut validation) = batch.sorted()?.validate(session, client).await?.remove(0);
+            if validation.changes && Box::pin(rename_if_deployed(client, &mut spec)).await? {
+                validation = client.validate(&spec.parsed.job).await?;
+            }
             spec.submit(session, client, &validation, |spec| configure(spec.start().key(key))).await?
         }
         Target::Registered { tenant, name } => {

@@ -12,7 +12,7 @@ use crate::failure::exit::Exit;
 use crate::failure::largest_node;
 use crate::output::color;
 use crate::session::Session;
-use crate::spec_file::{self, Spec};
+use crate::spec_file::{self, Pinner, Spec};
 
 impl Spec {
     /// Validates the spec against the cluster. Upstream jobs in the same `batch` do not have to be registered
@@ -28,11 +28,13 @@ impl Spec {
 
     /// Prints the warnings about a validated spec, and also returns them as JSON.
     pub(crate) fn print_warnings(self, session: &Session, validation: &Validation) -> Vec<Value> {
+        let mut warnings = self.print_project_warnings(session.output);
         let report = spec_file::report(self.parsed, &validation.violations);
         if !report.diagnostics.is_empty() {
             session.output.info(&report.render(color()));
         }
-        report.diagnostics.iter().map(Diagnostic::to_json).collect()
+        warnings.extend(report.diagnostics.iter().map(Diagnostic::to_json));
+        warnings
     }
 
     /// Submits a validated spec, with the options that `configure` sets. Prints its warnings, and also
@@ -117,14 +119,26 @@ impl Batch {
         Ok(Batch { specs: sort_by_dependencies(self.specs, |spec| &spec.parsed.job)?, ..self })
     }
 
-    /// Validates the specs against the cluster. If any is invalid or failed to load, returns all failures combined.
+    /// Resolves the dependencies of the Python tasks. A spec for which that fails becomes a failure.
+    pub(super) async fn pinned(mut self, client: &Client) -> Batch {
+        let mut pinner = Pinner::default();
+        for mut spec in std::mem::take(&mut self.specs) {
+            match Box::pin(pinner.pin(client, &mut spec)).await {
+                Ok(()) => self.specs.push(spec),
+                Err(failure) => self.failures.push(failure),
+            }
+        }
+        self
+    }
+
+    /// Pins the specs and validates them against the cluster. If any is invalid or failed to load, returns all failures combined.
     pub(super) async fn validate(
         self,
         session: &Session,
         client: &Client,
     ) -> Result<Vec<(Spec, Validation)>, Failure> {
         let total = self.count();
-        let Batch { specs, mut failures, .. } = self;
+        let Batch { specs, mut failures, .. } = self.pinned(client).await;
         largest_node::annotate(session, &mut failures).await;
         let batch = names(&specs);
         let mut results = Vec::new();
@@ -211,6 +225,8 @@ mod tests {
             file: name.to_owned(),
             parsed: berth_spec::parse(text.as_bytes(), name).unwrap(),
             upload: None,
+            root: None,
+            warnings: Vec::new(),
         }
     }
 

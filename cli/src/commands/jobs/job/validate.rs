@@ -13,7 +13,7 @@ use crate::failure::exit::Exit;
 use crate::failure::largest_node;
 use crate::output::color;
 use crate::session::Session;
-use crate::spec_file::{self, Spec, UploadArgs};
+use crate::spec_file::{self, Pinner, Spec, UploadArgs};
 
 /// How long to wait for the cluster to respond before falling back to offline validation.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -45,9 +45,11 @@ impl Validate {
             validator = Validator::Cluster(session.client_with_timeout(TIMEOUT)?);
             largest_node::annotate(session, &mut failures).await;
         }
-        let (batch, mut valid) = (specs::names(&specs), Vec::new());
+        let batch = specs::names(&specs);
+        let mut pinner = Pinner::default();
+        let mut valid = Vec::new();
         for spec in specs {
-            match validator.check(session, spec, &batch).await {
+            match validator.check(session, spec, &batch, &mut pinner).await {
                 Ok(validation) => valid.push(validation),
                 Err(failure) => failures.push(failure),
             }
@@ -65,7 +67,20 @@ impl Validate {
 
 impl Validator {
     /// Validates a spec and prints the verdict. Returns the same information as JSON.
-    async fn check(&mut self, session: &Session, spec: Spec, batch: &JobNames) -> Result<Value, Failure> {
+    async fn check(
+        &mut self,
+        session: &Session,
+        mut spec: Spec,
+        batch: &JobNames,
+        pinner: &mut Pinner,
+    ) -> Result<Value, Failure> {
+        if let Validator::Cluster(client) = self {
+            // Any failure to reach the cluster is reported below.
+            let pinned = Box::pin(pinner.pin(client, &mut spec)).await;
+            pinned
+                .or_else(|failure| if failure.exit() == Exit::InvalidSpec { Err(failure) } else { Ok(()) })?;
+        }
+        let warnings = spec.print_project_warnings(session.output);
         let validation = self.validate_remotely(session, &spec, batch).await;
         let checked = validation.is_some();
         let Validation { violations, changes } =
@@ -90,6 +105,9 @@ impl Validator {
         let mut json = report.to_json();
         json["code"] = None::<&str>.into();
         json["valid"] = true.into();
+        if !warnings.is_empty() {
+            json["warnings"] = warnings.into();
+        }
         json["checked_by_cluster"] = checked.into();
         json["offline_reason"] = offline_reason.into();
         json["changes"] = checked.then_some(changes).into();

@@ -8,6 +8,8 @@ use nix::errno::Errno;
 use super::plan::c_string;
 use super::system::{SHARED_MEMORY, TMP, shared_memory};
 use super::{CGROUP_DIR, MountOp, Rootfs, TASK_DIR, TMP_DIR, apply_all, visible_cgroup};
+use crate::launch::WORK_DIR;
+use crate::project::PROJECT_IN_SANDBOX;
 use crate::record::LaunchSpec;
 use crate::sandbox::idmap::DetachedMount;
 use crate::sys::MountAttributes;
@@ -31,6 +33,9 @@ impl TaskMounts {
         mounts.ops.push(shared_memory(c_string(Path::new(SHARED_MEMORY))?));
         if let Some(cgroup) = visible_cgroup(spec) {
             mounts.attach(cgroup, Path::new(CGROUP_DIR), MountAttributes::READ_ONLY)?;
+        }
+        if spec.project.is_some() {
+            mounts.attach(&dir.join(WORK_DIR), Path::new(PROJECT_IN_SANDBOX), MountAttributes::NONE)?;
         }
         mounts.dirs(attempts_dir(dir), dir)?;
         mounts.ops.push(MountOp::empty_tmpfs(c_string(attempts_dir(dir))?));

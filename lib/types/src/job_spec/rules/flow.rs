@@ -83,7 +83,9 @@ fn type_of(operand: Operand<'_>, task: &TaskSpec, params: &[Param]) -> Result<Ty
             let param = params.iter().find(|param| param.name == name);
             let param = param.ok_or_else(|| format!("the job has no parameter `{name}`"))?;
             match param.kind {
-                ParamKind::Text | ParamKind::Timestamp => Type::String,
+                // CEL's other types have no value that stands for a missing one.
+                _ if param.is_optional() => Type::String,
+                ParamKind::Text | ParamKind::Timestamp | ParamKind::Json => Type::String,
                 ParamKind::Date => Type::Date,
                 ParamKind::Choice => Type::Choice(param.options.clone()),
                 ParamKind::List => Type::List(Box::new(Type::String)),

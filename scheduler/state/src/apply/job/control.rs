@@ -15,7 +15,8 @@ use crate::apply::run::ALL_DATES;
 use crate::shares::Memory;
 
 impl Change<'_> {
-    /// Pauses a job, or resumes it if `pause` is `None`. Runs in progress continue, and waiting runs do not
+    /// Pauses a job, or resumes a paused or stopped one if `pause` is `None`.
+    /// Runs in progress continue, and waiting runs do not
     /// start. Scheduled times that fall within the pause are not run.
     pub(in crate::apply) fn pause_job(
         &mut self,
@@ -38,13 +39,10 @@ impl Change<'_> {
                 self.update_template_link(job, |link| link.inherited_pause = false);
                 Ok(Reply::Done)
             }
-            None if !self.state.job(job).enabled => {
-                let name = &self.state.job(job).name;
-                Err(Rejection::Invalid(format!(
-                    "job `{name}` is stopped; run `berth job apply` to start it again"
-                )))
-            }
             None => {
+                if !self.state.job(job).enabled {
+                    self.enable_job(job)?;
+                }
                 self.resume_job(job, self.now);
                 Ok(Reply::Done)
             }

@@ -27,7 +27,7 @@ impl Change<'_> {
         let reject = |cause: &str| Rejection::Invalid(format!("cannot {verb} `{name}`: {cause}"));
         let service = self.state.service(job).ok_or_else(|| reject("it is a job, not a service"))?;
         if !self.state.job(job).enabled {
-            return Err(reject("it is stopped; run `berth service apply` to start it again"));
+            return Err(reject("it is stopped; run `berth service apply` with its file to start it again"));
         }
         match action {
             ServiceAction::Scale { replicas } => {

@@ -242,6 +242,10 @@ impl Change<'_> {
             Some(old) if self.state.spec_of(old) != poller => self.disable_job(old),
             Some(_) | None => {}
         }
+        // The poller of a stopped job is registered when the job is resumed.
+        if !self.state.job(job).enabled {
+            return Ok(());
+        }
         let (tenant, job) = (poller.tenant.clone(), poller.name.clone());
         self.register_and_start(Submit { tenant, job, spec: Some(Arc::new(poller)), ..Submit::default() })
             .map(drop)

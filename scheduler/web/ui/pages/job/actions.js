@@ -62,7 +62,7 @@ const PauseFields = () => html`
   <${Field} label="Until" name="until" type="datetime-local" hint="Leave empty to resume manually." />`;
 
 export function Pause({ job }) {
-  if (job.pause) return html`<${Action} key="resume" label="Resume" perform=${() => resume(job)} />`;
+  if (job.pause || !job.enabled) return html`<${Action} key="resume" label="Resume" perform=${() => resume(job)} />`;
   return html`<${Action} label="Pause" title="Pause ${job.name}" perform=${(values) => pause(job, values)}>
     <${PauseFields} />
   <//>`;

@@ -1,4 +1,4 @@
-// The banners at the top of a run page: why the run failed, and why it is waiting.
+// The banners at the top of a run page: why the run failed, why it is waiting, and which files its tasks left behind.
 
 import { Message } from "../../components/basics.js";
 import { useLog } from "../../components/log.js";
@@ -66,4 +66,12 @@ export function Waits({ run }) {
       ${waiting.length > WAITS_MAX && html`<p>And ${waiting.length - WAITS_MAX} more.</p>`}
     </section>`
   );
+}
+
+export function Warnings({ run }) {
+  const steps = run.steps.filter((step) => step.warning);
+  if (steps.length === 0) return null;
+  return html`<section class="note wait" aria-label="Warnings">
+    ${steps.map((step) => html`<p><b>${step.name}</b> <${Message} text="${step.warning}." /></p>`)}
+  </section>`;
 }

@@ -5,16 +5,19 @@ from __future__ import annotations
 import copy
 import inspect
 import re
+import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
+from .. import _context
 from .._decorators import BranchFunction, GroupFunction, _Decorated, default_name
 from .._errors import GraphError
 from .call import Call
 from .placeholders import Condition, Handle, Item, Placeholder, Result, Step, Value, Variable, nodes_of
+from .source import find_try
 
 _TASK_IN_TEMPLATE = re.compile(r"(?<!\$)\$\{tasks\.([\w.-]+)")
 _TASK_IN_CONDITION = re.compile(r"""\btasks(?:\.|\[['"])([\w.-]+)""")
@@ -88,6 +91,8 @@ class Node:
                 + ("item by item" if is_same_item else "if the mapped group returns it")
             )
         self.depend_on(producer)
+        if producer.call:
+            producer.call.message["is_used"] = True
         # The result may be a path in the run directory.
         self.uses_run_dir |= producer.uses_run_dir
 
@@ -108,6 +113,7 @@ class Node:
     def derive(self, use: str, path: Sequence[tuple[str, Any]], label: str, operand: object) -> str:
         """Adds an output that `_runtime.derived` computes. Its key describes it, as in `berth_rows_gt_9`."""
         assert self.call
+        self.call.message["is_used"] = True
         derived = self.call.message.setdefault("derived", {})
         entry = [use, self.call.path(path), label, self.call.argument(operand)]
         words = [*(key for action, key in path if action != "unpack"), use, operand]
@@ -141,6 +147,8 @@ class Graph:
         self.last_if: tuple[Scope, int, Condition] | None = None
         """The scope, the number of nodes and the condition at the end of the last `if_` block."""
         self._root, self._stop_at = root, stop_at
+        self._recording_frame = sys._getframe(1)
+        self._calls_in_try: list[str] = []
 
     @contextmanager
     def within(self, **changes: Any) -> Iterator[None]:
@@ -198,6 +206,8 @@ class Graph:
 
     def _add(self, name: str, given: Mapping[str, Any], items: Items | None) -> Node:
         name = self.scope.prefix + _unused(name, "-", self._is_taken)
+        if not _context.call and (place := find_try(self._recording_frame)):
+            self._calls_in_try.append(f"`{name}` in the `try` around {place}")
         node = Node(self, name, self.scope, items or self.scope.items, conditions=list(self.scope.conditions))
         fields = dict(given)
         after = fields.pop("after", [])
@@ -231,6 +241,12 @@ class Graph:
 
     def finish(self) -> None:
         """Adds what depends on the whole graph, because `>>` can follow a call at any time."""
+        # Raised at the call, this error would be caught by that very `try`.
+        if self._calls_in_try:
+            raise GraphError(
+                f"cannot call {self._calls_in_try[0]}: the job function returns before any task runs; use "
+                "`with berth.finally_():`, `with berth.on_failure():` or `allow_failure`"
+            )
         for node in self.nodes.values():
             # A redundant dependency would count towards a trigger rule such as `one_success`.
             for source in self.named_in(_TASK_IN_CONDITION, " ".join(node.conditions), node.scope):

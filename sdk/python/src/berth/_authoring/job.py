@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import inspect
+import json
 import os
+import re
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -15,7 +17,7 @@ from typing import Any, Literal, get_args, get_origin, get_type_hints
 from .. import _context, _project
 from .._decorators import TaskFunction
 from .._errors import GraphError
-from .._runtime import CALL_FILE, SKIP_EXIT_CODE
+from .._runtime import CALL_FILE, DIRECTORY, SKIP_EXIT_CODE
 from .._spec import Job, as_text
 from .._task import secret_variable
 from .._values import to_line
@@ -23,6 +25,7 @@ from .call import Call, closure_cells
 from .graph import Graph, Node, Reached, to_templates
 from .guard import guarded
 from .placeholders import Variable
+from .source import frozen_values
 
 _PARAM_TYPES = {
     str: "text",
@@ -34,6 +37,7 @@ _PARAM_TYPES = {
 }
 _ITEM_TYPES = {str: "text", int: "integer", float: "float", dict: "json"}
 _CALL_BYTES_MAX = 100_000
+_SECRET = re.compile(r"(?<!\$)\$\{(secrets\.[^}]+|connections\.[^}]+\.(?:password|url|client_key))\}")
 
 
 class FunctionJob(Job):
@@ -51,7 +55,7 @@ class FunctionJob(Job):
         # A test runner or a thread may define the job, and then no import would define it again.
         self._is_replayable = running is not None and (running == own or _is_user_module(running))
         self._file = running if self._is_replayable else own
-        self._root = (self.upload or (_project.find_root(self._file) if self._file else Path.cwd())).resolve()
+        self._root = self._find_root().resolve()
         is_replay = _context.call is not None and _context.call.get("job") == name
         self._graph = Graph(self._root, arguments, os.environ["BERTH_TASK"] if is_replay else None)
         _context.recorders[get_ident()] = self._graph
@@ -61,6 +65,8 @@ class FunctionJob(Job):
                 self._graph.finish()
         finally:
             del _context.recorders[get_ident()]
+        if not _context.call:
+            self.warnings += frozen_values(inspect.unwrap(function), self._root)
         nodes = self._graph.nodes.values()
         if any(node.call or "python" in node.fields or "${spec.dir}" in str(node.fields) for node in nodes):
             if not self._file and not self.upload:
@@ -68,6 +74,11 @@ class FunctionJob(Job):
                     f"`{name}` is not defined in a file; set `upload=` to the project's directory"
                 )
             self.upload = self._root
+
+    def _find_root(self) -> Path:
+        if _context.call:
+            return Path(_context.call["root"])
+        return self.upload or (_project.find_root(self._file) if self._file else Path.cwd())
 
     @property
     def extra_files(self) -> Mapping[str, str]:
@@ -95,18 +106,25 @@ class FunctionJob(Job):
         if node.call:
             if node.uses_run_dir:
                 node.call.text("${run.dir}")
+            _add_secrets(entry)
+            secrets = _secrets_of(entry, self._document.get("defaults", {}))
+            settings = {"secrets": secrets, "serializer": entry.pop("serializer", None)}
+            if settings["serializer"] not in (None, "pickle"):
+                raise GraphError(f"the `serializer` of `{node.name}` can only be 'pickle'")
             entry["files"] = {
                 **entry.get("files", {}),
                 **node.call.files,
-                CALL_FILE: self._call_file(node.call),
+                **{f"{DIRECTORY}/secret.{number}": f"${{{name}}}" for number, name in enumerate(secrets)},
+                CALL_FILE: self._call_file(
+                    node.call, {key: value for key, value in settings.items() if value}
+                ),
             }
             entry["skip_exit_codes"] = [*_as_list(entry.get("skip_exit_codes", [])), SKIP_EXIT_CODE]
-            _add_secrets(entry)
             self._add_program(entry, node.call.function)
         return entry
 
-    def _call_file(self, call: Call) -> str:
-        function, message = call.function, dict(call.message)
+    def _call_file(self, call: Call, settings: Mapping[str, Any]) -> str:
+        function, message = call.function, {**call.message, **settings}
         module = getattr(sys.modules.get(function.__module__), "__dict__", {})
         exported: Any = module.get(function.__name__)
         exported = exported.__wrapped__ if isinstance(exported, TaskFunction) else exported
@@ -153,8 +171,11 @@ class FunctionJob(Job):
             entry[executor] = {**entry[executor], "command": command}
             return
         python = _python_settings(entry, self._python)
-        if self._file and self._file.is_relative_to(self._root) and _project.has_inline_metadata(self._file):
-            python.setdefault("dependencies", self._file.relative_to(self._root).as_posix())
+        if self._file and self._file.is_relative_to(self._root):
+            manifest = _project.manifest(self._file, _project.find_project(self._file), self._root)
+            # These are the default.
+            if manifest not in (None, "pyproject.toml", "requirements.txt"):
+                python.setdefault("dependencies", manifest)
         entry["python"] = {"script": _project.ENTRY_POINT, "args": arguments, **python}
 
 
@@ -209,6 +230,18 @@ def _add_secrets(entry: dict[str, Any]) -> None:
         entry["env"] = {**entry.get("env", {}), variable: f"${{secrets.{name}}}"}
 
 
+def _secrets_of(entry: Mapping[str, Any], defaults: Mapping[str, Any]) -> list[str]:
+    """Returns the variables of the secrets and passwords that a task receives."""
+    texts = [{**defaults.get(key, {}), **entry.get(key, {})} for key in ("env", "files")]
+    found = {
+        re.sub(r"^(connections.*)\.url$", r"\1.password", name)
+        for name in _SECRET.findall(json.dumps(texts, default=str))
+    }
+    connections = entry.get("connections", defaults.get("connections", []))
+    names = [connections] if isinstance(connections, str) else connections
+    return sorted(found | {f"connections.{name}.password" for name in names})
+
+
 def _declare_params(function: Any, fields: dict[str, Any]) -> dict[str, Variable]:
     """Adds a function's arguments to the field `params`, and returns their placeholders."""
     hints, placeholders = get_type_hints(function), {}
@@ -228,8 +261,12 @@ def _type_of(default: object) -> Any:
 
 
 def _declare_param(param: inspect.Parameter, annotation: Any) -> tuple[dict[str, object], Variable]:
+    if type(None) in get_args(annotation) and len(get_args(annotation)) == 2:
+        annotation = next(kind for kind in get_args(annotation) if kind is not type(None))
     if param.default is None:
-        raise GraphError(f"the parameter `{param.name}` cannot be None; change or remove its default")
+        required = param.replace(default=param.empty)
+        declared, variable = _declare_param(required, str if annotation is type(None) else annotation)
+        return {**declared, "default": ""}, Variable(variable._name, f"{variable._kind}?")
     default = {} if param.default is param.empty else {"default": as_text(to_templates(param.default))}
     origin, arguments = get_origin(annotation), get_args(annotation)
     name = f"params.{param.name}"
@@ -237,9 +274,12 @@ def _declare_param(param: inspect.Parameter, annotation: Any) -> tuple[dict[str,
         return {"type": "list", **default}, Variable(name, "json", item)
     if origin is Literal and all(isinstance(option, str) for option in arguments):
         return {"type": "choice", "options": arguments, **default}, Variable(name, "text")
+    # A TypedDict is a subclass of dict.
+    if isinstance(kind := origin or annotation, type) and (kind is list or issubclass(kind, Mapping)):
+        return {"type": "list" if kind is list else "json", **default}, Variable(name, "json")
     if annotation not in _PARAM_TYPES:
         raise GraphError(
             f"the parameter `{param.name}` must be annotated as str, int, float, bool, date, datetime, "
-            "a Literal of strings, or a list of str, int, float or dict"
+            "a Literal of strings, a list or a dict"
         )
     return {"type": _PARAM_TYPES[annotation], **default}, Variable(name, _PARAM_TYPES[annotation])

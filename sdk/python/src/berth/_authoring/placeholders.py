@@ -168,7 +168,7 @@ class Value(Placeholder):
 
 
 class Variable(Value):
-    """A spec variable. `kind` names its parser, and `item_kind` that of its items if it is a list."""
+    """A spec variable. `kind` names its parser in `derived`, and `item_kind` that of a list's items."""
 
     def __init__(self, name: str, kind: str, item_kind: str | None = None) -> None:
         self._name, self._kind, self._item_kind, self._label = name, kind, item_kind, f"`{name}`"
@@ -181,19 +181,29 @@ class Variable(Value):
         return self._reject() if format_spec or not _context.recorder() else self._template()
 
     def _expression(self) -> str:
-        if self._path or self._kind == "timestamp":
+        is_opaque = self._kind in ("timestamp", "timestamp?", "integer?", "float?", "json?")
+        if self._path or is_opaque or (self._kind == "json" and not self._item_kind):
             raise GraphError(f"a condition cannot test {self._label}; test it in a task, and use that result")
         if self._name == "task.value" and self._kind in ("integer", "float"):
             return "int(task.value)" if self._kind == "integer" else "double(task.value)"
         return self._name
 
     def _truth(self) -> Condition:
-        pattern = {"bool": "{}", "integer": "{} != 0", "float": "{} != 0.0"}.get(self._kind, "size({}) > 0")
+        patterns = {"bool": "{}", "bool?": "{} == 'true'", "integer": "{} != 0", "float": "{} != 0.0"}
+        pattern = patterns.get(self._kind, "size({}) > 0")
         return Condition(pattern.format(self._expression()), self._label)
 
     def _compare(self, operator: str, other: object) -> Condition:
         if isinstance(other, Result):
             return other._compare(_REFLECTED.get(operator, operator), self)
+        if self._kind.endswith("?") and (
+            other is None or operator not in ("eq", "ne") or self._kind == "bool?"
+        ):
+            if operator not in ("eq", "ne") or self._path or not (other is None or type(other) is bool):
+                raise GraphError(f"{self._label} may be None; compare it in a task, and use that result")
+            # In a condition, an optional parameter is its text, which is empty for None.
+            text = "" if other is None else json.dumps(other)
+            return Condition(f"{self._name} {_OPERATORS[operator]} '{text}'", self._label)
         if isinstance(other, Variable):
             operand = other._expression()
         elif type(other) in (str, int, float, bool, date):

@@ -1,11 +1,12 @@
 """Carries out one function call on a node: imports its module, reads its inputs and writes its result.
 
-Uploads are read-only, so every task compiles what it imports. Whatever some tasks do not need is therefore
+Uploads have no bytecode, so every task compiles what it imports. Whatever some tasks do not need is therefore
 in other modules. `_authoring.job` describes the call, in `CALL_FILE`.
 """
 
 from __future__ import annotations
 
+import _signal  # type: ignore[import-not-found]
 import os
 import sys
 
@@ -19,6 +20,9 @@ if TYPE_CHECKING:
 DIRECTORY = ".berth-call"
 CALL_FILE = f"{DIRECTORY}/call.json"
 SKIP_EXIT_CODE = 219
+_UNFINISHED = b"berth-unfinished=the process exited before its function returned, so it has no result\n"
+"""The first line of the output until there is a result. The agent fails a task that leaves it there."""
+_STOP_SIGNALS = ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
 _LOG_FORMAT = "%(levelname)s %(filename)s:%(lineno)d %(message)s"
 
 
@@ -26,6 +30,11 @@ def main(root: str) -> None:
     sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
     # The arguments only name the function for people, and would confuse its argument parser.
     del sys.argv[1:]
+    # A container may start in a directory of its image.
+    os.chdir(root)
+    with open(os.environ["BERTH_OUTPUT"], "wb") as output:
+        output.write(_UNFINISHED)
+    _raise_on_stop()
     try:
         _run(root)
     except SystemExit:
@@ -36,27 +45,33 @@ def main(root: str) -> None:
         sys.exit(report(error, root))
 
 
-def _mirror(source: str, target: str, skip: set[str]) -> None:
-    """Makes relative paths reach the project's files, as they do on the author's machine.
+def _raise_on_stop() -> None:
+    numbers = [getattr(_signal, name) for name in _STOP_SIGNALS]
 
-    Directories are created rather than linked, because `os.walk` and `Path.rglob` do not follow links.
-    """
-    for entry in os.scandir(source):
-        if entry.name in skip:
-            continue
-        path = os.path.join(target, entry.name)
-        if entry.is_dir():
-            os.mkdir(path)
-            _mirror(entry.path, path, skip=set())
-        else:
-            os.symlink(entry.path, path)
+    def stop(number: int, _: object) -> None:
+        from .._task import Stopped
+
+        raise Stopped(number)
+
+    def restore() -> None:
+        """`multiprocessing` relies on SIGTERM to end its workers."""
+        for number in numbers:
+            if _signal.getsignal(number) is stop:
+                _signal.signal(number, _signal.SIG_DFL)
+
+    for number in numbers:
+        _signal.signal(number, stop)
+    os.register_at_fork(after_in_child=restore)
 
 
 def _run(root: str) -> None:
-    files = Files(os.path.abspath(DIRECTORY))
-    _context.call = call = from_line(_read(CALL_FILE))
+    _context.call = call = {**from_line(_read(CALL_FILE)), "root": root}
+    files, output_path, process = (
+        Files(os.path.abspath(DIRECTORY), call),
+        os.environ["BERTH_OUTPUT"],
+        os.getpid(),
+    )
     sys.path[1:1] = [os.path.normpath(os.path.join(root, path)) for path in call["path"]]
-    _mirror(root, ".", skip={*os.listdir(), ".berth"})
     _context.defined_jobs = []
     __import__(call["module"])
     jobs, _context.defined_jobs = _context.defined_jobs, None
@@ -79,8 +94,13 @@ def _run(root: str) -> None:
     except SystemExit as error:
         if error.code not in (None, 0):
             raise
-        # Always write a result, or the results of later indexes would shift.
+        if "is_used" in call:
+            raise CodecError("the function called `sys.exit` instead of returning a result") from None
+        # Command-line libraries exit like this when they have succeeded.
         result = None
+    if os.getpid() != process:
+        # A child that the function has forked has no result of its own.
+        return
     # Inline results are part of the servers' state, so the tasks of an array share 16 MiB.
     inline_max = max(256, min(16 << 10, (16 << 20) // int(os.environ["BERTH_TASK_COUNT"])))
     lines = [RESULT + files.store(result, inline_max)]
@@ -88,8 +108,13 @@ def _run(root: str) -> None:
         from .derived import output_lines
 
         lines += output_lines(result, files.decode(call["derived"]), files)
-    with open(os.environ["BERTH_OUTPUT"], "a", encoding="utf-8") as output:
-        output.writelines(f"{line}\n" for line in lines)
+    with open(output_path, "r+b") as output:
+        # The function may have overwritten the file. Empty lines are ignored.
+        if output.read(len(_UNFINISHED)) == _UNFINISHED:
+            output.seek(0)
+            output.write(b"\n" * len(_UNFINISHED))
+        output.seek(0, os.SEEK_END)
+        output.write("".join(f"\n{line}" for line in [*lines, ""]).encode())
 
 
 def _read(path: str) -> str:
@@ -100,9 +125,10 @@ def _read(path: str) -> str:
 class Files(Decoder):
     """The call's directory. Decoding replaces references to its input files with their values."""
 
-    def __init__(self, directory: str) -> None:
-        super().__init__()
-        self._directory, self._written = directory, 0
+    def __init__(self, directory: str, call: dict[str, Any]) -> None:
+        # Only the job's own tasks can have written these files.
+        super().__init__(allow_pickle=True)
+        self._directory, self._call, self._written = directory, call, 0
 
     def join(self, tag: str, payload: Any) -> Any:
         if tag == "results":
@@ -128,14 +154,22 @@ class Files(Decoder):
             if line.startswith(FILE_PREFIX):
                 from .._values import archive
 
-                values.append(archive.read(f"{self._directory}/{name}/{line[len(FILE_PREFIX) :]}"))
+                values.append(archive.read(f"{self._directory}/{name}/{line[len(FILE_PREFIX) :]}", True))
             else:
-                values.append(Decoder().decode(from_line(line)))
+                values.append(Decoder(allow_pickle=True).decode(from_line(line)))
         return values
 
     def store(self, value: Any, inline_max: int) -> str:
         """Returns what follows the key in an output line."""
-        line = to_line((encoder := Encoder()).encode(value))
+        allow_pickle = self._call.get("serializer") == "pickle"
+        if "secrets" in self._call:
+            from .secrets import CheckingEncoder
+
+            encoder: Any = CheckingEncoder(self._directory, self._call["secrets"], allow_pickle)
+            line = encoder.checked_line(value)
+        else:
+            encoder = Encoder(allow_pickle)
+            line = to_line(encoder.encode(value))
         if len(line.encode()) <= inline_max and not encoder.attachments:
             return f"={line}"
         from .._values import archive

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 _ITEM_BYTES_MAX = 100_000
 _PARSERS: dict[str, Any] = {
+    "text": str,
     "integer": int,
     "float": float,
     "bool": lambda text: text == "true",
@@ -29,7 +30,8 @@ _PARSERS: dict[str, Any] = {
 
 
 def parse(kind: str, text: str) -> Any:
-    return _PARSERS[kind](text)
+    """A kind that ends with `?` is optional, and then empty text is `None`."""
+    return None if kind.endswith("?") and not text else _PARSERS[kind.rstrip("?")](text)
 
 
 def select(value: Any, path: list[Any], label: str, is_optional: bool = False) -> Any:

@@ -24,7 +24,8 @@ class CodecError(ValueError):
 
 
 class Encoder:
-    def __init__(self) -> None:
+    def __init__(self, allow_pickle: bool = False) -> None:
+        self.allow_pickle = allow_pickle
         self.attachments: list[Any] = []
 
     def encode(self, value: Any) -> Any:
@@ -53,8 +54,8 @@ class Encoder:
 
 
 class Decoder:
-    def __init__(self, archive: Any = None) -> None:
-        self.archive = archive
+    def __init__(self, allow_pickle: bool = False, archive: Any = None) -> None:
+        self.allow_pickle, self.archive = allow_pickle, archive
 
     def decode(self, tree: Any) -> Any:
         if type(tree) is list:

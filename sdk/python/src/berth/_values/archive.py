@@ -16,6 +16,6 @@ def write(path: str, line: str, attachments: list[Any]) -> None:
             archive.writestr(ZipInfo(str(number)), content)
 
 
-def read(file: str | IO[bytes]) -> Any:
+def read(file: str | IO[bytes], allow_pickle: bool = False) -> Any:
     with ZipFile(file) as archive:
-        return Decoder(archive).decode(from_line(archive.read("value").decode()))
+        return Decoder(allow_pickle, archive).decode(from_line(archive.read("value").decode()))

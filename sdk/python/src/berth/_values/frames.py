@@ -11,6 +11,7 @@ from importlib import import_module
 from io import BytesIO
 from typing import Any
 
+from .. import _context
 from . import CodecError
 
 
@@ -27,10 +28,16 @@ def to_file(value: Any) -> bytes:
     if hasattr(value, "to_parquet") and value.index.names == [None] and value.index.dtype.kind in "iu":
         # After filtering or sorting, pandas would store the row numbers as a column.
         value = value.reset_index(drop=True)
-    for method in ("to_parquet", "write_parquet"):
-        if hasattr(value, method):
-            return _written(getattr(value, method))
+    if hasattr(value, "to_parquet"):
+        return _written(lambda file: value.to_parquet(file, **_compression(None)))
+    if hasattr(value, "write_parquet"):
+        return _written(lambda file: value.write_parquet(file, **_compression("uncompressed")))
     raise CodecError(f"a file requires a DataFrame, str or bytes, not {type(value).__name__}")
+
+
+def _compression(none: str | None) -> dict[str, Any]:
+    """A task with secrets does not compress Parquet, so that its files can be searched for them."""
+    return {"compression": none} if _context.call and "secrets" in _context.call else {}
 
 
 def _library(name: str) -> Any:
@@ -117,7 +124,7 @@ def _split_columns(pd: Any, columns: list[Any]) -> list[Any]:
         for column, restored in zip(columns, sample):
             if restored.dtype != column.dtype:
                 raise TypeError(f"`{column.name}` would change from {column.dtype!r} to {restored.dtype!r}")
-        return [frame.to_parquet(index=False), entries]
+        return [frame.to_parquet(index=False, **_compression(None)), entries]
     except (arrow.ArrowException, TypeError) as error:
         raise CodecError(f"cannot store a column as Parquet: {error}; convert it with `astype`") from None
 

@@ -12,7 +12,7 @@ from enum import Enum
 from fractions import Fraction
 from importlib import import_module
 from pathlib import Path, PosixPath, PurePosixPath
-from typing import Any
+from typing import Any, TypeVar
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -62,6 +62,29 @@ _TYPES: dict[type, tuple[Callable[[Any], Any], Callable[[Any], Any]]] = {
 }
 """For each type, the functions that make its payload and restore it. Its name is the tag."""
 _JOINS = {kind.__name__: join for kind, (_, join) in _TYPES.items()}
+_registered: dict[str, tuple[Callable[[Any], Any], Callable[[Any], Any], str]] = {}
+"""For the name of each of the user's types, the same functions and the module that has registered them."""
+
+T = TypeVar("T")
+
+
+def register_type(kind: type[T], encode: Callable[[T], Any], decode: Callable[[Any], T]) -> None:
+    """Lets tasks receive and return values of exactly this type. Call it at the top of a module.
+
+    `encode` converts a value to supported types, and `decode` restores it:
+
+        berth.register_type(HttpUrl, str, HttpUrl)
+    """
+    if kind in (*_TYPES, str, int, float, bool, type(None)):
+        raise TypeError(f"cannot register {kind.__name__}: it is supported already")
+    _registered[_name(kind)] = (encode, decode, _context.running_module().get("__name__", "__main__"))
+
+
+def _name(kind: type) -> str:
+    # A script's classes have another module on the nodes.
+    main = Path(getattr(sys.modules["__main__"], "__file__", "")).stem
+    module = main if kind.__module__ == "__main__" else kind.__module__
+    return f"{module}.{kind.__qualname__}"
 
 
 def split(value: Any, encoder: Encoder) -> tuple[str, Any]:
@@ -70,12 +93,18 @@ def split(value: Any, encoder: Encoder) -> tuple[str, Any]:
         return "attachment", encoder.attach(value)
     if kind in _TYPES:
         return kind.__name__, _TYPES[kind][0](value)
+    if _registered and (name := _name(kind)) in _registered:
+        encode, _, module = _registered[name]
+        # Only on a node does the module have the name under which other tasks can import it.
+        return "registered", [module if _context.call else None, name, encode(value)]
     if parts := frames.split(value):
         return parts
     if not (family := _family(kind)):
+        if encoder.allow_pickle:
+            return "pickle", _pickled(value)
         raise CodecError(
-            f"the type {kind.__module__}.{kind.__qualname__} is not supported; "
-            "convert it, for example to a list, dict, dataclass, DataFrame or bytes"
+            f"the type {_name(kind)} is not supported; convert it to a list, dict, dataclass, DataFrame or "
+            "bytes, describe it with `berth.register_type`, or set `serializer='pickle'` on its task"
         )
     if "<locals>" in kind.__qualname__:
         raise CodecError(f"other tasks cannot import {kind.__qualname__}; define it at the top of a module")
@@ -89,11 +118,40 @@ def join(tag: str, payload: Any, decoder: Decoder) -> Any:
         return _JOINS[tag](payload)
     if tag in frames.JOINS:
         return frames.JOINS[tag](*payload)
+    if tag == "pickle":
+        return _unpickled(payload, decoder)
     module, name, state = payload
+    if tag == "registered":
+        if name not in _registered and module and _context.call:
+            import_module(module)
+        if name not in _registered:
+            raise CodecError(
+                f"the value contains a {name}; call `berth.register_type` for it before reading it"
+            )
+        return _registered[name][1](state)
     kind = _find_class(module, name)
     if not isinstance(kind, type) or _family(kind) != tag:
         raise CodecError(f"there is no {tag} {module}.{name}")
     return _restore(tag, kind, state)
+
+
+def _pickled(value: Any) -> bytes:
+    import pickle
+
+    try:
+        return pickle.dumps(value, protocol=5)
+    except (pickle.PicklingError, TypeError, AttributeError) as error:
+        raise CodecError(f"cannot pickle a {_name(type(value))}: {error}") from None
+
+
+def _unpickled(content: bytes, decoder: Decoder) -> Any:
+    import pickle
+
+    if not decoder.allow_pickle:
+        raise CodecError(
+            "it is pickled, and loading it can run any code; if you trust the job, set `allow_pickle`"
+        )
+    return pickle.loads(content)
 
 
 def _family(kind: type) -> str | None:

@@ -7,7 +7,7 @@ use berth_client::api::ServiceView;
 use clap::Args;
 use serde_json::{Value, json};
 
-use super::{Checkout, SpecFiles, plan, print_text, report_takeovers, submit};
+use super::{Checkout, SpecFiles, compare_sources, plan, print_text, submit};
 use crate::commands::jobs::job::specs::Batch;
 use crate::commands::jobs::service::WaitArgs;
 use crate::failure::Failure;
@@ -36,9 +36,10 @@ impl ApplyServices {
         let checkouts = dirs.map(|dir| Checkout::identify(dir, None)).collect::<Result<Vec<_>, _>>()?;
         let mut batch = self.load(session)?;
         let skipped = std::mem::take(&mut batch.skipped);
-        let (specs, validations): (Vec<_>, Vec<_>) =
+        let (mut specs, mut validations): (Vec<_>, Vec<_>) =
             batch.validate(session, &client).await?.into_iter().unzip();
-        let takeovers = Box::pin(report_takeovers(session, &client, &checkouts, &specs)).await?;
+        let takeovers =
+            Box::pin(compare_sources(session, &client, &checkouts, &mut specs, &mut validations)).await?;
 
         // Services may need each other to become ready, so all are submitted before any is awaited.
         let (mut documents, mut updates, mut failures) = (Vec::new(), Vec::new(), Vec::new());

@@ -172,7 +172,7 @@ impl State {
     ) -> Result<(), String> {
         let spec = self.spec(self.job(job).spec);
         if !self.job(job).enabled {
-            return Err("it is stopped; run `berth job apply` to start it again".to_owned());
+            return Err("it is stopped; run `berth job resume` to start it again".to_owned());
         }
         self.check_runnable(job).map_err(|rejection| rejection.to_string())?;
         if let Some(error) = request.mismatch(spec).or_else(|| job_spec::params_error(&spec.params, params)) {

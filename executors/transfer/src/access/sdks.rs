@@ -1,0 +1,275 @@
+//! Offers a task's cloud connections to the vendors' SDKs, in the places where those look for credentials
+//! (`docs/adr/0142`).
+//!
+//! Keys become environment variables. Tokens expire, so a child process serves them on the loopback interface, in the
+//! protocols of AWS container credentials, Azure App Service managed identities and the Compute Engine metadata server.
+//! That interface may be the host's, so every URL starts with a random path.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::ffi::OsString;
+use std::io::{self, Read as _, Write as _};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use std::{env, fs};
+
+use berth_transfer_spec::connection::{Auth, Cloud};
+use http::StatusCode;
+use jiff::Timestamp;
+use nix::sys::prctl;
+use nix::sys::signal::{SigSet, Signal};
+use object_store::signer::Url;
+use serde_json::{Value, json};
+
+use super::credential::{Token, TokenSecret, access_key};
+use super::{Access, providers};
+use crate::error::Error;
+use crate::spec::Connection;
+
+/// Makes `berth-transfer` call [`serve`].
+pub const SERVE_FLAG: &str = "--serve-tokens";
+/// Passes the random path to the server. A command line is visible to other users.
+const PATH_VARIABLE: &str = "BERTH_TOKEN_PATH";
+const REQUEST_BYTES_MAX: usize = 8 << 10;
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A connection to one of the clouds.
+struct Account {
+    name: String,
+    auth: Auth,
+    connection: Connection,
+}
+
+/// Replaces this process with `command`, whose SDKs then find the connections in `dir`.
+///
+/// # Errors
+/// Returns an error if a connection is invalid, or the command cannot be executed.
+pub fn exec(dir: &Path, command: &[OsString]) -> Result<Infallible, Error> {
+    let (program, arguments) = command.split_first().ok_or_else(|| Error::invalid("the command is empty"))?;
+    let accounts = read_accounts(dir)?;
+    let has_tokens = accounts.values().any(Account::has_tokens);
+    let server = has_tokens.then(|| start_server(dir)).transpose();
+    let server = server.map_err(|error| Error::from_disk("start the server of the task's tokens", &error))?;
+    let mut command = Command::new(program);
+    for (cloud, account) in &accounts {
+        let variables = account.variables(*cloud, server.as_deref().unwrap_or_default())?;
+        command.envs(variables.into_iter().filter(|(name, _)| env::var_os(name).is_none()));
+    }
+    if has_tokens && ["http_proxy", "HTTP_PROXY"].iter().any(|name| env::var_os(name).is_some()) {
+        let own = env::var("no_proxy").or_else(|_| env::var("NO_PROXY")).unwrap_or_default();
+        command.envs(["no_proxy", "NO_PROXY"].map(|name| (name, format!("127.0.0.1,{own}"))));
+    }
+    let error = command.args(arguments).exec();
+    Err(Error::invalid(format!("cannot run `{}`: {error}", program.display())))
+}
+
+/// Returns the connection of each cloud for which the task has exactly one, and no credentials of its own.
+fn read_accounts(dir: &Path) -> Result<BTreeMap<Cloud, Account>, Error> {
+    let mut by_cloud: BTreeMap<Cloud, Vec<Account>> = BTreeMap::new();
+    let entries = fs::read_dir(dir).map_err(|error| Error::from_disk("list the connections", &error))?;
+    for file in entries.flatten().filter_map(|entry| entry.file_name().into_string().ok()) {
+        let Some(name) = file.strip_suffix(".connection") else { continue };
+        let connection = Connection::read_any(dir, name)?;
+        let Some((cloud, store)) = Cloud::of(connection.settings()) else { continue };
+        let auth = Auth::of(store, connection.settings()).map_err(Error::invalid)?;
+        let account = Account { name: name.to_owned(), auth, connection };
+        if account.has_tokens() {
+            // This rejects the providers that would use the node's identity without its policy.
+            Access::new(store, &account.connection)?;
+        }
+        by_cloud.entry(cloud).or_default().push(account);
+    }
+    by_cloud.retain(|cloud, _| env::var_os(own_credentials_variable(*cloud)).is_none());
+    let mut accounts = BTreeMap::new();
+    for (cloud, mut found) in by_cloud {
+        found.sort_by(|one, other| one.name.cmp(&other.name));
+        if let [first, second, ..] = found.as_slice() {
+            let problem =
+                format!("the connections `{}` and `{}` are for the same cloud", first.name, second.name);
+            // The others have their secrets in variables of their own.
+            if found.iter().any(|account| account.auth == Auth::Node) {
+                return Err(Error::invalid(format!(
+                    "cannot use a node identity: {problem}; use one per task"
+                )));
+            }
+            let _ = writeln!(io::stderr(), "berth: {problem}, so its SDK uses neither by default");
+        } else {
+            accounts.extend(found.pop().map(|account| (cloud, account)));
+        }
+    }
+    Ok(accounts)
+}
+
+/// Returns the variable through which a task gives an SDK other credentials.
+fn own_credentials_variable(cloud: Cloud) -> &'static str {
+    match cloud {
+        Cloud::Aws => "AWS_ACCESS_KEY_ID",
+        Cloud::Azure => "AZURE_CLIENT_SECRET",
+        Cloud::Google => "GOOGLE_APPLICATION_CREDENTIALS",
+    }
+}
+
+impl Account {
+    fn has_tokens(&self) -> bool {
+        self.auth == Auth::Node || self.auth.is_renewable()
+    }
+
+    /// Returns the variables that the cloud's SDKs read. `server` is `HOST:PORT/PATH`.
+    fn variables(&self, cloud: Cloud, server: &str) -> Result<Vec<(&'static str, String)>, Error> {
+        let setting = |variable, name| Some((variable, self.connection.get(name)?.to_owned()));
+        let secret = self.connection.secret.clone();
+        let mut variables: Vec<_> = match cloud {
+            Cloud::Aws => vec![
+                setting("AWS_ENDPOINT_URL_S3", "endpoint"),
+                setting("AWS_REGION", "region"),
+                setting("AWS_DEFAULT_REGION", "region"),
+            ],
+            Cloud::Azure => vec![
+                setting("AZURE_STORAGE_ACCOUNT", "account"),
+                setting("AZURE_STORAGE_ACCOUNT_NAME", "account"),
+            ],
+            Cloud::Google => {
+                let key: Value = serde_json::from_str(&secret).unwrap_or_default();
+                vec![key["project_id"].as_str().map(|project| ("GOOGLE_CLOUD_PROJECT", project.to_owned()))]
+            }
+        };
+        let credentials = match cloud {
+            _ if self.auth == Auth::Anonymous => Vec::new(),
+            Cloud::Aws if self.has_tokens() => {
+                vec![("AWS_CONTAINER_CREDENTIALS_FULL_URI", format!("http://{server}/aws"))]
+            }
+            Cloud::Aws => {
+                let key = access_key(self.auth, &self.connection)?;
+                variables.push(key.token.map(|token| ("AWS_SESSION_TOKEN", token)));
+                vec![("AWS_ACCESS_KEY_ID", key.key_id), ("AWS_SECRET_ACCESS_KEY", key.secret_key)]
+            }
+            // The SDKs require the header's variable, but the path is what authenticates them.
+            Cloud::Azure if self.has_tokens() => {
+                vec![
+                    ("IDENTITY_ENDPOINT", format!("http://{server}/azure")),
+                    ("IDENTITY_HEADER", "berth".to_owned()),
+                ]
+            }
+            Cloud::Azure if secret.contains("sig=") => vec![("AZURE_STORAGE_SAS_TOKEN", secret)],
+            Cloud::Azure => {
+                vec![("AZURE_STORAGE_KEY", secret.clone()), ("AZURE_STORAGE_ACCOUNT_KEY", secret)]
+            }
+            Cloud::Google => {
+                ["GCE_METADATA_HOST", "GCE_METADATA_IP"].map(|name| (name, format!("{server}/google"))).into()
+            }
+        };
+        Ok(variables.into_iter().flatten().chain(credentials).collect())
+    }
+}
+
+/// Starts the child that calls [`serve`], and returns its `HOST:PORT/PATH`.
+fn start_server(dir: &Path) -> io::Result<String> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    let address = listener.local_addr()?;
+    let random = ring::rand::generate::<[u8; 16]>(&ring::rand::SystemRandom::new());
+    let random = random.map_err(|_| io::Error::other("cannot obtain random bytes"))?;
+    let path = format!("{:032x}", u128::from_le_bytes(random.expose()));
+    let mut server = Command::new(env::current_exe()?);
+    server.arg(SERVE_FLAG).arg(dir).env(PATH_VARIABLE, &path);
+    server.stdin(OwnedFd::from(listener)).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    Ok(format!("{address}/{path}"))
+}
+
+/// Answers requests for tokens on the listener that is stdin, until the parent process exits.
+///
+/// # Errors
+/// Returns an error if a connection is invalid, or stdin is not a listener.
+pub fn serve(dir: &Path) -> Result<Infallible, Error> {
+    // A task that is being stopped still needs its credentials to clean up.
+    let _ = SigSet::all().thread_block();
+    let _ = prctl::set_pdeathsig(Signal::SIGKILL);
+    let accounts = read_accounts(dir)?;
+    let failed = |error| Error::from_disk("accept a request for a token", &error);
+    let listener = TcpListener::from(io::stdin().as_fd().try_clone_to_owned().map_err(failed)?);
+    // Hashes are compared in constant time.
+    let expected = blake3::hash(env::var(PATH_VARIABLE).map_err(Error::invalid)?.as_bytes());
+    loop {
+        let (mut stream, _) = listener.accept().map_err(failed)?;
+        let Some(url) = read_url(&mut stream) else { continue };
+        let segments: Vec<&str> = url.path().split('/').filter(|segment| !segment.is_empty()).collect();
+        let (status, body) = match segments.split_first() {
+            Some((secret, route)) if blake3::hash(secret.as_bytes()) == expected => {
+                respond(&accounts, route, &url)
+            }
+            Some(_) | None => (StatusCode::FORBIDDEN, Value::Null),
+        };
+        let (kind, body) = body
+            .as_str()
+            .map_or(("application/json", body.to_string()), |text| ("text/plain", text.to_owned()));
+        let head = format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n", body.len());
+        // A client that has gone away repeats its request.
+        let _ = stream.write_all(
+            format!("{head}Metadata-Flavor: Google\r\nConnection: close\r\n\r\n{body}").as_bytes(),
+        );
+    }
+}
+
+/// Reads the head of a request. Returns `None` if it is malformed, too long or too slow.
+fn read_url(stream: &mut TcpStream) -> Option<Url> {
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT)).ok()?;
+    let mut buffer = vec![0; REQUEST_BYTES_MAX];
+    let mut length = 0;
+    loop {
+        length += stream.read(&mut buffer[length..]).ok().filter(|read| *read > 0)?;
+        let mut headers = [httparse::EMPTY_HEADER; 64];
+        let mut request = httparse::Request::new(&mut headers);
+        if request.parse(&buffer[..length]).ok()?.is_complete() {
+            return Url::parse(&format!("http://localhost{}", request.path?)).ok();
+        }
+    }
+}
+
+fn respond(accounts: &BTreeMap<Cloud, Account>, route: &[&str], url: &Url) -> (StatusCode, Value) {
+    let error =
+        |status, message: &str| (status, json!({ "error": "invalid_request", "error_description": message }));
+    let resource = url.query_pairs().find(|(name, _)| name == "resource").unwrap_or_default().1;
+    let cloud = match route {
+        ["aws"] => Cloud::Aws,
+        ["azure"] if resource.starts_with("https://storage.azure.com") || resource.contains(".core.") => {
+            Cloud::Azure
+        }
+        ["azure"] => {
+            return error(StatusCode::BAD_REQUEST, "a connection's tokens are valid only for Azure Storage");
+        }
+        ["google", .., "service-accounts", _, "token"] => Cloud::Google,
+        ["google", .., "service-accounts", _] => {
+            return (StatusCode::OK, json!({ "email": "default", "scopes": [] }));
+        }
+        // Clients ask for the root to detect the server.
+        ["google"] => return (StatusCode::OK, "computeMetadata/".into()),
+        _ => return error(StatusCode::NOT_FOUND, "this server has only tokens"),
+    };
+    let Some(account) = accounts.get(&cloud) else {
+        return error(StatusCode::NOT_FOUND, "the task has no connection to this cloud");
+    };
+    let Token { secret, expires_at_ms } = match providers::fetch(account.auth, &account.connection) {
+        Ok(token) => token,
+        Err(failure) => return error(StatusCode::SERVICE_UNAVAILABLE, &failure.message),
+    };
+    let expiry = Timestamp::from_second(expires_at_ms / 1000).unwrap_or_default();
+    let body = match secret {
+        TokenSecret::Aws { access_key_id, secret_access_key, session_token } => json!({
+            "AccessKeyId": access_key_id,
+            "SecretAccessKey": secret_access_key,
+            "Token": session_token,
+            "Expiration": expiry.to_string(),
+        }),
+        TokenSecret::Bearer { bearer } => json!({
+            "access_token": bearer,
+            "token_type": "Bearer",
+            "resource": resource,
+            "expires_on": expiry.as_second().to_string(),
+            "expires_in": expiry.duration_since(Timestamp::now()).as_secs(),
+        }),
+    };
+    (StatusCode::OK, body)
+}

@@ -1,0 +1,216 @@
+"""Finds code that means something else in a job function, which runs only when its job is applied.
+
+Both checks read the syntax trees of the project's files, and execute nothing.
+"""
+
+from __future__ import annotations
+
+import ast
+import functools
+import re
+import sys
+from collections.abc import Iterator
+from importlib.util import resolve_name
+from pathlib import Path
+from types import CodeType, FrameType
+from typing import Any
+
+from .._project import is_installed
+
+_CLOCK = "the clock; use `berth.RUN_DATE` for the date of each run, or read the clock in a task"
+_RANDOM = "a random value; make it in a task, or use `${run.id}`"
+_ENVIRONMENT = "this machine's environment, and viewers can read the spec; use `secrets=` or a parameter"
+_SOURCES = {
+    r"(datetime|pendulum|arrow|pandas|django)\b.*\.(now|utcnow|today|yesterday|tomorrow)\(.*": _CLOCK,
+    r"time\.(time|time_ns|localtime|gmtime|ctime)\(\)|time\.strftime\([^,]*\)": _CLOCK,
+    r"(pandas|numpy)\.\w+\('(now|today)'.*": _CLOCK,
+    r"(random|secrets|numpy\.random)\.(?!seed|(Random|default_rng)\([^)])\w+\(.*": _RANDOM,
+    r"(uuid\.uuid[1467]|os\.urandom|tempfile\.(mk|Named|Temp)\w+)\(.*": _RANDOM,
+    r"os\.(environ|getenv\(.*|path\.expandvars\(.*)|pydantic\w*\.BaseSettings": _ENVIRONMENT,
+    r"(dotenv\.dotenv_values|decouple\.config|environs\.Env)\(.*": _ENVIRONMENT,
+}
+"""Patterns for a name, or for a call with its arguments, after imports have been resolved."""
+_DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
+
+
+class _Scope:
+    """A module, class or function, with the statements that bind each of its names."""
+
+    def __init__(self, node: ast.AST, module: dict[str, Any], outer: _Scope | None = None) -> None:
+        self.module, self._outer = module, outer
+        self.bindings: dict[str, list[ast.AST]] = {}
+        self.imports: dict[str, str] = {}
+        pending = list(ast.iter_child_nodes(node))
+        while pending:
+            self._bind(child := pending.pop())
+            pending += [] if isinstance(child, (*_DEFINITIONS, ast.Lambda)) else ast.iter_child_nodes(child)
+
+    def _bind(self, node: ast.AST) -> None:
+        if isinstance(node, ast.Import):
+            self.imports.update(
+                (a.asname, a.name) if a.asname else (a.name.split(".")[0],) * 2 for a in node.names
+            )
+        elif isinstance(node, ast.ImportFrom) and (self.module.get("__package__") or not node.level):
+            base = resolve_name("." * node.level + (node.module or ""), self.module.get("__package__"))
+            self.imports.update((alias.asname or alias.name, f"{base}.{alias.name}") for alias in node.names)
+        elif isinstance(node, (*_DEFINITIONS, ast.arg)):
+            self.bindings.setdefault(node.arg if isinstance(node, ast.arg) else node.name, []).append(node)
+        elif isinstance(node, (ast.Assign, ast.AnnAssign, ast.AugAssign, ast.For)):
+            value = node.iter if isinstance(node, ast.For) else node.value
+            for target in node.targets if isinstance(node, ast.Assign) else [node.target]:
+                for name in (name for name in ast.walk(target) if isinstance(name, ast.Name)):
+                    self.bindings.setdefault(name.id, []).extend([value] if value else [])
+
+    def find(self, name: str) -> _Scope | None:
+        if name in self.bindings or name in self.imports:
+            return self
+        return self._outer.find(name) if self._outer else None
+
+
+def frozen_values(function: Any, root: Path) -> list[str]:
+    """Warns of the clocks, random values and environment variables that a job function reads or refers to."""
+    search, module = _Search(), function.__globals__
+    if tree := _tree(module.get("__file__")):
+        scope, line = _Scope(tree, module), function.__code__.co_firstlineno
+        # A breadth-first walk visits the functions around the job function first.
+        for node in ast.walk(tree):
+            if isinstance(node, _DEFINITIONS) and _first_line(node) <= line <= (node.end_lineno or 0):
+                if _first_line(node) == line:
+                    search.enter(node, scope)
+                    break
+                scope = _Scope(node, module, scope)
+    return [
+        f"{file.relative_to(root) if file.is_relative_to(root) else file}:{line}: `{code}` is evaluated "
+        f"once, when the job is applied, so every run gets the same value from {source}"
+        for (file, line, source), code in sorted(search.found.items())
+    ]
+
+
+class _Search:
+    def __init__(self) -> None:
+        self.found: dict[tuple[Path, int, str], str] = {}
+        self._seen: set[tuple[ast.AST, bool]] = set()
+
+    def enter(self, node: Any, scope: _Scope) -> None:
+        """Visits a function that is called, or a class that is instantiated."""
+        inner = _Scope(node, scope.module, scope)
+        for part in [*node.decorator_list, *(node.bases if isinstance(node, ast.ClassDef) else [node.args])]:
+            self._visit(part, scope)
+        for statement in node.body:
+            is_constructor = getattr(statement, "name", "") in ("__init__", "__post_init__")
+            self._visit(statement, inner, is_constructor)
+
+    def _visit(self, node: ast.AST, scope: _Scope, is_called: bool = False) -> None:
+        if (node, is_called) in self._seen or isinstance(node, ast.Lambda):
+            return
+        self._seen.add((node, is_called))
+        if isinstance(node, _DEFINITIONS):
+            decorators = [self._visit_decorator(decorator, scope) for decorator in node.decorator_list]
+            # The body of a task runs on a node. Any decorator but the known ones may make a task.
+            is_plain = all(
+                re.match(r"berth\.group|functools|dataclass|contextlib|\w+method", d) for d in decorators
+            )
+            if is_plain and (is_called or "berth.group" in decorators):
+                self.enter(node, scope)
+            return
+        target = node.func if isinstance(node, ast.Call) else node
+        if isinstance(target, (ast.Name, ast.Attribute)):
+            name = _qualified(target, scope)
+            arguments = f"({', '.join(map(ast.unparse, node.args))})" if isinstance(node, ast.Call) else ""
+            for pattern, source in _SOURCES.items():
+                if re.fullmatch(pattern, name + arguments):
+                    self.found[Path(scope.module["__file__"]).resolve(), target.lineno, source] = ast.unparse(
+                        node
+                    )
+            for definition, home in _definitions(ast.unparse(target).split("."), scope):
+                self._visit(definition, home, isinstance(node, ast.Call))
+                # Only this member of a module or an object is used.
+                self._seen.update((part, False) for part in ast.walk(target))
+        for child in ast.iter_child_nodes(node):
+            self._visit(child, scope)
+
+    def _visit_decorator(self, decorator: ast.expr, scope: _Scope) -> str:
+        self._visit(decorator, scope)
+        return _qualified(decorator.func if isinstance(decorator, ast.Call) else decorator, scope)
+
+
+def _qualified(node: ast.expr, scope: _Scope) -> str:
+    """Returns a dotted name with its first part replaced by what that was imported as."""
+    first, dot, rest = ast.unparse(node).partition(".")
+    home = scope.find(first)
+    return (home.imports.get(first, f"<local>.{first}") if home else first) + dot + rest
+
+
+def _definitions(path: list[str], scope: _Scope, depth: int = 0) -> Iterator[tuple[ast.AST, _Scope]]:
+    """Yields the statements that bind a dotted name, through imports and classes of the project."""
+    if not (home := scope.find(path[0])) or depth > 8:
+        return
+    if path[0] in home.imports:
+        path = home.imports[path[0]].split(".") + path[1:]
+        for length in range(len(path) - 1, 0, -1):
+            module = getattr(sys.modules.get(".".join(path[:length])), "__dict__", {})
+            if tree := _tree(module.get("__file__")):
+                yield from _definitions(path[length:], _Scope(tree, module), depth + 1)
+                return
+        return
+    for node in home.bindings[path[0]]:
+        if isinstance(node, ast.ClassDef) and path[1:]:
+            members = _Scope(node, home.module, home)
+            for member in members.bindings.get(path[1], []):
+                yield from [(member, members), *((base, home) for base in node.bases)]
+        elif isinstance(node, ast.Call) and path[1:]:
+            # This may be a member of an instance, whose constructor's arguments may set it.
+            for member in _definitions([*ast.unparse(node.func).split("."), *path[1:]], home, depth + 1):
+                yield from [member, *((argument, home) for argument in [*node.args, *node.keywords])]
+        elif not path[1:]:
+            yield node, home
+
+
+def find_try(outermost: FrameType) -> str | None:
+    """Returns the file and line at which the calls since `outermost` are inside a `try` statement."""
+    frame: FrameType | None = sys._getframe()
+    while frame and frame is not outermost:
+        is_own = frame.f_globals.get("__name__", "").startswith("berth.")
+        if not is_own and frame.f_lineno in _lines_in_try(frame.f_code):
+            return f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}"
+        frame = frame.f_back
+    return None
+
+
+@functools.lru_cache(maxsize=64)
+def _lines_in_try(code: CodeType) -> set[int]:
+    tree = _tree(code.co_filename)
+    lines: set[int] = set()
+    for node in ast.walk(tree) if tree else ():
+        statements = []
+        if type(node).__name__ in ("Try", "TryStar"):
+            statements = [*vars(node)["body"], *vars(node)["finalbody"]]
+        elif isinstance(node, ast.With) and any("suppress(" in ast.unparse(item) for item in node.items):
+            statements = node.body
+        # A function that is merely defined there can be called from elsewhere.
+        if isinstance(node, _DEFINITIONS):
+            lines -= set(range(node.lineno, (node.end_lineno or 0) + 1))
+        lines.update(line for s in statements for line in range(s.lineno, (s.end_lineno or 0) + 1))
+    return lines
+
+
+def _first_line(node: Any) -> int:
+    return int(min(part.lineno for part in [node, *node.decorator_list]))
+
+
+def _tree(file: str | None) -> ast.Module | None:
+    """Parses a file of the user's."""
+    path = Path(file or "")
+    return (
+        None
+        if path.suffix != ".py" or is_installed(path) or not path.is_file()
+        else _parse(path.read_bytes())
+    )
+
+
+@functools.lru_cache(maxsize=64)
+def _parse(source: bytes) -> ast.Module | None:
+    try:
+        return ast.parse(source)
+    except (SyntaxError, ValueError):
+        return None

@@ -1,0 +1,101 @@
+"""What the CLI does with Python: `python -m berth._cli FUNCTION DIR`.
+
+The function's arguments are in `DIR/request.json`. `DIR/reply.json` receives `{"Ok": result}`, or
+`{"Err": message}` if the dependencies are at fault.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import sys
+import tempfile
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+from . import _context, _dependencies, _project
+from ._dependencies import Declaration, DependencyError
+from ._errors import GraphError
+from ._runtime.failure import print_traceback
+
+
+def interpreter(file: str, environments: str) -> str:
+    """Returns the project's own interpreter, or else builds an environment for the file in `environments`."""
+    path = _absolute(file)
+    project = _project.find_project(path)
+    for directory in path.parents:
+        if (directory / ".venv/bin/python").exists():
+            return str(directory / ".venv/bin/python")
+        if directory == _project.find_top(path):
+            break
+    uv = _dependencies.Uv()
+    if not uv.program:
+        return sys.executable
+    # Only the job can tell which directory it uploads, so every path is acceptable for now.
+    root = Path("/")
+    declaration = Declaration(_project.ENTRY_POINT, None, _project.manifest(path, project, root))
+    venv = Path(environments, hashlib.sha256(repr(declaration).encode()).hexdigest())
+    if declaration.dependencies and not venv.exists():
+        with tempfile.TemporaryDirectory() as scratch:
+            resolver = _dependencies.Resolver(
+                root, declaration, uv, Path(scratch).resolve(), is_universal=False
+            )
+            if pins := resolver.resolve():
+                _dependencies.install(root, pins, venv, uv, editable=True)
+    return str(venv / "bin/python") if venv.exists() else sys.executable
+
+
+def export(file: str) -> dict[str, Any]:
+    """Imports a file, and returns its jobs with the directory and the generated files to upload."""
+    path = _absolute(file)
+    root = _project.find_root(path)
+    name = _project.name_of_file(path, root)
+    os.chdir(root)
+    sys.path[:0] = map(str, _project.search_path(path, root))
+    _context.defined_jobs = []
+    found = find_spec(name)
+    if not found or found.origin != str(path):
+        raise GraphError(f"cannot import {path}: another module is named `{name}`; rename the file")
+    __import__(name)
+    jobs = [job for job in _context.defined_jobs if job._module is vars(sys.modules[name])]
+    roots = {job.upload for job in jobs if job.upload} or {root}
+    if len(roots) > 1:
+        raise GraphError("the jobs of one file must upload the same directory; move one to another file")
+    return {
+        "root": str(roots.pop().resolve()),
+        "extra_files": {path: text for job in jobs for path, text in job.extra_files.items()},
+        "jobs": [{"spec": json.loads(job.text), "warnings": job.warnings} for job in jobs],
+    }
+
+
+def pin(root: str | None, declarations: dict[str, Any]) -> dict[str, Any]:
+    declared = {path: Declaration(**fields) for path, fields in declarations.items()}
+    files, warnings = _dependencies.pin(Path(root) if root else None, declared)
+    return {"files": files, "warnings": warnings}
+
+
+def _absolute(file: str) -> Path:
+    """A symlink to a file belongs to the project that contains the link."""
+    return Path(file).parent.resolve() / Path(file).name
+
+
+def main() -> int:
+    function: Any = {"interpreter": interpreter, "export": export, "pin": pin}[sys.argv[1]]
+    exchange, directory = Path(sys.argv[2]).absolute(), os.getcwd()
+    del sys.argv[1:]
+    sys.dont_write_bytecode = True
+    try:
+        reply = {"Ok": function(**json.loads((exchange / "request.json").read_bytes()))}
+    except DependencyError as error:
+        reply = {"Err": str(error)}
+    except (Exception, SystemExit) as error:
+        print_traceback(error, directory)
+        return 1
+    (exchange / "reply.json").write_text(json.dumps(reply), "utf-8")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,569 @@
+"""Resolves a task's dependencies to pins, and installs pins, both with uv (ADR 141).
+
+Pins are a requirements file with exact versions and hashes for all platforms. Its local packages are relative
+to the uploaded directory, the root. Comments at the top name the required version of Python and the file that
+declared the packages. Empty pins mean that the task needs no environment.
+
+Clients resolve, and nodes install. The agent embeds this file, so it imports only Python 3.9's own modules.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import importlib
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+from urllib.parse import unquote
+
+PYPROJECT = "pyproject.toml"
+REQUIREMENTS = "requirements.txt"
+_PYTHON_MINORS = range(9, 15)
+"""The versions of Python 3 that pins cover if the project does not say, as far as its packages allow."""
+_EXPORT_COMMANDS = {
+    "poetry.lock": "uvx --with poetry-plugin-export poetry export --output requirements.txt",
+    "pdm.lock": "pdm export --prod --output requirements.txt",
+    "Pipfile.lock": "pipenv requirements --hash > requirements.txt",
+    "pylock.toml": "uv pip sync pylock.toml && uv pip freeze > requirements.txt",
+    "requirements.lock": "cp requirements.lock requirements.txt",
+}
+"""The lock files that uv cannot resolve from."""
+_METADATA = re.compile(r"(?m)^# /// script\r?\n((?:^#(?: .*)?\r?\n)+)^# ///\r?$")
+"""A script's inline metadata (PEP 723)."""
+_LOCAL = re.compile(r"(?:-e |\S+ @ )?(?:file://(.+?)|([./].*?))( ; .*?)?(?: --hash.*)?")
+_INDEX_OPTION = r"(?m)^\s*(?:-[if]\b|--(?:index-url|extra-index-url|find-links|no-index|\w+-binary)).*"
+_PIP_VARIABLES = ("INDEX_URL", "EXTRA_INDEX_URL")
+
+
+class DependencyError(Exception):
+    pass
+
+
+class _NoSolution(DependencyError):
+    pass
+
+
+class _NoUv(DependencyError):
+    pass
+
+
+class Declaration(NamedTuple):
+    """The fields of a `python` task that select its packages. Paths are relative to the root."""
+
+    script: str | None = None
+    code: str | None = None
+    dependencies: str | None = None
+    requirements: Sequence[str] = ()
+    index_url: str | None = None
+    has_password: bool = False
+    variables: Sequence[str] = ()
+    """The names of the task's variables for uv."""
+    previous: str = ""
+    """The pins of the registered job. Their versions are kept if they still fit."""
+
+
+class Uv:
+    """Runs uv. With `logs`, its messages also go to stderr as they appear."""
+
+    def __init__(self, program: str | None = None, *, logs: bool = False) -> None:
+        # The SDK's own environment may have uv, without being activated.
+        search_path = os.pathsep.join([os.environ.get("PATH", ""), os.path.dirname(sys.executable)])
+        self.program, self._logs = program or shutil.which("uv", path=search_path), logs
+        self.environment = {name: value for name, value in os.environ.items() if name != "VIRTUAL_ENV"}
+        self.environment["NO_COLOR"] = "1"
+
+    def __call__(self, *arguments: object, cwd: Path) -> str:
+        if not self.program:
+            raise _NoUv("cannot resolve the dependencies: uv is not installed; run `pip install uv`")
+        command, messages = [self.program, *map(str, arguments)], ""
+        with tempfile.TemporaryFile("w+", errors="replace") as output:
+            streams: Any = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": subprocess.PIPE}
+            with subprocess.Popen(command, cwd=cwd, env=self.environment, errors="replace", **streams) as uv:
+                for line in uv.stderr or ():
+                    if self._logs:
+                        sys.stderr.write(line)
+                    messages = line if re.match("error:|  \u00d7", line) else (messages + line)[-8000:]
+            if uv.returncode == 0:
+                output.seek(0)
+                return output.read()
+        # uv draws the chain of causes with symbols and box-drawing characters.
+        words = re.sub("^error:|[\u00d7\u2500-\u25ff]", "", messages).replace("\n  cause:", ":").split()
+        kind = _NoSolution if uv.returncode == 1 else DependencyError
+        raise kind(" ".join(words) or f"uv failed with status {uv.returncode}")
+
+
+def find_project(directory: Path, top: Path) -> Path | None:
+    """Returns the nearest directory that may declare dependencies, up to `top`."""
+    inside = (path for path in [directory, *directory.parents] if path.is_relative_to(top))
+    names = [PYPROJECT, REQUIREMENTS, *_EXPORT_COMMANDS]
+    return next((path for path in inside if any((path / name).is_file() for name in names)), None)
+
+
+def workspace_root(project: Path, uv: Uv) -> Path:
+    return Path(uv("workspace", "dir", cwd=project).strip())
+
+
+def inline_metadata(text: str) -> str | None:
+    """Returns the TOML in a script's metadata block."""
+    block = _METADATA.search(text)
+    return "".join(f"{line[2:]}\n" for line in block[1].splitlines()) if block else None
+
+
+def pin(root: Path | None, declarations: Mapping[str, Declaration]) -> tuple[dict[str, str], list[str]]:
+    """Resolves a job's declarations on a client. Returns the pins under the same keys, and warnings."""
+    files, warnings = {}, set()
+    for path, declaration in declarations.items():
+        with tempfile.TemporaryDirectory(prefix="berth-") as scratch:
+            try:
+                pins = _pin(root, declaration, Path(scratch).resolve())
+            except _Unpinned as cause:
+                warnings.add(f"{cause}, so each node resolves the dependencies itself, at some later time")
+                continue
+        if pins or root:
+            files[path] = pins
+    return files, sorted(warnings)
+
+
+class _Unpinned(Exception):
+    """Only the nodes can resolve a declaration."""
+
+
+def _pin(root: Path | None, declaration: Declaration, scratch: Path) -> str:
+    if settings := [name for name in declaration.variables if not name.endswith(("_USERNAME", "_PASSWORD"))]:
+        raise _Unpinned(f"a task sets {settings[0]}")
+    uv = Uv()
+    if declaration.index_url:
+        uv.environment["UV_DEFAULT_INDEX"] = f"berth={declaration.index_url}"
+    (scratch / "empty").mkdir()
+    resolver = Resolver(root or scratch / "empty", declaration, uv, scratch)
+    try:
+        pins = resolver.resolve()
+    except _NoUv:
+        # Only uv can tell whether the project belongs to a workspace whose other members must be uploaded.
+        if resolver.manifest and resolver.manifest.name == PYPROJECT:
+            raise
+        raise _Unpinned("uv is not installed") from None
+    except DependencyError as error:
+        if (declaration.has_password or declaration.variables) and resolver.has_started:
+            raise _Unpinned(f"only tasks have the password of their index ({error})") from None
+        hint = "\nIf the packages are on a private index, set UV_DEFAULT_INDEX here as on the nodes."
+        raise DependencyError(f"{error}{hint if resolver.has_started else ''}") from None
+    if re.search(r"https?://[^/\s]+@", pins):
+        raise _Unpinned("the URL of a package has credentials, which viewers could read in its pins")
+    return pins
+
+
+class Resolver:
+    """Resolves one declaration. Unless `is_universal`, the pins are only for this machine."""
+
+    def __init__(
+        self, root: Path, declaration: Declaration, uv: Uv, scratch: Path, *, is_universal: bool = True
+    ) -> None:
+        self._root, self._declaration, self._uv = root.resolve(), declaration, uv
+        self._scratch, self._is_universal = scratch, is_universal
+        self._ships_sdk = (root / ".berth").is_dir() or declaration.script == ".berth/run.py"
+        self._python: str | None = None
+        self._inputs: list[bytes] = []
+        """The content of the files that affect an installation, besides the pins."""
+        self.has_started = False
+        """Whether uv is consulting an index."""
+        self.manifest, self._script = self._find_manifest()
+
+    def resolve(self) -> str:
+        if self._script is not None:
+            assert self.manifest
+            lines = self._of_script(self.manifest, self._script)
+        elif self.manifest and self.manifest.name == PYPROJECT:
+            lines = self._of_project(self.manifest.parent)
+        else:
+            self._python = _lookup(_read_toml(self._root / PYPROJECT), "project", "requires-python")
+            lines = self._compile([self.manifest] if self.manifest else [])
+        self.has_started = False
+        fields = {
+            "requires-python": self._python,
+            "metadata": lines and self._script and json.dumps(self._script),
+        }
+        if lines and self.manifest:
+            self._add_inputs(self.manifest.with_name("uv.toml"))
+            fields["declared-in"] = self.manifest.relative_to(self._root).as_posix()
+            fields["inputs"] = hashlib.sha256(b"\0".join(self._inputs)).hexdigest()
+        comments = [f"# {name}: {value}" for name, value in fields.items() if value]
+        pins = "".join(f"{line}\n" for line in comments + lines)
+        # An index can add files, and so hashes, to a version at any time.
+        previous = self._declaration.previous
+        return previous if _without_hashes(pins) == _without_hashes(previous) else pins
+
+    def _find_manifest(self) -> tuple[Path | None, str | None]:
+        """Returns the file that declares the packages and, if it is a script, its metadata."""
+        script, code, explicit = self._declaration[:3]
+        for name in filter(None, [explicit, None if script == ".berth/run.py" else script]):
+            if not (self._root / name).is_file():
+                raise DependencyError(f"cannot find `{name}` in {self._root}; check the path")
+        if explicit and not explicit.endswith(".py"):
+            return self._root / explicit, None
+        path = self._root / (explicit or script or "__main__.py")
+        metadata = inline_metadata(_read(path) if explicit or script else code or "")
+        if metadata is not None:
+            return path, metadata
+        if explicit:
+            raise DependencyError(
+                f"`{explicit}` has no `# /// script` block; add one, or remove `dependencies`"
+            )
+        project = find_project(path.parent, self._root)
+        return project and project / PYPROJECT, None
+
+    def _of_script(self, path: Path, metadata: str) -> list[str]:
+        document = _parse_toml(path.name, metadata)
+        self._python = document.get("requires-python")
+        if not document.get("dependencies") and not self._declaration.requirements:
+            return []
+        lock = path.with_name(f"{path.name}.lock")
+        block = "".join(f"# {line}\n" for line in metadata.splitlines())
+        return self._export(path, f"# /// script\n{block}# ///\n", lock)
+
+    def _of_project(self, directory: Path) -> list[str]:
+        pyproject, requirements = directory / PYPROJECT, directory / REQUIREMENTS
+        document = _read_toml(pyproject)
+        project, poetry = _lookup(document, "project") or {}, _lookup(document, "tool", "poetry") or {}
+        self._python = _lookup(project, "requires-python")
+        self._add_inputs(pyproject)
+        lists_packages = _lookup(project, "dependencies") or "dependencies" in str(
+            _lookup(project, "dynamic")
+        )
+        is_package = "build-system" in document and _has_package(directory, project, poetry)
+        has_sources = any(_lookup(document, "tool", "uv", key) for key in ("workspace", "sources", "index"))
+        is_uv_project = lists_packages or has_sources or (project and is_package)
+        workspace = workspace_root(directory, self._uv) if is_uv_project else directory
+        foreign = next((name for name in _EXPORT_COMMANDS if (directory / name).is_file()), None)
+        if _lookup(poetry, "dependencies") or _lookup(poetry, "source"):
+            foreign = foreign or "poetry.lock"
+        uses_pip = foreign or (requirements.is_file() and not has_sources and workspace == directory)
+        if is_uv_project and ((workspace / "uv.lock").is_file() or not uses_pip):
+            return self._export(pyproject, _read(pyproject), workspace / "uv.lock")
+        self.manifest = requirements if requirements.is_file() else None
+        if foreign:
+            _check_export(directory / foreign, requirements)
+        inputs = [requirements, pyproject] if lists_packages and not foreign else [requirements]
+        lines = self._compile(inputs if self.manifest else [])
+        own = [self._local(directory, "")] if is_package and (project or poetry) else []
+        return list(dict.fromkeys(own + lines))
+
+    def _export(self, manifest: Path, text: str, lock: Path) -> list[str]:
+        """Returns what `uv run` would install, without writing to the project."""
+        copy, uv = self._shadow(manifest.parent, lock) / manifest.name, self._uv
+        copy.unlink(missing_ok=True)
+        copy.write_text(text, "utf-8")
+        is_script = manifest.suffix == ".py"
+        target = [f"--script={copy}"] if is_script else []
+        extras, group = self._declaration.requirements, [] if is_script else ["--group=berth-task"]
+        options = [*(target or ["--no-dev"]), *(["--prune=berth"] if self._ships_sdk else [])]
+
+        def export(kept: Sequence[str], *arguments: str) -> list[str]:
+            constraints = (f"--upgrade-package={line}" for line in kept)
+            output = uv(
+                "export", "--no-header", "--no-annotate", *options, *arguments, *constraints, cwd=copy.parent
+            )
+            return self._lines(output, lock.parent)
+
+        def export_with_extras(kept: Sequence[str]) -> list[str]:
+            if not extras:
+                return export(kept)
+            uv("add", "--frozen", "--raw", *target, *group, "--", *extras, cwd=copy.parent)
+            return export(kept, *group)
+
+        def export_unlocked(kept: Sequence[str], minor: int | None) -> list[str]:
+            # Without a bound, uv would resolve only for this machine's version of Python and later ones.
+            bound = rf"\g<0>\n{'# ' if is_script else ''}requires-python = '>=3.{minor}'"
+            copy.write_text(
+                re.sub(r"(?m)^(\[project]|# /// script)", bound, text, count=1) if minor else text, "utf-8"
+            )
+            if self._ships_sdk:
+                with suppress(DependencyError):
+                    uv("remove", "--frozen", *target, "berth", cwd=copy.parent)
+            return export_with_extras(kept)
+
+        if not lock.is_file():
+            return self._search(export_unlocked)
+        self._add_inputs(lock)
+        locked = export([], "--frozen")
+        self.has_started = True
+        try:
+            export([], "--locked")
+        except DependencyError:
+            # The lock may only have been made for another index.
+            stale = f"{lock} is out of date; run `uv lock{f' --script {manifest.name}' if is_script else ''}`"
+            try:
+                is_current = _without_hashes("\n".join(export(_versions(locked)))) == _without_hashes(
+                    "\n".join(locked)
+                )
+            except _NoSolution as error:
+                raise DependencyError(f"{stale} ({error})") from None
+            self.has_started = is_current
+            if not is_current:
+                raise DependencyError(stale) from None
+        return export_with_extras(_versions(locked)) if extras else locked
+
+    def _shadow(self, directory: Path, lock: Path) -> Path:
+        """Returns a writable stand-in for a directory, with symlinks to what is in it and around it."""
+        for level in [*reversed(directory.parents), directory]:
+            shadow = self._scratch / "shadow" / level.relative_to("/")
+            shadow.unlink(missing_ok=True)
+            shadow.mkdir()
+            with suppress(PermissionError):
+                for entry in level.iterdir():
+                    if entry == lock:
+                        shutil.copyfile(entry, shadow / entry.name)
+                    elif entry.name != ".python-version":
+                        (shadow / entry.name).symlink_to(entry)
+        return shadow
+
+    def _compile(self, files: Sequence[Path]) -> list[str]:
+        """Resolves requirements files as pip would."""
+        text = "\n".join(_requirements_texts(files[0], set())) if files else ""
+        self._inputs.append(text.encode())
+        if not re.search(r"(?m)^\s*[^#\s]", text) and not self._declaration.requirements and not files[1:]:
+            return []
+        for name in _PIP_VARIABLES:
+            if os.environ.get(f"PIP_{name}") and not re.search(_INDEX_OPTION, text):
+                self._uv.environment.setdefault(f"UV_{name}", os.environ[f"PIP_{name}"])
+        base = _pip_directory(self._root, files[0]) if files else self._root
+        extras, excludes, kept_file, output = (
+            self._scratch / f"{name}.txt" for name in ("extras", "excludes", "kept", "pins")
+        )
+        extras.write_text("\n".join(self._declaration.requirements))
+        excludes.write_text("berth" if self._ships_sdk else "")
+
+        def run(kept: Sequence[str], minor: int | None) -> list[str]:
+            kept_file.write_text("\n".join(kept))
+            # uv keeps the hashes that it finds in its output file, so the author's are enforced.
+            output.write_text(re.sub(r"(?m)^\s*-(?!-hash).*", "", text) if "--hash" in text else "")
+            floor = re.search(r"[>~=]=\s*3\.(\d+)", self._python or "")
+            lowest = f"3.{minor or (floor[1] if floor else _PYTHON_MINORS[0])}"
+            target = [f"--python={self._python or sys.executable}"]
+            if self._is_universal:
+                target = ["--universal", f"--python-version={lowest}"]
+            options = ["--no-header", "--no-annotate", "--generate-hashes", "--no-python-downloads", *target]
+            inputs = [*files, extras, f"--constraints={kept_file}", f"--excludes={excludes}"]
+            return self._lines(self._uv("pip", "compile", *options, *inputs, f"-o{output}", cwd=base), base)
+
+        return self._search(run)
+
+    def _search(self, attempt: Callable[[Sequence[str], int | None], list[str]]) -> list[str]:
+        """Returns the first solution, preferring the previous versions and then the oldest Python."""
+        self.has_started = True
+        minors: Sequence[int | None] = [None]
+        if self._is_universal and not self._python:
+            minors = _PYTHON_MINORS
+            self._uv.environment["UV_PYTHON_DOWNLOADS"] = "never"
+        previous, failure = _versions(self._declaration.previous.splitlines()), None
+        for kept in [previous, []] if previous else [[]]:
+            for minor in minors:
+                try:
+                    lines = attempt(kept, minor)
+                except _NoSolution as error:
+                    failure = error
+                    continue
+                except DependencyError:
+                    # This machine may just lack so late a version of Python.
+                    if not failure or not minor or minor <= sys.version_info.minor:
+                        raise
+                    break
+                if minor and minor > _PYTHON_MINORS[0]:
+                    self._python = f">=3.{minor}"
+                return lines
+        raise DependencyError(str(failure))
+
+    def _lines(self, output: str, base: Path) -> list[str]:
+        """Puts each requirement on one line, and makes paths relative to the root instead of `base`."""
+        lines = []
+        for line in re.sub(r"\s*\\\n\s*", " ", output).splitlines():
+            if local := _LOCAL.fullmatch(line):
+                path = (unquote(local[1]) if local[1] else local[2]).removeprefix(f"{self._scratch}/shadow")
+                lines.append(self._local(Path(os.path.normpath(base / path)), local[3] or ""))
+            elif line.strip() and not line.startswith(("#", "--")):
+                lines.append(line)
+        return lines
+
+    def _local(self, path: Path, marker: str) -> str:
+        if not path.is_relative_to(self._root):
+            self.has_started = False
+            raise DependencyError(
+                f"the dependency {path} is outside the uploaded directory {self._root}; upload "
+                f"{os.path.commonpath([path, self._root])} instead, with `upload=` on the job or `--upload`"
+            )
+        # These are the files after which uv itself rebuilds an editable package.
+        self._add_inputs(path, *(path / name for name in (PYPROJECT, "setup.py", "setup.cfg")))
+        return f"{'-e ' if path.is_dir() else ''}./{path.relative_to(self._root).as_posix()}{marker}"
+
+    def _add_inputs(self, *paths: Path) -> None:
+        digests = (hashlib.sha256(path.read_bytes()).digest() for path in paths if path.is_file())
+        self._inputs += [digest for digest in digests if digest not in self._inputs]
+
+
+def header(pins: str) -> dict[str, str]:
+    return dict(re.findall(r"(?m)^# ([\w-]+): (.*)", pins))
+
+
+def install(root: Path, pins: str, venv: Path, uv: Uv, *, editable: bool) -> None:
+    """Creates a virtual environment with exactly the pinned packages."""
+    fields = header(pins)
+    lines = [line for line in pins.splitlines() if not line.startswith("#")]
+    # A task that only selects an interpreter sees its packages, like a task without an environment.
+    site = [] if lines else ["--system-site-packages"]
+    python = fields.get("requires-python", sys.executable)
+    try:
+        uv("venv", "--quiet", "--no-project", "--relocatable", *site, f"--python={python}", venv, cwd=root)
+    except DependencyError as error:
+        remedy = "if the node lacks that version, run `uv python install` as the agent's user"
+        raise DependencyError(f"cannot use Python {python}: {error}; {remedy}") from None
+    if not lines:
+        return
+    local = [(root / match[2], match[3] or "") for match in map(_LOCAL.fullmatch, lines) if match]
+    if missing := next((path for path, _ in local if not path.exists()), None):
+        raise DependencyError(
+            f"cannot find {missing.name} among the uploaded files; add it to .berthignore with `!`"
+        )
+    manifest = root / fields.get("declared-in", "")
+    projects = {
+        path: _read_toml(path)
+        for path in [*(path / PYPROJECT for path, _ in local), manifest]
+        if path.name == PYPROJECT
+    }
+    with tempfile.TemporaryDirectory() as scratch:
+
+        def pip_install(requirements: list[str], *options: str, cwd: Path) -> None:
+            Path(scratch, "pins.txt").write_text("\n".join(requirements), "utf-8")
+            uv(
+                "pip",
+                "install",
+                "--no-deps",
+                "--compile-bytecode",
+                f"--python={venv}",
+                f"-r{scratch}/pins.txt",
+                *options,
+                cwd=cwd,
+            )
+
+        # Pins do not say where a package comes from, so uv also gets the files that configure its index.
+        sources = [
+            f"-r{path}" for path, project in projects.items() if _lookup(project, "project", "dependencies")
+        ]
+        directory, index = manifest.parent if "declared-in" in fields else root, []
+        if manifest.suffix == ".py":
+            # `uv pip` reads settings such as indexes from projects, but not from scripts.
+            Path(scratch, PYPROJECT).write_text(json.loads(fields.get("metadata", '""')), "utf-8")
+            sources += [f"--project={scratch}", *([f"-r{manifest}"] if manifest.is_file() else [])]
+        elif manifest.name != PYPROJECT and manifest.is_file():
+            directory, index, sources = _pip_directory(root, manifest), index_options(manifest), []
+        # Those files also list the SDK and the local packages, which must never come from an index.
+        excluded = [_lookup(project, "project", "name") or "" for project in projects.values()]
+        excluded += [] if any(re.match("berth[= ]", line) for line in lines) else ["berth"]
+        Path(scratch, "excludes.txt").write_text("\n".join(map(str, excluded)), "utf-8")
+        if remote := [line for line in lines if not _LOCAL.fullmatch(line)]:
+            pip_install(remote + index, *sources, f"--excludes={scratch}/excludes.txt", cwd=directory)
+        if not (root / ".git").exists() and re.search("setuptools.scm|hatch-vcs", str(projects.values())):
+            print("berth: warning: the upload has no Git history, so its version is 0", file=sys.stderr)
+            uv.environment["SETUPTOOLS_SCM_PRETEND_VERSION"] = "0"
+        if local:
+            paths = [
+                f"{'-e ' if editable and path.is_dir() else ''}{path.as_uri()}{marker}"
+                for path, marker in local
+            ]
+            pip_install(paths + index, "--no-sources", cwd=directory)
+
+
+def index_options(requirements: Path) -> list[str]:
+    """Returns the lines of a requirements file and its includes that say where packages are."""
+    return re.findall(_INDEX_OPTION, "\n".join(_requirements_texts(requirements, set())))
+
+
+def _requirements_texts(path: Path, seen: set[Path]) -> Iterator[str]:
+    if path.resolve() not in seen:
+        seen.add(path.resolve())
+        yield (text := _read(path))
+        for name in re.findall(r"(?m)^\s*(?:-r|--requirement)[ =]*(\S+)", text):
+            yield from _requirements_texts(path.parent / name, seen)
+
+
+def _pip_directory(root: Path, requirements: Path) -> Path:
+    """Returns the directory in which a user would install a file such as `requirements/prod.txt`."""
+    return find_project(requirements.parent, root) or root
+
+
+def _check_export(lock: Path, requirements: Path) -> None:
+    """Checks that a requirements file stands for a lock file that uv cannot read."""
+    remedy = f"export it in {lock.parent} with `{_EXPORT_COMMANDS[lock.name]}`"
+    if not requirements.is_file():
+        raise DependencyError(f"cannot install the versions in {lock.name}; {remedy}")
+    if lock.name in ("poetry.lock", "pdm.lock") and lock.is_file():
+        packages = _read_toml(lock).get("package", [])
+        locked = {(_normalize(package["name"]), package.get("version")) for package in packages}
+        for name, version in re.findall(
+            r"(?m)^(\w[\w.-]*)(?:\[.*?])?(?:==([^\s;]+)|\s*[<>~!;\n]|$)", _read(requirements)
+        ):
+            if (_normalize(name), version) not in locked:
+                raise DependencyError(f"{REQUIREMENTS} and {lock.name} disagree about {name}; {remedy}")
+
+
+def _has_package(directory: Path, project: Any, poetry: Any) -> bool:
+    """Poetry also gives a build backend to projects that it cannot build."""
+    if not poetry and not (directory / "poetry.lock").is_file():
+        return True
+    module = _normalize(str(_lookup(project, "name") or _lookup(poetry, "name")))
+    exists = any((directory / path).exists() for path in (module, f"{module}.py", f"src/{module}"))
+    return _lookup(poetry, "package-mode") is not False and bool(exists or _lookup(poetry, "packages"))
+
+
+def _versions(lines: Sequence[str]) -> list[str]:
+    """Returns the pins of the packages that come from an index."""
+    return [line for line in _without_hashes("\n".join(lines)) if re.match(r"[\w.-]+==", line)]
+
+
+def _without_hashes(pins: str) -> list[str]:
+    return [line.partition(" --hash")[0] for line in pins.splitlines()]
+
+
+def _normalize(name: str) -> str:
+    return re.sub(r"[-_.]+", "_", name).lower()
+
+
+def _read(path: Path) -> str:
+    if not path.is_file():
+        return ""
+    content = path.read_bytes()
+    # PowerShell writes the output of `pip freeze` as UTF-16.
+    return content.decode("utf-16" if content.startswith(b"\xff\xfe") else "utf-8-sig", "replace")
+
+
+def _read_toml(path: Path) -> dict[str, Any]:
+    return _parse_toml(path.name, _read(path)) if path.is_file() else {}
+
+
+def _parse_toml(name: str, text: str) -> Any:
+    # Python has included a parser since 3.11. Before that, pip brings the same one.
+    for module in ["tomllib", "tomli", "pip._vendor.tomli"]:
+        try:
+            return importlib.import_module(module).loads(text)
+        except ImportError:
+            continue
+        except (ValueError, RecursionError) as error:
+            raise DependencyError(
+                f"cannot read the dependencies in `{name}`: invalid TOML: {error}"
+            ) from None
+    raise DependencyError(
+        f"cannot read `{name}`: this Python has no TOML parser; install `tomli` or Python 3.11"
+    )
+
+
+def _lookup(document: Any, *keys: str) -> Any:
+    for key in keys:
+        document = document.get(key) if isinstance(document, dict) else None
+    return document

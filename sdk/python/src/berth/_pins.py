@@ -1,0 +1,55 @@
+"""Resolves the dependencies of a spec's `python` tasks, as the CLI's `spec_file/pins.rs` does (ADR 141)."""
+
+import asyncio
+import hashlib
+import warnings
+from contextlib import suppress
+from pathlib import Path
+
+from . import _blobs, _dependencies
+from ._dependencies import Declaration, DependencyError
+from ._errors import Invalid, NotFound, SpecWarning
+from ._pool import Pool
+from .v1 import jobs_pb2
+from .v1.job_spec_pb2 import JobSpec
+
+
+async def resolve(pool: Pool, spec: JobSpec, root: Path | None) -> dict[str, str]:
+    """Returns the pins by their path in the upload."""
+    if not (declarations := _declarations(spec)):
+        return {}
+    upload = ""
+    with suppress(NotFound):
+        request = jobs_pb2.GetJobRequest(tenant=spec.tenant, job=spec.name, with_spec=True)
+        upload = (await pool.call("Jobs/Get", request, jobs_pb2.GetJobReply)).job.spec.upload
+    for path, declaration in declarations.items() if upload else ():
+        with suppress(NotFound):
+            previous = await _blobs.read_uploaded_file(pool, upload, path)
+            declarations[path] = declaration._replace(previous=previous.decode())
+    try:
+        files, messages = await asyncio.to_thread(_dependencies.pin, root, declarations)
+    except DependencyError as error:
+        raise Invalid(f"cannot apply {spec.name}: {error}") from None
+    for message in messages:
+        warnings.warn_explicit(message, SpecWarning, spec.name, 0)
+    return files
+
+
+def _declarations(spec: JobSpec) -> dict[str, Declaration]:
+    found: dict[str, Declaration] = {}
+    for task in (task for task in spec.tasks if task.HasField("python")):
+        python = task.python
+        entry = python.WhichOneof("entry") or ""
+        parts = [entry, getattr(python, entry), python.dependencies, python.index.url, *python.requirements]
+        digest = hashlib.sha256("\0".join(parts).encode()).hexdigest()
+        declaration = Declaration(
+            script=python.script or None,
+            code=python.code or None,
+            dependencies=python.dependencies or None,
+            requirements=list(python.requirements),
+            index_url=python.index.url or None,
+            has_password=bool(python.index.password_secret),
+            variables=[variable.name for variable in task.env if variable.name.startswith("UV_")],
+        )
+        found.setdefault(f".berth-pins/{digest}.txt", declaration)
+    return found

@@ -1,0 +1,102 @@
+"""Decides which files are uploaded, by the rules of `sdk/rust/src/jobs/upload/selection.rs`."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+
+import gitmatch
+
+from ._errors import Invalid
+
+_GENERATED = {".git", ".mypy_cache", ".pytest_cache", ".ruff_cache", ".venv", "__pycache__", "node_modules"}
+_GENERATED |= {".berth", ".berth-pins"}
+
+_Rules = list[tuple[Path, gitmatch.Pattern[str]]]
+"""Patterns with the directories that they are relative to, outermost first."""
+
+
+class Selection:
+    """Iterating yields the selected files, relative to the directory, and fills `left_out`."""
+
+    def __init__(self, directory: Path) -> None:
+        self._root = directory.resolve(strict=True)
+        self.left_out: list[Path] = []
+        self._tracked: set[Path] = set()
+
+    def __iter__(self) -> Iterator[Path]:
+        root = self._root
+        berth_rules: _Rules = []
+        git_rules: _Rules = []
+        if top := next((path for path in [root, *root.parents] if (path / ".git").exists()), None):
+            config = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config")
+            own = (
+                self._git("config", "--global", "--path", "core.excludesFile").strip()
+                or config / "git/ignore"
+            )
+            excludes = (
+                self._git("rev-parse", "--git-path", "info/exclude").strip() or top / ".git/info/exclude"
+            )
+            git_rules += _read(top, Path(own)) + _read(top, root / excludes)
+            for parent in reversed([path for path in root.parents if path.is_relative_to(top)]):
+                berth_rules += _read(parent, parent / ".berthignore")
+                git_rules += _read(parent, parent / ".gitignore")
+            tracked = self._git("ls-files", "-z", "--cached", "--ignored", "--exclude-standard").split("\0")
+            self._tracked = {path for name in tracked for path in [Path(name), *Path(name).parents]}
+        return self._visit(root, berth_rules, git_rules, False)
+
+    def _visit(self, directory: Path, berth: _Rules, git: _Rules, is_in_ignored: bool) -> Iterator[Path]:
+        berth = berth + _read(directory, directory / ".berthignore")
+        git = git + _read(directory, directory / ".gitignore")
+        for entry in directory.iterdir():
+            path, is_dir = entry.relative_to(self._root), entry.is_dir() and not entry.is_symlink()
+            is_ignored = is_in_ignored or bool(_ignores(git, entry, is_dir))
+            explicit = _ignores(berth, entry, is_dir)
+            if explicit is not False and _is_generated(entry):
+                continue
+            is_untracked = is_ignored and path not in self._tracked
+            if explicit or (explicit is None and (is_env_file(entry) or is_untracked)):
+                self.left_out.append(path)
+            elif is_dir:
+                yield from self._visit(entry, berth, git, is_ignored and explicit is None)
+            elif entry.is_file():
+                yield path
+            elif entry.is_dir():
+                raise Invalid(
+                    f"cannot upload {entry}: only symlinks to files are supported; list it in .berthignore"
+                )
+            else:
+                self.left_out.append(path)
+
+    def _git(self, *arguments: str) -> str:
+        environment = {name: value for name, value in os.environ.items() if name != "GIT_DIR"}
+        try:
+            git = subprocess.run(["git", *arguments], cwd=self._root, env=environment, capture_output=True)
+        except OSError:
+            return ""
+        return os.fsdecode(git.stdout) if git.returncode == 0 else ""
+
+
+def is_env_file(path: Path) -> bool:
+    return path.name == ".env" or path.name.startswith(".env.")
+
+
+def _is_generated(path: Path) -> bool:
+    # `os.path` does not raise for a directory that this user cannot enter.
+    return path.name in _GENERATED or path.suffix == ".egg-info" or os.path.isfile(path / "pyvenv.cfg")
+
+
+def _read(directory: Path, file: Path) -> _Rules:
+    lines = file.read_text("utf-8-sig", "replace").splitlines() if file.is_file() else []
+    return [(directory, pattern) for pattern in gitmatch.compile(lines).patterns]
+
+
+def _ignores(rules: _Rules, path: Path, is_dir: bool) -> bool | None:
+    """Returns whether the last matching pattern excludes a path, or `None` if none matches."""
+    text = path.as_posix()
+    for directory, pattern in reversed(rules):
+        if pattern.match(text[len(str(directory)) :].lstrip("/"), is_dir):
+            return not pattern.negative
+    return None

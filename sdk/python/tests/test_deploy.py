@@ -1,0 +1,48 @@
+"""A deployed job changes only when someone asks for that."""
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cluster import Cluster, write
+
+import berth
+
+
+def flows(name: str, value: int) -> dict[str, str]:
+    job = f"@berth.job({name!r}, schedule={{'cron': '0 2 1 1 *'}})\ndef flow(): work()"
+    return {"flows.py": f"import berth\n@berth.task\ndef work(): return {value}\n{job}"}
+
+
+def show(cluster: Cluster, name: str) -> Any:
+    return cluster.berth(f"job show acme/{name}")
+
+
+def test_trying_a_file_leaves_the_deployed_job(
+    cluster: Cluster, client: berth.Client, tmp_path: Path
+) -> None:
+    cluster.check(write(tmp_path, flows("tried", 1)), "berth job apply .")
+    assert "trial" not in cluster.check(tmp_path, "berth job run flows.py --wait")
+    cluster.check(write(tmp_path, flows("tried", 2)), "berth job run flows.py --wait", "`tried-trial`")
+    assert client.result(next(client.runs("tried-trial")), "work") == 2
+    assert show(cluster, "tried-trial")["schedule"] is None
+    other = berth.Job("tried")
+    other.add("work", exec={"command": ["true"]})
+    with pytest.raises(berth.Conflict, match="would replace job `tried`"):
+        client.start(other)
+    assert client.result(client.run("tried"), "work") == 1
+    cluster.check(tmp_path, "berth job apply flows.py", "registered, version 2")
+
+
+def test_applying_a_directory_leaves_a_job_stopped(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.check(write(tmp_path, flows("halted", 1)), "berth job apply .")
+    cluster.check(tmp_path, "berth job stop halted")
+    for options in [" --plan", ""]:
+        cluster.check(tmp_path, f"berth job apply .{options}", "unchanged", "berth job resume acme/halted")
+    cluster.check(tmp_path, "berth job run flows.py --wait")
+    applied = json.loads(cluster.check(write(tmp_path, flows("halted", 2)), "berth job apply . -o json"))
+    assert applied["jobs"][0]["version"] == 2 and "stays stopped" in str(applied)
+    assert not show(cluster, "halted")["enabled"]
+    cluster.check(tmp_path, "berth job resume halted")
+    assert show(cluster, "halted")["enabled"] and show(cluster, "halted")["next_fire_ms"]

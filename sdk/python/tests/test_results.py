@@ -1,0 +1,90 @@
+"""A task that has succeeded has a result, which is complete and free of its secrets."""
+
+from collections import defaultdict
+from datetime import date
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+import polars as pl
+import pytest
+import results
+from cluster import Cluster
+
+import berth
+from berth import _context
+from berth._runtime.secrets import CheckingEncoder
+from berth._values import CodecError
+
+SECRET = 'pä"ss/word'
+
+
+def logs(client: berth.Client, run: berth.Run | str) -> str:
+    return "\n".join(line.text for line in client.logs(run))
+
+
+@pytest.mark.parametrize("how", ["_exit", "exec", "exit"])
+def test_exit_without_a_result_fails_the_task(client: berth.Client, how: str) -> None:
+    run = client.wait(client.start(results.exits, {"how": how}), check=False)
+    assert run.status == "failed"
+    (step, _) = run.view.steps
+    assert (step.succeeded, step.failed) == (2, 1)
+    assert "result" in f"{step.first_failure} {logs(client, run)}"
+
+
+def test_forked_child_and_unread_exit_are_no_failures(client: berth.Client) -> None:
+    assert client.result(client.run(results.exits, {"how": "fork"}), "echo") == ([1, 4, 9],)
+    assert client.result(client.run(results.exits_unread), "square") is None
+
+
+def test_stop_signal_runs_finally(client: berth.Client) -> None:
+    run = client.wait(client.start(results.stopped), check=False, timeout=50)
+    lines = logs(client, run).splitlines()
+    assert run.status == "failed" and "cleanup" in lines and "caught" not in lines
+    assert sum("Traceback" in line for line in lines) == 1, lines
+
+
+def test_result_with_a_secret_fails_at_any_size(cluster: Cluster, client: berth.Client) -> None:
+    cluster.berth("secret set leak/password --tenant acme", SECRET.encode())
+    for form in ["small", "large", "bytes", "key"]:
+        run = client.wait(client.start(results.leaks, {"form": form}), check=False)
+        assert run.status == "failed" and "contains `secrets.leak/password`" in logs(client, run), form
+    assert client.result(client.run(results.leaks, {"form": "length"}), "leak") == len(SECRET)
+
+
+def test_secret_is_found_in_binary_formats(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(_context, "call", {"secrets": ["a"]})
+    (tmp_path / "secret.0").write_text(SECRET)
+
+    def values(text: str) -> list[Any]:
+        rows = [text[:5], f"{text}{text}", *map(str, range(5000))]
+        tables = [pd.DataFrame({"a": rows}), pl.DataFrame({"a": rows}), pl.DataFrame({"a": rows}).to_arrow()]
+        return [*tables, np.array(rows), bytearray(text.encode()), defaultdict(int, a=text), Path(text)]
+
+    for leaking, harmless in zip(values(SECRET), values("something else"), strict=True):
+        CheckingEncoder(str(tmp_path), ["a"], True).checked_line(harmless)
+        with pytest.raises(CodecError, match="contains `a`"):
+            CheckingEncoder(str(tmp_path), ["a"], True).checked_line(leaking)
+
+
+def test_registered_and_pickled_types(client: berth.Client) -> None:
+    run = client.run(results.types)
+    assert client.result(run, "double-2").cents == 20
+    assert client.result(run, "missing") == [0]
+    with pytest.raises(berth.Invalid, match="allow_pickle"):
+        client.result(run, "count")
+    assert type(client.result(run, "count", allow_pickle=True)[0]) is defaultdict
+
+
+def test_optional_and_json_parameters(client: berth.Client) -> None:
+    run = client.run(results.optional, {"config": {"rows": [1, None]}})
+    assert client.result(run, "echo") == ([1, None], None, None, None)
+    assert [step.skipped for step in run.view.steps] == [0, 1]
+    given = {"config": {"rows": "${a}"}, "region": "eu", "limit": 0, "day": date(2026, 1, 2)}
+    run = client.run(results.optional, given)
+    assert client.result(run, "echo") == ("${a}", "eu", 0, date(2026, 1, 2))
+    assert client.result(run, "regional") == ()
+    for invalid in [{"config": "{"}, {"config": "{}", "limit": "many"}]:
+        with pytest.raises(berth.Invalid, match="expected"):
+            client.start(results.optional, invalid)

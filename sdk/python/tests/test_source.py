@@ -1,0 +1,123 @@
+"""Code that would mean something else in a job function than its author expects."""
+
+import importlib
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from cluster import Cluster, write
+
+import berth
+
+HEAD = """\
+import berth, contextlib, datetime as dt, os, random, time, uuid
+from datetime import date, datetime, timedelta
+from os import getenv
+import settings
+
+@berth.task
+def load(*values, day=date.today()):
+    return datetime.now(), os.environ["INSIDE"]
+"""
+SETTINGS = """\
+import os, datetime
+TABLE = "orders"
+PASSWORD = os.getenv("PASSWORD")
+class Config:
+    TABLE = "orders"
+    HOST = os.environ.get("HOST")
+    def stamp(self):
+        return datetime.date.today()
+config = Config()
+"""
+Load = Callable[..., berth.Job]
+
+
+@pytest.fixture
+def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Load]:
+    def load(body: str, top: str = "", head: str = "@berth.job\ndef flow():") -> berth.Job:
+        indented = "".join(f"    {line}\n" for line in body.split("\n"))
+        write(tmp_path, {"frozen.py": f"{HEAD}{top}\n{head}\n{indented}", "settings.py": SETTINGS})
+        job: berth.Job = importlib.import_module("frozen").flow
+        return job
+
+    monkeypatch.syspath_prepend(tmp_path)
+    yield load
+    for name in ["frozen", "settings"]:
+        sys.modules.pop(name, None)
+
+
+@pytest.mark.parametrize(
+    ("body", "top", "place", "remedy"),
+    [
+        ("load(datetime.now() - timedelta(days=1))", "", "frozen.py:12", "berth.RUN_DATE"),
+        ("load(dt.date.today().strftime('%Y-%m'))", "", "frozen.py:12", "berth.RUN_DATE"),
+        ("load(time.strftime('%F'))", "", "frozen.py:12", "berth.RUN_DATE"),
+        ("load(str(uuid.uuid4()))", "", "frozen.py:12", "a random value"),
+        ("load(random.randint(1, 9))", "", "frozen.py:12", "a random value"),
+        ("load(os.environ.get('DB_PASSWORD'))", "", "frozen.py:12", "secrets="),
+        ("load(os.environ['PATH'])", "", "frozen.py:12", "secrets="),
+        ("load(getenv('A'))", "", "frozen.py:12", "secrets="),
+        ("load(BEFORE)", "TODAY = date.today(); BEFORE = TODAY - timedelta(1)", "frozen.py:9", "RUN_DATE"),
+        ("load(day())", "def day(): return date.today()", "frozen.py:9", "RUN_DATE"),
+        ("each.map([1])", "@berth.group\ndef each(n): load(time.time())", "frozen.py:10", "RUN_DATE"),
+        ("own()", "@berth.task(env={'A': getenv('A', '')})\ndef own(): pass", "frozen.py:9", "secrets="),
+        ("load(settings.PASSWORD)", "", "settings.py:3", "secrets="),
+        ("load(Config.HOST)", "from settings import Config", "settings.py:6", "secrets="),
+        ("load(settings.config.stamp())", "", "settings.py:8", "RUN_DATE"),
+    ],
+)
+def test_warns_of_frozen_values(load: Load, body: str, top: str, place: str, remedy: str) -> None:
+    (warning,) = load(body, top).warnings
+    assert warning.startswith(f"{place}: ") and remedy in warning, warning
+
+
+def test_warns_of_a_frozen_default(load: Load) -> None:
+    (warning,) = load("load(day)", head="@berth.job\ndef flow(day: date = date.today()):").warnings
+    assert "`date.today()`" in warning
+
+
+@pytest.mark.parametrize(
+    ("body", "top"),
+    [
+        ("load(berth.RUN_DATE, date(2026, 1, 1), settings.TABLE, settings.Config.TABLE)", ""),
+        ("load(settings.config.TABLE)", ""),
+        ("own()", "STARTED = datetime.now()\n@berth.task\ndef own(): return STARTED"),
+        ("@berth.task\ndef inner(): return time.time()\ninner()", ""),
+        ("berth.task(plain)()", "def plain(): return time.time()"),
+        ("day = 1\nload(day)", "day = date.today()"),
+        ("load(random.Random(1).random(), str(uuid.uuid5(uuid.NAMESPACE_DNS, 'a')))", ""),
+        ("try:\n    import missing\nexcept ImportError:\n    load()", ""),
+        ("with open(__file__) as file:\n    load(file.readline())", ""),
+        ("helper()", "try:\n    def helper(): load()\nfinally:\n    pass"),
+    ],
+)
+def test_accepts_ordinary_code(load: Load, body: str, top: str) -> None:
+    assert load(body, top).warnings == []
+
+
+@pytest.mark.parametrize(
+    ("body", "top"),
+    [
+        ("try:\n    load() >> load()\nfinally:\n    load()", ""),
+        ("try:\n    helper()\nexcept Exception:\n    pass", "def helper(): berth.step('a')"),
+        ("with contextlib.suppress(Exception):\n    load.map([1])", ""),
+        ("with own():\n    load()", "@contextlib.contextmanager\ndef own():\n try: yield\n finally: load()"),
+    ],
+)
+def test_rejects_try_around_task_calls(load: Load, body: str, top: str) -> None:
+    with pytest.raises(berth.GraphError, match=r"berth\.finally_"):
+        load(body, top)
+
+
+def test_cli_and_client_report_the_warnings(
+    load: Load, cluster: Cluster, client: berth.Client, tmp_path: Path
+) -> None:
+    with pytest.warns(berth.SpecWarning, match="frozen.py:12"):
+        client.validate(load("load(datetime.now())"))
+    for command in ["validate", "apply --plan", "apply -o json"]:
+        assert (
+            "frozen.py:12: `datetime.now()`"
+            in cluster.run_in(tmp_path, *f"berth job {command} frozen.py".split()).stdout
+        )

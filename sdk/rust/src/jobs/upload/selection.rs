@@ -1,0 +1,221 @@
+//! Decides which files of a directory are uploaded (`docs/adr/0139`). The Python SDK's `_selection.py` has the same rules.
+//!
+//! For each path, the first of these that has an opinion decides:
+//!
+//! 1. The `.berthignore` files, the nearest first. They have the syntax of gitignore(5).
+//! 2. The built-in exclusions.
+//! 3. Git's index: a tracked file is uploaded even if a pattern matches it.
+//! 4. The `.gitignore` files, the nearest first, then the repository's and the user's excludes.
+
+use std::collections::BTreeSet;
+use std::ffi::OsStr;
+use std::fs;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use berth_types::job_spec::upload::{ENTRIES_MAX, PINS_DIR};
+use ignore::gitignore::{Gitignore, GitignoreBuilder};
+
+use super::cannot_upload;
+use crate::error::Error;
+
+/// What tools create, and no task misses.
+const GENERATED: [&str; 9] = [
+    ".git",
+    ".mypy_cache",
+    ".pytest_cache",
+    ".ruff_cache",
+    ".venv",
+    "__pycache__",
+    "node_modules",
+    ".berth",
+    PINS_DIR,
+];
+
+/// The result of searching a directory. Paths are relative to it.
+#[derive(Debug, Default)]
+pub(super) struct Selection {
+    /// The search stops once there are too many.
+    pub(super) files: Vec<PathBuf>,
+    /// The files and whole directories that are not uploaded, except for caches and environments.
+    pub(super) left_out: BTreeSet<PathBuf>,
+}
+
+struct Search<'a> {
+    root: &'a Path,
+    /// The patterns of the directories around the current one, outermost first.
+    berth_rules: Vec<Gitignore>,
+    git_rules: Vec<Gitignore>,
+    /// The files that Git tracks although it would ignore them, and their directories.
+    tracked: BTreeSet<PathBuf>,
+    found: Selection,
+}
+
+pub(super) fn select(dir: &Path) -> Result<Selection, Error> {
+    let root = dir.canonicalize().map_err(|error| cannot_upload(dir, error))?;
+    let mut search = Search {
+        root: &root,
+        berth_rules: Vec::new(),
+        git_rules: Vec::new(),
+        tracked: BTreeSet::new(),
+        found: Selection::default(),
+    };
+    if let Some(top) = root.ancestors().find(|dir| dir.join(".git").exists()) {
+        search.git_rules.push(GitignoreBuilder::new(top).build_global().0);
+        let excludes = git(&root, &["rev-parse", "--git-path", "info/exclude"]);
+        let excludes = excludes.map_or(top.join(".git/info/exclude"), |path| {
+            root.join(OsStr::from_bytes(path.trim_ascii_end()))
+        });
+        search.git_rules.push(read_rules(top, &excludes)?);
+        let parents = Vec::from_iter(root.ancestors().skip(1).take_while(|dir| dir.starts_with(top)));
+        parents.into_iter().rev().try_for_each(|parent| search.push_rules(parent))?;
+        let tracked = git(&root, &["ls-files", "-z", "--cached", "--ignored", "--exclude-standard"])
+            .unwrap_or_default();
+        let tracked = tracked.split(|byte| *byte == 0).map(|path| Path::new(OsStr::from_bytes(path)));
+        search.tracked = tracked.flat_map(Path::ancestors).map(Path::to_owned).collect();
+    }
+    search.visit(Path::new(""), false)?;
+    Ok(search.found)
+}
+
+impl Search<'_> {
+    /// `is_ignored` is set for a directory that Git ignores, and that is visited only for its tracked files.
+    fn visit(&mut self, dir: &Path, is_ignored: bool) -> Result<(), Error> {
+        let absolute_dir = self.root.join(dir);
+        let failed = |error| cannot_upload(&absolute_dir, error);
+        self.push_rules(&absolute_dir)?;
+        for entry in fs::read_dir(&absolute_dir).map_err(failed)? {
+            if self.found.files.len() > ENTRIES_MAX {
+                break;
+            }
+            let entry = entry.map_err(failed)?;
+            let absolute = entry.path();
+            let path = dir.join(entry.file_name());
+            // As for Git, a symlink is never a directory.
+            let is_dir = entry.file_type().map_err(failed)?.is_dir();
+            let is_ignored = is_ignored || ignores(&self.git_rules, &absolute, is_dir) == Some(true);
+            let explicit = ignores(&self.berth_rules, &absolute, is_dir);
+            if explicit != Some(false) && is_generated(&absolute) {
+                continue;
+            }
+            if explicit
+                .unwrap_or_else(|| is_env_file(&absolute) || (is_ignored && !self.tracked.contains(&path)))
+            {
+                self.found.left_out.insert(path);
+            } else if is_dir {
+                self.visit(&path, is_ignored && explicit.is_none())?;
+            } else if absolute.is_file() {
+                self.found.files.push(path);
+            } else if absolute.is_dir() {
+                return Err(cannot_upload(
+                    &absolute,
+                    "only symlinks to files are supported; list it in .berthignore",
+                ));
+            } else {
+                // A socket, or a dangling symlink such as an editor's lock.
+                self.found.left_out.insert(path);
+            }
+        }
+        self.berth_rules.pop();
+        self.git_rules.pop();
+        Ok(())
+    }
+
+    fn push_rules(&mut self, dir: &Path) -> Result<(), Error> {
+        self.berth_rules.push(read_rules(dir, &dir.join(".berthignore"))?);
+        self.git_rules.push(read_rules(dir, &dir.join(".gitignore"))?);
+        Ok(())
+    }
+}
+
+/// Reads patterns that are relative to `dir`. A missing file has none.
+fn read_rules(dir: &Path, file: &Path) -> Result<Gitignore, Error> {
+    if !file.is_file() {
+        return Ok(Gitignore::empty());
+    }
+    let text = fs::read(file).map_err(|error| cannot_upload(file, error))?;
+    let mut builder = GitignoreBuilder::new(dir);
+    for line in String::from_utf8_lossy(&text).trim_start_matches('\u{feff}').lines() {
+        // Unlike Git, the library would read braces as alternatives.
+        let pattern = line.replace("\\{", "{").replace("\\}", "}").replace('{', "[{]").replace('}', "[}]");
+        // Git also skips a malformed pattern.
+        let _ = builder.add_line(None, &pattern);
+    }
+    builder.build().map_err(|error| cannot_upload(file, error))
+}
+
+/// Returns whether the innermost matching pattern excludes a path, or `None` if none matches.
+fn ignores(rules: &[Gitignore], path: &Path, is_dir: bool) -> Option<bool> {
+    rules
+        .iter()
+        .rev()
+        .map(|rules| rules.matched(path, is_dir))
+        .find(|found| !found.is_none())
+        .map(|found| found.is_ignore())
+}
+
+fn is_generated(path: &Path) -> bool {
+    // `pyvenv.cfg` marks a virtual environment (PEP 405).
+    GENERATED.iter().any(|name| path.ends_with(name))
+        || path.extension().is_some_and(|extension| extension == "egg-info")
+        || path.join("pyvenv.cfg").is_file()
+}
+
+/// Returns true for the files that dotenv libraries read, which usually contain credentials.
+pub(super) fn is_env_file(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().as_bytes();
+    name == b".env" || name.starts_with(b".env.")
+}
+
+/// Returns the output of a Git command, or `None` if Git is missing or fails.
+fn git(dir: &Path, arguments: &[&str]) -> Option<Vec<u8>> {
+    let mut command = Command::new("git");
+    // Git sets GIT_DIR for its hooks, and it would override the directory.
+    command.current_dir(dir).env_remove("GIT_DIR").args(arguments).stdin(Stdio::null());
+    command.output().ok().filter(|output| output.status.success()).map(|output| output.stdout)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs a script in a new directory, and selects the files of its subdirectory `p`.
+    fn select_after(script: &str) -> (String, String) {
+        let home = tempfile::tempdir().unwrap();
+        let script = format!("mkdir p; {script}");
+        assert!(Command::new("sh").args(["-ec", &script]).current_dir(&home).status().unwrap().success());
+        let mut found = select(&home.path().join("p")).unwrap();
+        found.files.sort();
+        let join = |paths: Vec<PathBuf>| {
+            Vec::from_iter(paths.iter().map(|path| path.display().to_string())).join(" ")
+        };
+        (join(found.files), join(Vec::from_iter(found.left_out)))
+    }
+
+    #[test]
+    fn follows_the_patterns_and_the_index_of_git() {
+        let script = r"git init -q; printf '*.csv\n!keep.csv\n/p/data\n{a,b}\n' > .gitignore; echo own > .git/info/exclude
+            cd p; mkdir data sub; touch a own x.csv keep.csv data/seed data/big sub/y.csv sub/z; git add -f data/seed
+            printf '!y.csv\nz\n' > sub/.gitignore";
+        let (files, left_out) = select_after(script);
+        assert_eq!(files, "a data/seed keep.csv sub/.gitignore sub/y.csv");
+        assert_eq!(left_out, "data/big own sub/z x.csv");
+    }
+
+    #[test]
+    fn only_berthignore_lifts_the_built_in_exclusions() {
+        let script = r"echo '*' > .gitignore; cd p; mkdir env data; touch .env .env.ci env/pyvenv.cfg data/a notes
+            printf '!.env\n!env\ndata\n' > .gitignore; printf '!.env.ci\n!data\nnotes\n' > .berthignore";
+        let (files, left_out) = select_after(script);
+        assert_eq!(files, ".berthignore .env.ci .gitignore data/a");
+        assert_eq!(left_out, ".env notes");
+    }
+
+    #[test]
+    fn ignored_and_dangling_symlinks_are_left_out() {
+        let script =
+            "cd p; echo data > .gitignore; ln -s /usr data; ln -s nowhere .#flows.py; ln -s .gitignore link";
+        assert_eq!(select_after(script), (".gitignore link".to_owned(), ".#flows.py data".to_owned()));
+    }
+}
