@@ -2,14 +2,22 @@
 //!
 //! The project is copied into the working directory before the task starts. Once the task's processes are gone, the
 //! two are compared, because no other task sees what this one has written there.
+//!
+//! The comparison runs as root, and another task may still hold a descriptor of the working directory and replace its
+//! entries with symlinks. It therefore reaches each entry through the descriptor of its directory (openat(2)).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata, OpenOptions, Permissions};
-use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _, fchown, lchown};
-use std::path::{Path, PathBuf};
+use std::io::{self, Read as _, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown, lchown};
+use std::path::{Component, Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
-use crate::record::fsync::{OUTPUT_MAX, open_output};
+use rustix::fs::{AtFlags, Dir, Mode, OFlags, ResolveFlags, openat, openat2, unlinkat};
+
+use crate::record::fsync::open_output;
 use crate::{OUTPUT_FILE, WORK_DIR};
 
 /// The path at which a sandbox or a container mounts the working directory of a task that has a project.
@@ -18,11 +26,12 @@ pub const PROJECT_IN_SANDBOX: &str = "/berth/files";
 pub const PINS_DIR: &str = ".berth-pins";
 /// The output that names the files that a task has left behind.
 pub const LEFT_BEHIND_KEY: &str = "berth-left-behind";
-/// Directories whose content nobody misses. The working directory is also `HOME`.
-const CACHES: [&str; 2] = ["__pycache__", ".cache"];
-/// The limits of the comparison. The task decides how many files there are.
-const ENTRIES_MAX: usize = 100_000;
+/// The limits of the comparison, which runs outside the task's cgroups. The task decides how many files there are.
+const NEW_ENTRIES_MAX: usize = 10_000;
 const DEPTH_MAX: usize = 64;
+const OUTPUT_BYTES_MAX: u64 = 1 << 20;
+const OUTPUT_FILES_MAX: usize = 1_024;
+const NAMES_MAX: usize = 32;
 /// The output is part of the servers' state, for each task of an array.
 const NAMED_BYTES_MAX: usize = 160;
 
@@ -36,15 +45,28 @@ pub struct Project {
 }
 
 /// How a working directory differs from the project. Paths are relative to both.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Comparison {
-    work_dir: PathBuf,
-    changed: BTreeSet<PathBuf>,
-    created: BTreeSet<PathBuf>,
-    deleted: BTreeSet<PathBuf>,
-    /// Copies that the task has not touched, each before its directory.
-    unchanged: Vec<PathBuf>,
-    visited: usize,
+    project: Project,
+    /// `None` if the task has replaced it.
+    work_dir: Option<File>,
+    /// The inodes of the files that the task passes on with `KEY<PATH`.
+    outputs: BTreeSet<u64>,
+    /// The path of an output may lead through any of the copies.
+    needs_copies: bool,
+    /// The first [`NAMES_MAX`] differences, with truncated paths.
+    named: BTreeSet<(Difference, String)>,
+    differences: usize,
+    new_entries: usize,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Difference {
+    Changed,
+    Created,
+    Deleted,
+    /// Unreadable, or beyond the limits.
+    Unchecked,
 }
 
 impl Project {
@@ -85,100 +107,191 @@ impl Project {
                     pending.push(path);
                     continue;
                 }
-                let mut copy = File::create_new(target)?;
+                let mut copy = File::create_new(target).map_err(|error| {
+                    io::Error::new(
+                        error.kind(),
+                        format!("cannot copy the uploaded file `{}`: {error}", path.display()),
+                    )
+                })?;
                 // On XFS and Btrfs, this shares the blocks instead of copying them (copy_file_range(2)).
                 io::copy(&mut File::open(entry.path())?, &mut copy)?;
                 copy.set_permissions(original.permissions())?;
-                // A later write then shows in the modification time, however soon it follows.
-                copy.set_modified(original.modified()?)?;
+                copy.set_modified(copy_time(&path, &original))?;
                 fchown(&copy, user, group)?;
             }
         }
         Ok(())
     }
 
-    /// Compares the working directory with the project. The task must have no processes left, because it could
-    /// otherwise replace a directory with a symlink while this function is inside it.
-    pub fn compare(mut self) -> Comparison {
-        let mut found = Comparison { work_dir: self.attempt_dir.join(WORK_DIR), ..Comparison::default() };
-        if !fs::symlink_metadata(&found.work_dir).is_ok_and(|metadata| metadata.is_dir()) {
-            return found;
+    /// Compares the working directory with the project.
+    pub fn compare(self) -> Comparison {
+        let work_dir = File::open(&self.attempt_dir).ok().and_then(|attempt| {
+            Path::new(WORK_DIR).iter().try_fold(attempt, |dir, name| open_dir(&dir, name))
+        });
+        let mut found = Comparison {
+            project: self,
+            work_dir: None,
+            outputs: BTreeSet::new(),
+            needs_copies: false,
+            named: BTreeSet::new(),
+            differences: 0,
+            new_entries: 0,
+        };
+        if let Some(dir) = &work_dir {
+            found.find_outputs(dir);
+            found.compare_dir(dir, Path::new(""));
         }
-        let outputs = self.output_files();
-        // An output that is a symlink may lead to any of the copies.
-        let needs_copies = outputs.iter().any(|path| found.work_dir.join(path).is_symlink());
-        self.skipped.extend(outputs);
-        self.compare_dir(Path::new(""), 0, &mut found);
-        if needs_copies {
-            found.unchanged.clear();
-        }
-        found
+        Comparison { work_dir, ..found }
     }
 
-    fn compare_dir(&self, dir: &Path, depth: usize, found: &mut Comparison) {
-        let names = |root: &Path| {
-            let entries = fs::read_dir(root.join(dir)).into_iter().flatten().flatten();
-            entries.map(|entry| dir.join(entry.file_name())).filter(|path| !self.skipped.contains(path))
-        };
-        let is_missing = |path: &PathBuf| fs::symlink_metadata(found.work_dir.join(path)).is_err();
-        found.deleted.extend(names(&self.source).filter(is_missing));
-        for path in names(&found.work_dir) {
-            found.visited += 1;
-            if found.visited > ENTRIES_MAX {
-                return;
-            }
-            let Ok(copy) = fs::symlink_metadata(found.work_dir.join(&path)) else { continue };
-            match fs::symlink_metadata(self.source.join(&path)).ok() {
-                None if CACHES.iter().any(|cache| path.ends_with(cache)) => {}
-                // The project's own depth is limited by the length of its paths.
-                original if copy.is_dir() && (original.is_some() || depth < DEPTH_MAX) => {
-                    self.compare_dir(&path, depth + 1, found);
-                    found.unchanged.extend(original.map(|_| path));
-                }
-                Some(original) if is_untouched(&copy, &original) => found.unchanged.push(path),
-                Some(_) => drop(found.changed.insert(path)),
-                None => drop(found.created.insert(path)),
-            }
-        }
-    }
-
-    /// Returns the files in the working directory that the task passes on with `KEY<PATH`.
-    fn output_files(&self) -> Vec<PathBuf> {
-        let Some(output) = open_output(&self.attempt_dir) else { return Vec::new() };
-        let work_dir = std::path::absolute(self.attempt_dir.join(WORK_DIR)).unwrap_or_default();
-        let path_in = |line: String| {
-            let path = Path::new(line.split_at(line.find(['=', '<'])?).1.strip_prefix('<')?);
-            let roots = [Path::new(PROJECT_IN_SANDBOX), &work_dir, Path::new(".")];
-            Some(roots.iter().find_map(|root| path.strip_prefix(root).ok()).unwrap_or(path).to_owned())
-        };
-        let lines = BufReader::new(output.take(OUTPUT_MAX)).lines().map_while(Result::ok);
-        lines.filter_map(path_in).take(ENTRIES_MAX).collect()
+    /// Returns the entries of one of the project's directories that are copied.
+    fn originals(&self, dir: &Path) -> BTreeMap<OsString, Metadata> {
+        let entries = fs::read_dir(self.source.join(dir)).into_iter().flatten().flatten();
+        entries
+            .filter(|entry| !self.skipped.contains(&dir.join(entry.file_name())))
+            .filter_map(|entry| Some((entry.file_name(), entry.metadata().ok()?)))
+            .collect()
     }
 }
 
-fn is_untouched(copy: &Metadata, original: &Metadata) -> bool {
-    copy.is_file() && copy.len() == original.len() && copy.modified().ok() == original.modified().ok()
+/// Returns the modification time of an untouched copy. It is in the past, so that a write shows however soon it follows.
+/// Its fraction of a second depends on the path, so that `mv` or `cp -p` from another copy shows too.
+fn copy_time(path: &Path, original: &Metadata) -> SystemTime {
+    // Some file systems store only whole seconds.
+    let has_fractions = original.ctime_nsec() != 0;
+    let micros = if has_fractions { crc32c::crc32c(path.as_os_str().as_bytes()) % 1_000_000 } else { 0 };
+    SystemTime::UNIX_EPOCH + Duration::new(u64::try_from(original.mtime() - 1).unwrap_or(0), micros * 1000)
+}
+
+fn is_untouched(path: &Path, copy: &Metadata, original: &Metadata) -> bool {
+    copy.is_file() && copy.len() == original.len() && copy.modified().ok() == Some(copy_time(path, original))
+}
+
+/// Returns true for Python's bytecode, and for `~/.cache`: the working directory is also `HOME`.
+fn is_cache(path: &Path) -> bool {
+    path.ends_with("__pycache__") || path == Path::new(".cache")
+}
+
+fn open_dir(parent: &File, name: &OsStr) -> Option<File> {
+    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    openat(parent, name, flags, Mode::empty()).ok().map(File::from)
+}
+
+/// Opens the entry of `parent` whose path from the working directory is `path`, unless that is too deep.
+fn descend(parent: &File, path: &Path) -> Option<File> {
+    open_dir(parent, path.file_name().filter(|_| path.iter().count() <= DEPTH_MAX)?)
+}
+
+fn entry_metadata(parent: &File, name: &OsStr) -> Option<Metadata> {
+    let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+    File::from(openat(parent, name, flags, Mode::empty()).ok()?).metadata().ok()
 }
 
 impl Comparison {
+    fn find_outputs(&mut self, work_dir: &File) {
+        let Some(output) = open_output(&self.project.attempt_dir) else { return };
+        let mut bytes = Vec::new();
+        let read = output.take(OUTPUT_BYTES_MAX).read_to_end(&mut bytes);
+        let text = String::from_utf8_lossy(&bytes);
+        let mut paths = text.lines().filter_map(|line| line[line.find(['=', '<'])?..].strip_prefix('<'));
+        let on_host = std::path::absolute(self.project.attempt_dir.join(WORK_DIR)).unwrap_or_default();
+        for path in paths.by_ref().take(OUTPUT_FILES_MAX).map(Path::new) {
+            let path = path.strip_prefix(PROJECT_IN_SANDBOX).or(path.strip_prefix(&on_host)).unwrap_or(path);
+            let inode = |flags: OFlags, resolve: ResolveFlags| {
+                let flags = flags | OFlags::PATH | OFlags::CLOEXEC;
+                let file =
+                    openat2(work_dir, path, flags, Mode::empty(), resolve | ResolveFlags::BENEATH).ok()?;
+                File::from(file).metadata().ok().map(|metadata| metadata.ino())
+            };
+            let is_direct = inode(OFlags::empty(), ResolveFlags::NO_SYMLINKS).is_some()
+                && path.components().all(|part| part != Component::ParentDir);
+            self.needs_copies |= path.is_relative() && !is_direct;
+            self.outputs.extend(inode(OFlags::empty(), ResolveFlags::NO_MAGICLINKS));
+            self.outputs.extend(inode(OFlags::NOFOLLOW, ResolveFlags::NO_MAGICLINKS));
+        }
+        self.needs_copies |=
+            read.is_err() || bytes.len() as u64 == OUTPUT_BYTES_MAX || paths.next().is_some();
+    }
+
+    fn compare_dir(&mut self, dir: &File, dir_path: &Path) {
+        let originals = self.project.originals(dir_path);
+        for (name, original) in &originals {
+            let path = dir_path.join(name);
+            match entry_metadata(dir, name) {
+                None => self.add(Difference::Deleted, &path),
+                Some(copy) if copy.is_dir() && original.is_dir() => self.compare_subdir(dir, &path),
+                Some(copy) if is_untouched(&path, &copy, original) => {}
+                Some(_) => self.add(Difference::Changed, &path),
+            }
+        }
+        for entry in Dir::read_from(dir).into_iter().flatten().map_while(Result::ok) {
+            let name = OsStr::from_bytes(entry.file_name().to_bytes());
+            let path = dir_path.join(name);
+            if name == "."
+                || name == ".."
+                || originals.contains_key(name)
+                || self.project.skipped.contains(&path)
+            {
+                continue;
+            }
+            self.new_entries += 1;
+            if self.new_entries > NEW_ENTRIES_MAX {
+                self.add(Difference::Unchecked, &path);
+                return;
+            }
+            match entry_metadata(dir, name).filter(|_| !is_cache(&path)) {
+                Some(new) if new.is_dir() => self.compare_subdir(dir, &path),
+                Some(new) if !self.outputs.contains(&new.ino()) => self.add(Difference::Created, &path),
+                Some(_) | None => {}
+            }
+        }
+    }
+
+    fn compare_subdir(&mut self, parent: &File, path: &Path) {
+        match descend(parent, path) {
+            Some(dir) => self.compare_dir(&dir, path),
+            None => self.add(Difference::Unchecked, path),
+        }
+    }
+
+    fn add(&mut self, difference: Difference, path: &Path) {
+        let name = path.to_string_lossy();
+        let name = name[..name.floor_char_boundary(NAMED_BYTES_MAX)].replace(char::is_control, "?");
+        self.differences += 1;
+        self.named.insert((difference, name));
+        if self.named.len() > NAMES_MAX {
+            self.named.pop_last();
+        }
+    }
+
     /// Names the files that the task has left behind, such as `rates.json (changed), out/1.csv and 2 more`. Returns
     /// `None` if there are none.
-    pub fn summary(&self) -> Option<String> {
-        let kinds = [(&self.changed, " (changed)"), (&self.created, ""), (&self.deleted, " (deleted)")];
-        let mut names = kinds.into_iter().flat_map(|(paths, label)| {
-            paths.iter().map(move |path| {
-                let name = path.to_string_lossy().replace(char::is_control, "?");
-                format!("{}{label}", &name[..name.floor_char_boundary(NAMED_BYTES_MAX)])
-            })
+    fn summary(&self) -> Option<String> {
+        let mut names = self.named.iter().map(|(difference, name)| match difference {
+            Difference::Changed => format!("{name} (changed)"),
+            Difference::Created => name.clone(),
+            Difference::Deleted => format!("{name} (deleted)"),
+            Difference::Unchecked => format!("{name} (not compared)"),
         });
         let mut summary = names.next()?;
-        while let Some(name) = names.next() {
+        let mut more = self.differences - 1;
+        for name in names {
             if summary.len() + name.len() > NAMED_BYTES_MAX {
-                return Some(format!("{summary} and {} more", 1 + names.count()));
+                break;
             }
             summary.extend([", ", &name]);
+            more -= 1;
         }
-        Some(summary)
+        let bound = if self.new_entries > NEW_ENTRIES_MAX { "at least " } else { "" };
+        Some(if more == 0 { summary } else { format!("{summary} and {bound}{more} more") })
+    }
+
+    /// Returns the warning for the task's log, if it has left files behind.
+    pub fn warning(&self) -> Option<String> {
+        let summary = self.summary()?;
+        Some(format!(
+            "warning: no other task or run sees what this task left in its working directory: {summary}"
+        ))
     }
 
     /// Adds the summary, if there is one, to the outputs of the attempt in `dir`.
@@ -199,9 +312,25 @@ impl Comparison {
 
     /// Deletes the untouched copies, which would occupy the disk for as long as the attempt's files are retained.
     pub fn remove_unchanged(self) {
-        for path in self.unchanged.iter().map(|path| self.work_dir.join(path)) {
-            // A directory stays if the task has left something in it.
-            let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir(&path));
+        if let Some(dir) = self.work_dir.as_ref().filter(|_| !self.needs_copies) {
+            self.remove_in(dir, Path::new(""));
+        }
+    }
+
+    fn remove_in(&self, dir: &File, dir_path: &Path) {
+        for (name, original) in self.project.originals(dir_path) {
+            let path = dir_path.join(&name);
+            let is_unused =
+                |copy: Metadata| is_untouched(&path, &copy, &original) && !self.outputs.contains(&copy.ino());
+            if original.is_dir()
+                && let Some(subdir) = descend(dir, &path)
+            {
+                self.remove_in(&subdir, &path);
+                // A directory stays if the task has left something in it.
+                let _ = unlinkat(dir, &name, AtFlags::REMOVEDIR);
+            } else if entry_metadata(dir, &name).is_some_and(is_unused) {
+                let _ = unlinkat(dir, &name, AtFlags::empty());
+            }
         }
     }
 }
@@ -214,6 +343,11 @@ mod tests {
 
     /// Runs a script in a copy of a project. Returns the summary, and the files that remain on the disk.
     fn run(script: &str) -> (Option<String>, String) {
+        run_with_race(script, "")
+    }
+
+    /// Also runs `racing` between the comparison and the deletion.
+    fn run_with_race(script: &str, racing: &str) -> (Option<String>, String) {
         let home = tempfile::tempdir().unwrap();
         let shell = |dir: &Path, script: &str| {
             let output = Command::new("sh").args(["-ec", script]).current_dir(dir).output().unwrap();
@@ -224,7 +358,8 @@ mod tests {
             home.path(),
             "mkdir -p attempt/task/work project/out project/.berth-pins outside; echo own > attempt/task/work/given
              touch outside/rates; cd project; echo 1 > rates; touch out/.keep given .berth-pins/a
-             echo true > tool; chmod +x tool; touch -d yesterday rates; cp -p rates ../outside",
+             echo true > tool; chmod +x tool; echo 2 > twin; touch -d yesterday rates twin
+             cp -p rates ../outside",
         );
         let attempt = home.path().join("attempt");
         let project = Project::new(&home.path().join("project"), &attempt, ["given"].into_iter());
@@ -232,6 +367,8 @@ mod tests {
         shell(&attempt.join(WORK_DIR), script);
         let comparison = project.compare();
         let summary = comparison.summary();
+        assert!(comparison.named.len() <= NAMES_MAX);
+        shell(&attempt.join(WORK_DIR), racing);
         comparison.remove_unchanged();
         assert_eq!(shell(home.path(), "cat project/rates outside/rates"), "1 1 ");
         (summary, shell(&attempt.join(WORK_DIR), "find . -type f | cut -c3- | sort"))
@@ -252,6 +389,10 @@ mod tests {
             ("mkdir -p .state/a; touch .state/a/b", ".state/a/b"),
             ("echo 2 > rates", "rates (changed)"),
             ("echo 2 > new; mv new rates", "rates (changed)"),
+            ("cp -p twin rates", "rates (changed)"),
+            ("echo 2 > rates; echo 'k<rates' > ../output", "rates (changed)"),
+            ("mkdir out/.cache; touch out/.cache/state", "out/.cache/state"),
+            ("rm rates; mkdir rates", "rates (changed)"),
             ("mv rates out", "out/rates, rates (deleted)"),
             ("rm -r out; ln -s ../../../outside out", "out (changed)"),
             ("touch 'a\nkey=b'", "a?key=b"),
@@ -271,5 +412,32 @@ mod tests {
     #[test]
     fn never_follows_a_replaced_working_directory() {
         assert_eq!(run("cd ..; mv work old; ln -s ../../outside work"), (None, "rates ".to_owned()));
+    }
+
+    #[test]
+    fn never_deletes_through_a_symlink_that_appears_later() {
+        let racing = "cp -a . ../../../outside/work; cd ..; mv work old; ln -s ../../outside/work work";
+        assert_eq!(run_with_race("", racing).1, "given out/.keep rates tool twin ");
+        assert_eq!(run_with_race("", "mv out other; ln -s other out").1, "given other/.keep ");
+    }
+
+    #[test]
+    fn keeps_the_copies_that_an_output_may_need() {
+        for script in
+            ["echo 'k<out/../rates'", "ln -s out last; echo 'k<last/.keep'", "yes k=v | head -n 300000"]
+        {
+            assert_eq!(
+                run(&format!("{script} > ../output")).1,
+                "given out/.keep rates tool twin ",
+                "{script}"
+            );
+        }
+    }
+
+    #[test]
+    fn limits_do_not_hide_a_changed_file() {
+        let many = run("echo 2 > rates; cd out; seq 10100 | xargs touch").0.unwrap();
+        assert!(many.starts_with("rates (changed), ") && many.contains("at least"), "{many}");
+        assert!(run("mkdir -p $(seq -s / 70)").0.unwrap().ends_with("(not compared)"));
     }
 }

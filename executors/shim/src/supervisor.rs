@@ -250,17 +250,16 @@ impl<'a> Supervisor<'a> {
         TaskResult { outcome, log_lost, has_survivors, stopped, log_ends: LogEnds { stdout, stderr } }
     }
 
-    /// Reports the files that a successful task has left in its copy of the project, and deletes the rest of the copy.
+    /// Reports the files that a task has left in its copy of the project, and deletes the rest of the copy.
     fn check_project(&mut self, outcome: &Outcome) {
         let here = Path::new(".");
         let Some(comparison) = self.spec.project_in(here).map(Project::compare) else { return };
-        if let Some(summary) = comparison.summary().filter(|_| *outcome == Outcome::Exited(0)) {
+        if let Some(warning) = comparison.warning() {
             let [_, stderr] = &mut self.outputs;
-            let line = format!(
-                "berth: warning: no other task or run sees what this task left in its working directory: {summary}\n"
-            );
-            stderr.log.write(line.as_bytes());
-            // On failure, the log still has the warning.
+            stderr.log.write(format!("berth: {warning}\n").as_bytes());
+        }
+        if *outcome == Outcome::Exited(0) {
+            // If this fails, the log still has the warning.
             let _ = comparison.add_to_outputs(here);
         }
         comparison.remove_unchanged();

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use berth_shim::clock;
 use berth_shim::disconnect::containers::DISCONNECTED_FILE;
-use berth_shim::project::Project;
+use berth_shim::project::{Comparison, Project};
 use berth_shim::record::{ExitRecord, FailureSource, Outcome};
 use berth_types::time::{Millis, Timestamp};
 use tokio::select;
@@ -246,6 +246,12 @@ async fn record_exit(
     stopped: bool,
 ) -> AttemptResult {
     log.drain(&shared.engine, container).await;
+    let project = staging::project(&shared.config.uploads, launch);
+    let comparing = spawn_blocking(move || project.map(Project::compare));
+    let comparison = comparing.await.expect("the blocking task does not panic");
+    if let Some(warning) = comparison.as_ref().and_then(Comparison::warning) {
+        log.append_message(&warning);
+    }
     let outcome =
         if launch.dir.join(DISCONNECTED_FILE).exists() { Outcome::Disconnected } else { exited.outcome };
     let record = ExitRecord {
@@ -261,9 +267,6 @@ async fn record_exit(
         stopped,
         log_ends: log.ends(),
     };
-    let project = staging::project(&shared.config.uploads, launch);
-    let comparing = spawn_blocking(move || project.map(Project::compare));
-    let comparison = comparing.await.expect("the blocking task does not panic");
     if let Some(comparison) = comparison.as_ref().filter(|_| record.outcome == Outcome::Exited(0))
         && let Err(error) = comparison.add_to_outputs(&launch.dir)
     {

@@ -115,6 +115,12 @@ impl OutputLog {
         self.save();
     }
 
+    /// Appends a line of Berth's own to stderr. The log must have been drained.
+    pub(super) fn append_message(&mut self, message: &str) {
+        let [_, stderr] = &mut self.streams;
+        stderr.writer.write(format!("berth: {message}\n").as_bytes());
+    }
+
     /// Marks the end of the log as lost. A gap is appended to both streams, because it is unknown which of
     /// them had more output, or how much.
     pub(super) fn mark_truncated(&mut self) {

@@ -1,7 +1,7 @@
 //! The node's cache of uploaded directories.
 //!
 //! ```text
-//!   uploads/NAME/files/             what tasks see, read-only
+//!   uploads/NAME/files/             the originals of the tasks' copies
 //!   uploads/NAME/manifest.BOOT_ID   written last; marks the copy as complete
 //! ```
 //! The files are not synced, so a copy is valid only until the host restarts. Files that a recent upload of the same
