@@ -203,7 +203,7 @@ impl Authorized<'_> {
             return Ok(());
         }
         let message = format!(
-            "cannot look inside this task: it contains files that tenant `{parent}` uploaded; use a token of \
+            "cannot access this task: it contains files that tenant `{parent}` uploaded; use a token of \
              that tenant"
         );
         Err(error_status(ErrorCode::Denied, message))

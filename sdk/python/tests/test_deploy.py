@@ -46,3 +46,23 @@ def test_applying_a_directory_leaves_a_job_stopped(cluster: Cluster, tmp_path: P
     assert not show(cluster, "halted")["enabled"]
     cluster.check(tmp_path, "berth job resume halted")
     assert show(cluster, "halted")["enabled"] and show(cluster, "halted")["next_fire_ms"]
+
+
+def test_job_with_a_trigger_is_deployed_however_it_was_applied(cluster: Cluster, tmp_path: Path) -> None:
+    cluster.check(write(tmp_path, flows("single", 1)), "berth job apply flows.py")
+    cluster.check(tmp_path, "berth job stop single")
+    for value in [1, 2, 3]:
+        cluster.check(write(tmp_path, flows("single", value)), "berth job run flows.py --wait")
+    assert not show(cluster, "single")["enabled"] and show(cluster, "single")["version"] == 1
+
+
+def test_trial_replaces_no_other_job_and_says_how_it_differs(cluster: Cluster, tmp_path: Path) -> None:
+    for name in ["taken", "taken-trial"]:
+        cluster.check(write(tmp_path, flows(name, 1)), "berth job apply flows.py")
+    cluster.check(write(tmp_path, flows("callee", 1)), "berth job apply flows.py")
+    job = berth.Job("taken", schedule={"cron": "0 2 1 1 *", "timezone": "Asia/Tokyo"})
+    job.add("call", job={"name": "callee"})
+    write(tmp_path, {"job.json": job.text})
+    cluster.check(tmp_path, "berth job run job.json", "another job has that name", succeeds=False)
+    cluster.check(tmp_path, "berth job delete taken-trial")
+    cluster.check(tmp_path, "berth job run job.json --wait", "not in Asia/Tokyo", "registered job `callee`")

@@ -172,7 +172,7 @@ impl Client {
         Ok(Submitted { version: reply.version, changed: reply.changed, run, index: reply.index })
     }
 
-    /// Disables a job's schedule and cancels its active runs. The job can be submitted again.
+    /// Disables a job's schedule and cancels its active runs. The job can be resumed.
     ///
     /// # Errors
     /// Returns [`Error::NotFound`] if the job does not exist.

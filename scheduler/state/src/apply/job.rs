@@ -46,26 +46,32 @@ impl Change<'_> {
         self.register(submit)
     }
 
-    /// Rejects a spec that is only being tried if it would replace a job that was applied from a directory.
+    /// Rejects a spec that is only being tried if it would replace a deployed job.
     fn check_not_deployed(&self, spec: &JobSpec) -> Result<(), Rejection> {
         let job =
             self.state.tenant_named(&spec.tenant).and_then(|tenant| self.state.job_named(tenant, &spec.name));
-        let Some(job) = job else { return Ok(()) };
-        match &self.state.job(job).source {
-            Some(source) if self.state.spec_of(job) != *spec => Err(Rejection::InUse(format!(
-                "cannot run this spec: it would replace job `{}`, which was deployed from {}; to try it, give it \
-                 another name, and to replace the job, apply it",
-                spec.name, source.path
-            ))),
-            Some(_) | None => Ok(()),
+        if job.is_some_and(|job| self.is_deployed(job) && self.state.spec_of(job) != *spec) {
+            return Err(Rejection::InUse(format!(
+                "cannot run this spec: it would replace job `{}`, which is deployed; to try it, give it another \
+                 name, and to replace the job, apply it",
+                spec.name
+            )));
         }
+        Ok(())
+    }
+
+    /// Returns whether a job was applied from a directory, or has a trigger (`docs/adr/0143`).
+    fn is_deployed(&self, handle: JobHandle) -> bool {
+        let job = self.state.job(handle);
+        let spec = self.state.spec(job.spec);
+        job.source.is_some() || spec.schedule.is_some() || spec.after.is_some() || spec.events.is_some()
     }
 
     /// Returns whether a submission leaves a stopped job stopped. Deploying a whole directory or starting one run says
     /// nothing about whether this job should fire again, whereas applying its own spec does.
     fn stays_stopped(&self, handle: JobHandle, spec: &JobSpec, submit: &Submit) -> bool {
         let job = self.state.job(handle);
-        let is_incidental = submit.source.is_some() || (submit.start.is_some() && job.source.is_some());
+        let is_incidental = submit.source.is_some() || (submit.start.is_some() && self.is_deployed(handle));
         // A service cannot roll out a new version while it is stopped.
         !job.enabled && is_incidental && (spec.service.is_none() || self.state.spec_of(handle) == *spec)
     }

@@ -34,7 +34,7 @@ impl Blocker {
                 return format!("run {run} is materializing {}", state.window_name(window));
             }
             Blocker::NoJob => {
-                return "the job was stopped or deleted; run `berth job apply` to start it again".to_owned();
+                return "the job was stopped or deleted; run `berth job resume`, or apply a deleted job again".to_owned();
             }
         };
         let (job, window) =

@@ -45,6 +45,7 @@ function Details({ job, grid, parts, query }) {
   const breadcrumbs = html`<a href="/jobs">Jobs</a> / <a href=${path(["jobs"], { tenant })}>${tenant}</a>`;
   const tab = query.tab ?? "";
   const isTriggered = schedule || withSpec.data?.spec.after;
+  const canPause = isTriggered || hasEvents(withSpec.data?.spec) || pause || !job.enabled;
   const hasRuns = !job.is_template;
   const renderSpec = ({ spec }) =>
     query.tab === "graph"
@@ -54,7 +55,7 @@ function Details({ job, grid, parts, query }) {
     <${Heading} title=${job.name} breadcrumbs=${breadcrumbs} state=${job.enabled ? pause && "paused" : "stopped"}>
       <${LineageLink} tenant=${tenant} job=${job.name} version=${job.version} />
       ${isTriggered && hasRuns && html`<${Backfill} job=${job} />`}
-      ${isTriggered && html`<${Pause} job=${job} />`}
+      ${canPause && html`<${Pause} job=${job} />`}
       ${hasRuns && withSpec.data && html`<${Start} job=${job} params=${withSpec.data.spec.params} />`}
     <//>
     <${About} job=${job} />

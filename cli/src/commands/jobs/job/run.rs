@@ -1,11 +1,13 @@
 //! `berth job run`
 
+use std::collections::BTreeSet;
+
 use berth_calendar::CompiledSchedule;
 use berth_client::api::{JobView, wait_reason};
 use berth_client::{Client, Error, IdempotencyKey, Submit, Submitted};
 use berth_proto::convert::job_spec::schedule_from_proto;
 use berth_types::encoding::canonical::Digested;
-use berth_types::job_spec::{JobSpec, ScheduleOwner};
+use berth_types::job_spec::{JobSpec, ScheduleOwner, TaskSpec};
 use berth_types::name::NAME_MAX;
 use berth_types::time::Timestamp;
 use berth_types::time::business::BusinessCalendar;
@@ -229,23 +231,48 @@ pub(crate) struct Started {
 }
 
 /// Turns a spec into a job of its own that never starts by itself, if it would replace a job that was applied from a
-/// directory. Returns true if it has.
+/// directory or has a trigger. Returns true if it has.
 async fn rename_if_deployed(client: &Client, spec: &mut Spec) -> Result<bool, Failure> {
     let job = &mut spec.parsed.job;
     let deployed = match client.job(&job.tenant, &job.name, 0).await {
         Err(Error::NotFound { .. }) => return Ok(false),
         found => found?,
     };
+    let Some(current) = registered_spec(&deployed)? else { return Ok(false) };
+    let has_trigger = current.schedule.is_some() || current.after.is_some() || current.events.is_some();
     // Only one job can write a dataset, and its inputs would trigger the copy. The servers reject that spec.
-    if deployed.source.is_none() || job.data.is_some() || registered_spec(&deployed)?.as_ref() == Some(job) {
+    if (deployed.source.is_none() && !has_trigger) || job.data.is_some() || current == *job {
         return Ok(false);
     }
     let name = format!("{}{TRIAL_SUFFIX}", &job.name[..job.name.len().min(NAME_MAX - TRIAL_SUFFIX.len())]);
+    // The description tells an earlier trial from another job that happens to have its name.
+    job.metadata.description = format!("Trial of {}", job.name);
+    let existing = match client.job(&job.tenant, &name, 0).await {
+        Err(Error::NotFound { .. }) => None,
+        found => registered_spec(&found?)?,
+    };
+    if existing.is_some_and(|other| other.metadata.description != job.metadata.description) {
+        return Err(Failure::usage(format!(
+            "cannot try `{}` as `{name}`: another job has that name",
+            job.name
+        ))
+        .help("give the job in the file another name, or replace the deployed job with `berth job apply`"));
+    }
     spec.warnings.push(format!(
-        "`{}` was deployed from a directory and stays as it is, so this file runs as the job `{name}`, without \
+        "`{}` is deployed and stays as it is, so this file runs as the job `{name}`, without \
          triggers or notifications; to replace the deployed job, use `berth job apply`",
         job.name
     ));
+    let zone = job.schedule.as_ref().map_or("", |schedule| schedule.when.timezone.as_str());
+    if !matches!(zone, "" | "UTC") {
+        spec.warnings
+            .push(format!("the trial's dates are in UTC, not in {zone}; to choose the date, use --as-of"));
+    }
+    for child in
+        BTreeSet::from_iter(job.tasks.iter().filter_map(TaskSpec::child_job).map(|child| &child.name))
+    {
+        spec.warnings.push(format!("the trial starts a real run of the registered job `{child}`"));
+    }
     *job = JobSpec {
         name,
         schedule: None,

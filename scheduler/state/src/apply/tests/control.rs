@@ -1,10 +1,13 @@
 //! Tests for pausing and deleting jobs, and for manual runs.
 
+use std::sync::Arc;
+
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Command, PauseRequest, Submit};
 use berth_types::fixtures::{test_job, test_task};
 use berth_types::id::{JobHandle, RequestId};
 use berth_types::job_spec::{JobSpec, Overlap, Param, ParamKind, Schedule};
+use berth_types::model::JobSource;
 use berth_types::reason::EndReason;
 use berth_types::time::{Millis, Timestamp};
 
@@ -55,6 +58,49 @@ fn paused_job_skips_fires_until_resumed() {
     assert!(cluster.state.job(job).pause.is_some());
     resume(&mut cluster);
     assert_eq!(minutes(&mut cluster, 2), 4);
+}
+
+/// Returns the command with which a directory applies a spec.
+pub(super) fn deploy(spec: JobSpec) -> Command {
+    let Command::Submit(plain) = submit(spec, None) else { unreachable!() };
+    let source = JobSource { repository: "jobs".into(), path: "job.yaml".into(), sets_tenant: true };
+    Command::Submit(Submit { source: Some(Arc::new(source)), ..plain })
+}
+
+#[test]
+fn running_a_spec_never_replaces_a_deployed_job() {
+    let manual = || JobSpec { schedule: None, ..spec(None) };
+    let edited = || JobSpec { priority: 7, ..manual() };
+    for (register, is_deployed) in
+        [(deploy(manual()), true), (submit(spec(None), None), true), (submit(manual(), None), false)]
+    {
+        let mut cluster = Cluster::new();
+        cluster.execute(register);
+        let tried = cluster.execute(submit(edited(), Some(RequestId(1))));
+        assert_eq!(matches!(tried, Reply::Rejected(Rejection::InUse(_))), is_deployed, "{tried:?}");
+        assert!(matches!(cluster.execute(submit(edited(), None)), Reply::Submitted { version: 2, .. }));
+    }
+}
+
+#[test]
+fn stopped_job_fires_again_only_on_request() {
+    for (command, fires) in [
+        (deploy(spec(None)), false),
+        (deploy(JobSpec { priority: 7, ..spec(None) }), false),
+        (submit(spec(None), Some(RequestId(1))), false),
+        (submit(spec(None), None), true),
+    ] {
+        let mut cluster = Cluster::new();
+        let job = scheduled(&mut cluster, None);
+        cluster.execute(Command::StopJob { tenant: "default".into(), job: "s".into() });
+        assert!(matches!(cluster.execute(command), Reply::Submitted { .. }));
+        assert_eq!(cluster.state.job(job).enabled, fires);
+        let before = minutes(&mut cluster, 0);
+        let after = minutes(&mut cluster, 3);
+        assert_eq!(after > before, fires);
+        resume(&mut cluster);
+        assert!(minutes(&mut cluster, 3) > after);
+    }
 }
 
 #[test]

@@ -22,6 +22,7 @@ use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
 use proptest::prelude::*;
 
+use super::control::deploy;
 use crate::state::Limits;
 use crate::testing::{Cluster, every, submit};
 
@@ -192,8 +193,10 @@ pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
             notify: vec![Notify::always("ops")],
         }),
         Step::Submit { tenant, job, shape, start, key } => {
+            let has_source = !*start && key % 4 == 3;
             let key = RequestId(u128::from(*key));
-            let command = submit(spec(*tenant, *job, *shape), start.then_some(key));
+            let spec = spec(*tenant, *job, *shape);
+            let command = if has_source { deploy(spec) } else { submit(spec, start.then_some(key)) };
             return Some(cluster.apply(Some(key), command).reply);
         }
         Step::Stop { tenant, job } => {
