@@ -137,7 +137,7 @@ def test_lock_holds_with_more_requirements_and_must_be_current(runner: Runner) -
             "poetry export",
         ),
         ({"pyproject.toml": project("p", "six"), "pdm.lock": POETRY_LOCK}, "pdm export"),
-        ({"Pipfile.lock": "{}"}, "pipenv requirements"),
+        ({"Pipfile.lock": '{"default": {"six": {"version": "==1.15.0"}}}'}, "pipenv requirements"),
     ],
 )
 def test_other_lock_files_must_be_exported(runner: Runner, files: dict[str, str], command: str) -> None:

@@ -39,7 +39,10 @@ _EXPORT_COMMANDS = {
 _METADATA = re.compile(r"(?m)^# /// script\r?\n((?:^#(?: .*)?\r?\n)+)^# ///\r?$")
 """A script's inline metadata (PEP 723)."""
 _LOCAL = re.compile(r"(?:-e |\S+ @ )?(?:file://(.+?)|([./].*?))( ; .*?)?(?: --hash.*)?")
+_REQUIREMENT = re.compile(r"(?m)^(\w[\w.-]*)(?:\[.*?])?(?:==([^\s;]+)|\s*[<>~!;\n]|$)")
+"""A package from an index, with its version if that is exact."""
 _INDEX_OPTION = r"(?m)^\s*(?:-[if]\b|--(?:index-url|extra-index-url|find-links|no-index|\w+-binary)).*"
+_DECLARE_INDEX = "name its index in the project, as with `[[tool.uv.index]]`, or in the task's `index`"
 _PIP_VARIABLES = ("INDEX_URL", "EXTRA_INDEX_URL")
 
 
@@ -119,11 +122,12 @@ def inline_metadata(text: str) -> str | None:
 
 def pin(root: Path | None, declarations: Mapping[str, Declaration]) -> tuple[dict[str, str], list[str]]:
     """Resolves a job's declarations on a client. Returns the pins under the same keys, and warnings."""
-    files, warnings = {}, set()
+    files = {}
+    warnings: set[str] = set()
     for path, declaration in declarations.items():
         with tempfile.TemporaryDirectory(prefix="berth-") as scratch:
             try:
-                pins = _pin(root, declaration, Path(scratch).resolve())
+                pins = _pin(root, declaration, Path(scratch).resolve(), warnings)
             except _Unpinned as cause:
                 warnings.add(f"{cause}, so each node resolves the dependencies itself, at some later time")
                 continue
@@ -136,14 +140,24 @@ class _Unpinned(Exception):
     """Only the nodes can resolve a declaration."""
 
 
-def _pin(root: Path | None, declaration: Declaration, scratch: Path) -> str:
-    if settings := [name for name in declaration.variables if not name.endswith(("_USERNAME", "_PASSWORD"))]:
-        raise _Unpinned(f"a task sets {settings[0]}")
+def _pin(root: Path | None, declaration: Declaration, scratch: Path, warnings: set[str]) -> str:
     uv = Uv()
     if declaration.index_url:
         uv.environment["UV_DEFAULT_INDEX"] = f"berth={declaration.index_url}"
     (scratch / "empty").mkdir()
     resolver = Resolver(root or scratch / "empty", declaration, uv, scratch)
+    try:
+        pins = _resolve_on_client(resolver, declaration)
+    except _Unpinned:
+        resolver.check_workspace_is_uploaded()
+        raise
+    warnings.update(resolver.warnings)
+    return pins
+
+
+def _resolve_on_client(resolver: Resolver, declaration: Declaration) -> str:
+    if settings := [name for name in declaration.variables if not name.endswith(("_USERNAME", "_PASSWORD"))]:
+        raise _Unpinned(f"a task sets {settings[0]}")
     try:
         pins = resolver.resolve()
     except _NoUv:
@@ -156,8 +170,8 @@ def _pin(root: Path | None, declaration: Declaration, scratch: Path) -> str:
             raise _Unpinned(f"only tasks have the password of their index ({error})") from None
         hint = "\nIf the packages are on a private index, set UV_DEFAULT_INDEX here as on the nodes."
         raise DependencyError(f"{error}{hint if resolver.has_started else ''}") from None
-    if re.search(r"https?://[^/\s]+@", pins):
-        raise _Unpinned("the URL of a package has credentials, which viewers could read in its pins")
+    if re.search(r"https?://([^/\s]+@|\S*\?)", pins):
+        raise _Unpinned("the URL of a package has credentials or a query, which viewers could read in pins")
     return pins
 
 
@@ -175,7 +189,18 @@ class Resolver:
         """The content of the files that affect an installation, besides the pins."""
         self.has_started = False
         """Whether uv is consulting an index."""
+        self.warnings: list[str] = []
+        self._workspace = self._root
+        self._hashes: dict[str, str] = {}
+        """The SHA-256 of the files that have been downloaded, by URL."""
         self.manifest, self._script = self._find_manifest()
+        self._directory = (self.manifest or self._root / PYPROJECT).parent
+
+    def check_workspace_is_uploaded(self) -> None:
+        """A node that sees only one member would look for the others on an index."""
+        is_project = self.manifest and self.manifest.name == PYPROJECT and self.manifest.is_file()
+        if is_project and _is_inside_project(self._root):
+            self._check_uploaded("workspace", workspace_root(self._directory, self._uv))
 
     def resolve(self) -> str:
         if self._script is not None:
@@ -189,8 +214,12 @@ class Resolver:
         self.has_started = False
         fields = {
             "requires-python": self._python,
-            "metadata": lines and self._script and json.dumps(self._script),
+            # Viewers can read pins and inline code, but not uploaded scripts.
+            "metadata": json.dumps(self._script) if lines and self._script and self._is_inline() else None,
         }
+        if self._script is None:
+            self._warn_of_setup_files()
+            fields["python-version"] = self._preferred_python(has_environment=bool(lines or self._python))
         if lines and self.manifest:
             self._add_inputs(self.manifest.with_name("uv.toml"))
             fields["declared-in"] = self.manifest.relative_to(self._root).as_posix()
@@ -199,7 +228,27 @@ class Resolver:
         pins = "".join(f"{line}\n" for line in comments + lines)
         # An index can add files, and so hashes, to a version at any time.
         previous = self._declaration.previous
-        return previous if _without_hashes(pins) == _without_hashes(previous) else pins
+        return previous if _are_same_packages(pins, previous) else pins
+
+    def _is_inline(self) -> bool:
+        return not self._declaration.script and not self._declaration.dependencies
+
+    def _warn_of_setup_files(self) -> None:
+        for path in (self._directory / name for name in ("setup.py", "setup.cfg")):
+            if not self.manifest and "install_requires" in _read(path):
+                self.warnings.append(
+                    f"the `install_requires` of {path} are not installed; add a {REQUIREMENTS} with `-e .`"
+                )
+
+    def _preferred_python(self, has_environment: bool) -> str | None:
+        files = [directory / ".python-version" for directory in (self._directory, self._workspace)]
+        version = re.search(r"(?m)^[a-z@-]*(3\.\d+)", "\n".join(map(_read, files)))
+        if version and not has_environment:
+            self.warnings.append(
+                "tasks without dependencies use the node's `python3`, whatever .python-version says; "
+                f"set `requires-python` in {PYPROJECT}"
+            )
+        return version[1] if version and has_environment else None
 
     def _find_manifest(self) -> tuple[Path | None, str | None]:
         """Returns the file that declares the packages and, if it is a script, its metadata."""
@@ -225,6 +274,7 @@ class Resolver:
         self._python = document.get("requires-python")
         if not document.get("dependencies") and not self._declaration.requirements:
             return []
+        self._inputs.append(metadata.encode())
         lock = path.with_name(f"{path.name}.lock")
         block = "".join(f"# {line}\n" for line in metadata.splitlines())
         return self._export(path, f"# /// script\n{block}# ///\n", lock)
@@ -239,18 +289,29 @@ class Resolver:
             _lookup(project, "dynamic")
         )
         is_package = "build-system" in document and _has_package(directory, project, poetry)
+        is_package = is_package or _lookup(document, "tool", "uv", "package") is True
         has_sources = any(_lookup(document, "tool", "uv", key) for key in ("workspace", "sources", "index"))
-        is_uv_project = lists_packages or has_sources or (project and is_package)
-        workspace = workspace_root(directory, self._uv) if is_uv_project else directory
+        declares = lists_packages or has_sources or (project and is_package)
+        is_uv_project = declares or _lookup(project, "name")
+        try:
+            workspace = workspace_root(directory, self._uv) if is_uv_project else directory
+        except DependencyError:
+            # A project that is nothing but a name needs neither uv nor a version.
+            if declares or _lookup(document, "tool", "uv") or _is_inside_project(directory):
+                raise
+            is_uv_project, workspace = False, directory
+        self._workspace = workspace
         foreign = next((name for name in _EXPORT_COMMANDS if (directory / name).is_file()), None)
         if _lookup(poetry, "dependencies") or _lookup(poetry, "source"):
             foreign = foreign or "poetry.lock"
         uses_pip = foreign or (requirements.is_file() and not has_sources and workspace == directory)
-        if is_uv_project and ((workspace / "uv.lock").is_file() or not uses_pip):
+        if is_uv_project and ((declares and (workspace / "uv.lock").is_file()) or not uses_pip):
+            if requirements.is_file() and not lists_packages:
+                self.warnings.append(f"{requirements} is not installed; run `uv add -r {REQUIREMENTS}`")
             return self._export(pyproject, _read(pyproject), workspace / "uv.lock")
         self.manifest = requirements if requirements.is_file() else None
         if foreign:
-            _check_export(directory / foreign, requirements)
+            _check_export(directory / foreign, requirements, document)
         inputs = [requirements, pyproject] if lists_packages and not foreign else [requirements]
         lines = self._compile(inputs if self.manifest else [])
         own = [self._local(directory, "")] if is_package and (project or poetry) else []
@@ -267,11 +328,21 @@ class Resolver:
         options = [*(target or ["--no-dev"]), *(["--prune=berth"] if self._ships_sdk else [])]
 
         def export(kept: Sequence[str], *arguments: str) -> list[str]:
-            constraints = (f"--upgrade-package={line}" for line in kept)
+            constraints = [f"--upgrade-package={line}" for line in kept]
             output = uv(
                 "export", "--no-header", "--no-annotate", *options, *arguments, *constraints, cwd=copy.parent
             )
-            return self._lines(output, lock.parent)
+            lines = self._lines(output, lock.parent)
+            hashless = set(lines) & set(_versions(lines))
+            if not hashless or not self._is_universal:
+                return lines
+            resolved = self._scratch / "shadow" / lock.relative_to("/")
+            if not resolved.is_file():
+                uv("lock", *target, *constraints, cwd=copy.parent)
+            settings = self._index_settings(text)
+            return [
+                self._with_hashes(line, resolved, settings) if line in hashless else line for line in lines
+            ]
 
         def export_with_extras(kept: Sequence[str]) -> list[str]:
             if not extras:
@@ -310,6 +381,41 @@ class Resolver:
             if not is_current:
                 raise DependencyError(stale) from None
         return export_with_extras(_versions(locked)) if extras else locked
+
+    def _index_settings(self, manifest: str) -> str:
+        """Returns the text of everything that tells a node where the packages are."""
+        paths = [self._directory / "uv.toml", self._workspace / "uv.toml", self._workspace / PYPROJECT]
+        uploaded = [_read(path) for path in paths if path.is_relative_to(self._root) and self._script is None]
+        text = "\n".join([manifest, f"'{self._declaration.index_url}'", *uploaded])
+        # Lock files omit credentials.
+        return re.sub(r"(?<=://)[^/\s]+@", "", text)
+
+    def _with_hashes(self, line: str, lock: Path, settings: str) -> str:
+        """Hashes a package's files, unless nodes know its source. They could take another of that name."""
+        from urllib.request import urlopen
+
+        for package in _read_toml(lock).get("package", []):
+            source = _lookup(package, "source", "registry")
+            if not source or line.split()[0] != f"{package['name']}=={package['version']}":
+                continue
+            name = source.rstrip("/") if "://" in source else Path(source).name
+            if re.search(rf"""['"/]{re.escape(name)}/?['"]""", settings):
+                continue
+            for file in filter(None, [*package.get("wheels", []), package.get("sdist")]):
+                url = file.get("url") or (lock.parent / source / file["path"]).as_uri()
+                if url not in self._hashes:
+                    digest = hashlib.sha256()
+                    try:
+                        with urlopen(url, timeout=60) as content:
+                            while block := content.read(1 << 20):
+                                digest.update(block)
+                    except OSError as error:
+                        raise DependencyError(
+                            f"cannot hash {package['name']} from {source}: {error}; {_DECLARE_INDEX}"
+                        ) from None
+                    self._hashes[url] = digest.hexdigest()
+                line += f" --hash=sha256:{self._hashes[url]}"
+        return line
 
     def _shadow(self, directory: Path, lock: Path) -> Path:
         """Returns a writable stand-in for a directory, with symlinks to what is in it and around it."""
@@ -372,7 +478,7 @@ class Resolver:
                     failure = error
                     continue
                 except DependencyError:
-                    # This machine may just lack so late a version of Python.
+                    # This machine may not have this version of Python.
                     if not failure or not minor or minor <= sys.version_info.minor:
                         raise
                     break
@@ -392,13 +498,17 @@ class Resolver:
                 lines.append(line)
         return lines
 
-    def _local(self, path: Path, marker: str) -> str:
+    def _check_uploaded(self, what: str, path: Path) -> None:
         if not path.is_relative_to(self._root):
             self.has_started = False
+            parent = os.path.commonpath([path, self._root, self._workspace])
             raise DependencyError(
-                f"the dependency {path} is outside the uploaded directory {self._root}; upload "
-                f"{os.path.commonpath([path, self._root])} instead, with `upload=` on the job or `--upload`"
+                f"the {what} {path} is outside the uploaded directory {self._root}; upload "
+                f"{parent} instead, with `upload=` on the job or `--upload`"
             )
+
+    def _local(self, path: Path, marker: str) -> str:
+        self._check_uploaded("dependency", path)
         # These are the files after which uv itself rebuilds an editable package.
         self._add_inputs(path, *(path / name for name in (PYPROJECT, "setup.py", "setup.cfg")))
         return f"{'-e ' if path.is_dir() else ''}./{path.relative_to(self._root).as_posix()}{marker}"
@@ -419,6 +529,16 @@ def install(root: Path, pins: str, venv: Path, uv: Uv, *, editable: bool) -> Non
     # A task that only selects an interpreter sees its packages, like a task without an environment.
     site = [] if lines else ["--system-site-packages"]
     python = fields.get("requires-python", sys.executable)
+    if version := fields.get("python-version"):
+        request = ",".join(filter(None, [f"=={version}.*", fields.get("requires-python")]))
+        try:
+            python = uv("python", "find", "--no-project", "--system", request, cwd=root).strip()
+        except DependencyError:
+            print(
+                f"berth: warning: .python-version asks for Python {version}, which this machine lacks; "
+                "using another version",
+                file=sys.stderr,
+            )
     try:
         uv("venv", "--quiet", "--no-project", "--relocatable", *site, f"--python={python}", venv, cwd=root)
     except DependencyError as error:
@@ -459,16 +579,30 @@ def install(root: Path, pins: str, venv: Path, uv: Uv, *, editable: bool) -> Non
         directory, index = manifest.parent if "declared-in" in fields else root, []
         if manifest.suffix == ".py":
             # `uv pip` reads settings such as indexes from projects, but not from scripts.
-            Path(scratch, PYPROJECT).write_text(json.loads(fields.get("metadata", '""')), "utf-8")
+            metadata = json.loads(fields.get("metadata", '""')) or inline_metadata(_read(manifest))
+            Path(scratch, PYPROJECT).write_text(metadata or "", "utf-8")
             sources += [f"--project={scratch}", *([f"-r{manifest}"] if manifest.is_file() else [])]
         elif manifest.name != PYPROJECT and manifest.is_file():
-            directory, index, sources = _pip_directory(root, manifest), index_options(manifest), []
+            directory, sources = _pip_directory(root, manifest), []
+            index = [
+                _with_absolute_path(line, manifest.parent, directory) for line in index_options(manifest)
+            ]
         # Those files also list the SDK and the local packages, which must never come from an index.
         excluded = [_lookup(project, "project", "name") or "" for project in projects.values()]
         excluded += [] if any(re.match("berth[= ]", line) for line in lines) else ["berth"]
         Path(scratch, "excludes.txt").write_text("\n".join(map(str, excluded)), "utf-8")
         if remote := [line for line in lines if not _LOCAL.fullmatch(line)]:
-            pip_install(remote + index, *sources, f"--excludes={scratch}/excludes.txt", cwd=directory)
+            # The project's `override-dependencies` replace requirements, but not constraints.
+            Path(scratch, "constraints.txt").write_text("\n".join(remote), "utf-8")
+            options = [f"--excludes={scratch}/excludes.txt", f"--constraints={scratch}/constraints.txt"]
+            try:
+                pip_install(remote + index, *sources, *options, cwd=directory)
+            except DependencyError as error:
+                if "Hash mismatch" not in str(error):
+                    raise
+                raise DependencyError(
+                    f"this node found another package than was pinned; {_DECLARE_INDEX}: {error}"
+                ) from None
         if not (root / ".git").exists() and re.search("setuptools.scm|hatch-vcs", str(projects.values())):
             print("berth: warning: the upload has no Git history, so its version is 0", file=sys.stderr)
             uv.environment["SETUPTOOLS_SCM_PRETEND_VERSION"] = "0"
@@ -485,6 +619,15 @@ def index_options(requirements: Path) -> list[str]:
     return re.findall(_INDEX_OPTION, "\n".join(_requirements_texts(requirements, set())))
 
 
+def _with_absolute_path(option: str, *bases: Path) -> str:
+    """Makes an option such as `--find-links vendor` independent of the file that contains it."""
+    if parts := re.match(r"\s*(-[\w-]+)[ =]+(.+?)\s*(?: #.*)?$", option):
+        for path in (base / parts[2] for base in bases):
+            if not parts[1].endswith("-binary") and os.path.exists(path):
+                return f"{parts[1]} {path.as_uri()}"
+    return option
+
+
 def _requirements_texts(path: Path, seen: set[Path]) -> Iterator[str]:
     if path.resolve() not in seen:
         seen.add(path.resolve())
@@ -498,19 +641,74 @@ def _pip_directory(root: Path, requirements: Path) -> Path:
     return find_project(requirements.parent, root) or root
 
 
-def _check_export(lock: Path, requirements: Path) -> None:
+def _is_inside_project(directory: Path) -> bool:
+    return any(os.path.isfile(parent / PYPROJECT) for parent in directory.parents)
+
+
+def _check_export(lock: Path, requirements: Path, pyproject: Any) -> None:
     """Checks that a requirements file stands for a lock file that uv cannot read."""
     remedy = f"export it in {lock.parent} with `{_EXPORT_COMMANDS[lock.name]}`"
+    if lock.name == "requirements.lock":
+        remedy += ", or name it in the task's `dependencies`"
     if not requirements.is_file():
         raise DependencyError(f"cannot install the versions in {lock.name}; {remedy}")
-    if lock.name in ("poetry.lock", "pdm.lock") and lock.is_file():
-        packages = _read_toml(lock).get("package", [])
-        locked = {(_normalize(package["name"]), package.get("version")) for package in packages}
-        for name, version in re.findall(
-            r"(?m)^(\w[\w.-]*)(?:\[.*?])?(?:==([^\s;]+)|\s*[<>~!;\n]|$)", _read(requirements)
-        ):
-            if (_normalize(name), version) not in locked:
-                raise DependencyError(f"{REQUIREMENTS} and {lock.name} disagree about {name}; {remedy}")
+    if not lock.is_file():
+        return
+    try:
+        locked, needed = _read_lock(lock, pyproject)
+    except (ValueError, LookupError, TypeError, AttributeError) as error:
+        raise DependencyError(f"cannot read {lock}: {error!r}") from None
+    text = "\n".join(_requirements_texts(requirements, set()))
+    exported = {(_normalize(name), version) for name, version in _REQUIREMENT.findall(text)}
+    present = {_normalize(name) for name in re.findall(r"(?m)^\w[\w.-]*", text)}
+    # Some exporters omit the packaging tools.
+    missing = needed - present - {"berth", "pip", "setuptools", "wheel"}
+    if names := missing | {name for name, _ in exported - locked}:
+        raise DependencyError(f"{REQUIREMENTS} and {lock.name} disagree about {min(names)}; {remedy}")
+
+
+def _read_lock(lock: Path, pyproject: Any) -> tuple[set[tuple[str, str]], set[str]]:
+    """Returns all locked names and versions, and the names that every platform needs from an index."""
+    if lock.name == "requirements.lock":
+        versions = _REQUIREMENT.findall(_read(lock))
+        needed = _unconditional(_versions(_read(lock).splitlines()))
+    elif lock.name == "Pipfile.lock":
+        groups = {name: group for name, group in json.loads(_read(lock)).items() if name != "_meta"}
+        entries = [item for group in groups.values() for item in group.items()]
+        versions = [(name, entry.get("version", "").lstrip("=")) for name, entry in entries]
+        # `pipenv requirements` also exports the packages that have markers.
+        needed = {_normalize(name) for name, entry in groups.get("default", {}).items() if "version" in entry}
+    else:
+        packages = _read_toml(lock).get("packages" if lock.name == "pylock.toml" else "package", [])
+        versions = [(package["name"], package.get("version", "")) for package in packages]
+        indexed = {
+            _normalize(package["name"]): package
+            for package in packages
+            if not package.keys() & {"marker", "directory", "vcs", "archive", "path", "git", "url"}
+            and _lookup(package, "source", "type") in (None, "legacy")
+        }
+        needed = set(indexed) if lock.name == "pylock.toml" else set()
+        direct = _lookup(pyproject, "project", "dependencies") or _lookup(
+            pyproject, "tool", "poetry", "dependencies"
+        )
+        pending = _unconditional(direct)
+        while pending := (pending & indexed.keys()) - needed:
+            needed |= pending
+            pending = {
+                other for name in pending for other in _unconditional(indexed[name].get("dependencies"))
+            }
+    return {(_normalize(name), version) for name, version in versions}, needed
+
+
+def _unconditional(dependencies: Any) -> set[str]:
+    """Returns the names that have no condition in a list of requirements (PEP 508), or in Poetry's table."""
+    if isinstance(dependencies, dict):
+        dependencies = [
+            name
+            for name, value in dependencies.items()
+            if isinstance(value, str) or all(key in ("version", "extras", "source") for key in value)
+        ]
+    return {_normalize(re.split(r"[^\w.-]", line)[0]) for line in dependencies or () if ";" not in line}
 
 
 def _has_package(directory: Path, project: Any, poetry: Any) -> bool:
@@ -525,6 +723,14 @@ def _has_package(directory: Path, project: Any, poetry: Any) -> bool:
 def _versions(lines: Sequence[str]) -> list[str]:
     """Returns the pins of the packages that come from an index."""
     return [line for line in _without_hashes("\n".join(lines)) if re.match(r"[\w.-]+==", line)]
+
+
+def _are_same_packages(pins: str, others: str) -> bool:
+    """Equal versions are different packages if they have no file in common."""
+    hashes = [[set(line.split(" --hash")[1:]) for line in text.splitlines()] for text in (pins, others)]
+    return _without_hashes(pins) == _without_hashes(others) and all(
+        own == hashes[1][number] or own & hashes[1][number] for number, own in enumerate(hashes[0])
+    )
 
 
 def _without_hashes(pins: str) -> list[str]:
