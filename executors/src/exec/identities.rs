@@ -13,12 +13,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};
 use std::{fs, thread};
 
+use berth_shim::WORK_DIR;
 use berth_shim::launch::secrets::{SecretDir, SecretValues};
 use berth_shim::process::Pidfd;
 use berth_shim::record::{FileSource, FileSpec, LaunchSpec, Part};
 use berth_transfer_spec::connection::{self, Cloud, Settings, uses_node_identity};
 use berth_types::assignment::TRANSFER_DIR;
 use berth_types::job_spec::CONNECTION_PREFIX;
+use berth_types::job_spec::template::Variable;
 use serde::{Deserialize, Serialize};
 
 use super::Host;
@@ -37,8 +39,8 @@ const FAILURE_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_FETCH_INTERVAL: Duration = Duration::from_secs(15 * 60);
 /// The file in an attempt's secrets directory that lists its [`TokenGrant`]s. Tasks cannot read it.
 const GRANTS_FILE: &str = "grants";
-/// The directory in a program's working directory that holds its cloud connections and their tokens.
-const CONNECTIONS_DIR: &str = ".berth-connections";
+/// Holds a program's cloud connections and their tokens. It is outside the working directory, which tasks may archive.
+const CONNECTIONS_DIR: &str = "../connections";
 
 /// A token that an attempt holds.
 #[derive(Debug, Serialize, Deserialize)]
@@ -90,7 +92,7 @@ impl Identities {
             self.wrap_command(launch, &values, spec)?;
             CONNECTIONS_DIR
         };
-        self.issue_tokens(&launch.params.labels.tenant, &dir, values, files_dir, spec)
+        self.issue_tokens(launch, &dir, values, files_dir, spec)
     }
 
     /// Starts a program through `berth-transfer` if it has cloud connections.
@@ -100,7 +102,7 @@ impl Identities {
         values: &SecretValues,
         spec: &mut LaunchSpec,
     ) -> Result<(), String> {
-        let connections = Vec::from_iter(cloud_connections(values));
+        let connections = Vec::from_iter(cloud_connections(launch, values));
         // An image may lack the libraries that `berth-transfer` needs.
         let has_image = spec.sandbox.as_ref().is_some_and(|sandbox| sandbox.image.is_some());
         let Some(program) = self.program.as_ref().filter(|_| !has_image && !connections.is_empty()) else {
@@ -117,7 +119,7 @@ impl Identities {
             executable: false,
             source: FileSource::SecretText(vec![Part::Secret(format!("{CONNECTION_PREFIX}{name}"))]),
         }));
-        let dir = spec.work_dir(&launch.dir).join(CONNECTIONS_DIR).display().to_string();
+        let dir = launch.dir.join(WORK_DIR).join(CONNECTIONS_DIR).display().to_string();
         spec.command.splice(..0, [program.display().to_string(), "--with-connections".to_owned(), dir]);
         if let Some(sandbox) = &mut spec.sandbox {
             sandbox.read_only_paths.push(program.clone());
@@ -126,10 +128,10 @@ impl Identities {
     }
 
     /// Adds a token file in `files_dir` for each connection that uses a node identity. Fails if the policy does not
-    /// grant the identity to `tenant`, or no token can be fetched.
+    /// grant the identity to the tenant, or no token can be fetched.
     fn issue_tokens(
         &self,
-        tenant: &str,
+        launch: &Launch,
         dir: &SecretDir,
         mut values: SecretValues,
         files_dir: &str,
@@ -138,11 +140,11 @@ impl Identities {
         let failed = |error: io::Error| format!("cannot store a token of the node's identity: {error}");
         let (mut grants, mut tokens) = (Vec::new(), Vec::new());
         for (connection, settings) in
-            cloud_connections(&values).filter(|(_, settings)| uses_node_identity(settings))
+            cloud_connections(launch, &values).filter(|(_, settings)| uses_node_identity(settings))
         {
             let setting = |name| settings.get(name).map(String::as_str);
             let grant = TokenGrant {
-                tenant: tenant.to_owned(),
+                tenant: launch.params.labels.tenant.clone(),
                 identity: setting("identity").unwrap_or_default().to_owned(),
                 kind: setting("kind").unwrap_or("az").to_owned(),
                 file: spec.files.len(),
@@ -235,13 +237,23 @@ impl Identities {
     }
 }
 
-/// Returns the name and the settings of each connection to a cloud among a task's secrets.
-fn cloud_connections(values: &SecretValues) -> impl Iterator<Item = (&str, Settings)> {
+/// Returns the name and the settings of each connection to a cloud whose credentials a task has asked for. A program
+/// asks through the password, which `connections` includes; it may also name just a field such as the user.
+fn cloud_connections<'a>(
+    launch: &'a Launch,
+    values: &'a SecretValues,
+) -> impl Iterator<Item = (&'a str, Settings)> {
+    let is_requested = move |name: &str| {
+        let password =
+            Variable::Connection { name: name.to_owned(), field: "password".to_owned() }.delivered_secret();
+        launch.params.program == Program::Transfer
+            || values.0.iter().any(|(key, _)| Some(key) == password.as_ref())
+    };
     let connections = values
         .0
         .iter()
         .filter_map(|(name, text)| Some((name.strip_prefix(CONNECTION_PREFIX)?, connection::parse(text).0)));
-    connections.filter(|(_, settings)| Cloud::of(settings).is_some())
+    connections.filter(move |(name, settings)| Cloud::of(settings).is_some() && is_requested(name))
 }
 
 /// Renews the tokens of all attempts until the executor is dropped.

@@ -3,20 +3,22 @@
 use std::io::{self, Read};
 use std::path::Path;
 
-use berth_shim::clock;
 use berth_shim::fence::FENCED_FILE;
 use berth_shim::record::fsync;
 use berth_shim::record::{self, EXIT_FILE, ExitRecord, Outcome, Record};
+use berth_shim::{TASK_DIR, clock};
 use berth_types::model::{OUTPUT_BYTES_MAX, Progress};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Timestamp;
 
 use crate::executor::AttemptResult;
 
-/// Starts the output of a task that has not done its work, whatever its exit code. The rest of the line says why. The
-/// Python runtime writes this first and erases it last, because a function can end its process with `os._exit(0)`.
-const UNFINISHED: &[u8] = b"berth-unfinished=";
-const UNFINISHED_BYTES_MAX: usize = 200;
+/// Exists next to the output of a task that has not done its work, whatever its exit code. The Python runtime creates
+/// it first and deletes it last, because a function can end its process with `os._exit(0)`.
+const UNFINISHED_FILE: &str = "unfinished";
+/// Starts the output of `berth-transfer` if it cannot execute the program that it wraps. The rest says why.
+const NOT_STARTED: &[u8] = b"berth-not-started=";
+const CAUSE_BYTES_MAX: usize = 300;
 
 /// Returns the recorded result, including the attempt's output, or `None` if there is no complete record.
 pub(crate) fn recorded(dir: &Path) -> Option<AttemptResult> {
@@ -33,7 +35,7 @@ pub(crate) fn record(dir: &Path) -> Option<ExitRecord> {
 
 /// Converts an exit record to a result, including the attempt's output.
 pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
-    let fault = match &record.outcome {
+    let mut fault = match &record.outcome {
         Outcome::NotStarted { source: fault, .. } => convert_failure_source(*fault),
         Outcome::Exited(_) | Outcome::Signaled(_) | Outcome::Disconnected => FailureSource::Task,
     };
@@ -55,11 +57,15 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
         }
         Vec::new()
     });
-    if let Some(rest) = output.strip_prefix(UNFINISHED).filter(|_| reason.is_success()) {
-        let message = rest.iter().take_while(|byte| **byte != b'\n').take(UNFINISHED_BYTES_MAX).copied();
-        reason = EndReason::PostconditionFailed(
-            String::from_utf8_lossy(&Vec::from_iter(message)).into_owned().into(),
-        );
+    if reason.is_success() && dir.join(TASK_DIR).join(UNFINISHED_FILE).symlink_metadata().is_ok() {
+        let cause = "the process exited before its function returned, so it has no result";
+        reason = EndReason::PostconditionFailed(cause.into());
+    } else if matches!(reason, EndReason::FailedExit(_))
+        && let Some(cause) = output.strip_prefix(NOT_STARTED)
+    {
+        let cause = String::from_utf8_lossy(&cause[..cause.len().min(CAUSE_BYTES_MAX)]);
+        reason = EndReason::StartFailed(cause.into_owned().into());
+        fault = FailureSource::MissingProgram;
     }
     AttemptResult {
         reason,

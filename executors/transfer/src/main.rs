@@ -54,7 +54,10 @@ fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
     let failure = match arguments.as_slice() {
         [flag, dir, command @ ..] if flag == WITH_CONNECTIONS_FLAG => sdks::exec(dir.as_ref(), command).err(),
-        [flag, dir] if flag == sdks::SERVE_FLAG => sdks::serve(dir.as_ref()).err(),
+        [flag, dir] if flag == sdks::SERVE_FLAG => match sdks::serve(dir.as_ref()) {
+            Ok(()) => return ExitCode::SUCCESS,
+            Err(error) => Some(error),
+        },
         _ => None,
     };
     if let Some(error) = failure {

@@ -7,10 +7,11 @@ import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from typing import Any
 
 import pytest
-from cluster import Cluster, wait_until
+from cluster import Cluster, wait_until, write
 
 import berth
 
@@ -31,6 +32,16 @@ try:
     urllib.request.urlopen(os.environ["IDENTITY_ENDPOINT"].rsplit("/", 2)[0] + "/guess/aws")
 except OSError as error:
     print(error)
+"""
+TOKEN = "urllib.request.urlopen(os.environ['AWS_CONTAINER_CREDENTIALS_FULL_URI'], timeout=20).read()"
+AWKWARD = f"""
+import os, signal, socket, time, urllib.request
+url = urllib.parse.urlsplit(os.environ["AWS_CONTAINER_CREDENTIALS_FULL_URI"])
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+idle = [socket.create_connection((url.hostname, url.port)) for _ in range(200)]
+signal.sigwait([signal.SIGTERM])
+time.sleep(1)
+print({TOKEN})
 """
 _numbers = itertools.count()
 
@@ -78,7 +89,8 @@ def node(cluster: Cluster) -> Iterator[dict[str, Any]]:
 def run(client: berth.Client, name: str, **fields: Any) -> str:
     """Returns the status, the reason for a failure and the log of a job with one task."""
     job = berth.Job(name)
-    job.add("work", timeout="4m", **fields)
+    fields.setdefault("timeout", "4m")
+    job.add("work", **fields)
     run = client.wait(client.start(job), check=False)
     return "\n".join(
         [run.status, str(run.view.steps[0].first_failure), *(line.text for line in client.logs(run))]
@@ -113,3 +125,41 @@ def test_keys_become_variables_unless_that_is_ambiguous(
         "uses neither by default\n" in run(client, "keys", exec=show, connections=["first", "second"]) + "\n"
     )
     assert "use one per task" in run(client, "keys", exec=show, connections=["first", "aws"], **node)
+
+
+def test_other_fields_bring_no_credentials(
+    cluster: Cluster, client: berth.Client, node: dict[str, Any]
+) -> None:
+    cluster.berth("connection set named --tenant acme --kind s3 --account id", b"the-secret-key")
+    for name in ["named", "aws"]:
+        check = {"command": ["sh", "-c", "! env | grep ^AWS_ && test ! -e ../connections"]}
+        output = run(client, "field", exec=check, env={"U": f"${{connections.{name}.user}}"}, **node)
+        assert output.startswith("succeeded"), output
+
+
+def test_token_server_is_unnoticeable(client: berth.Client, node: dict[str, Any]) -> None:
+    fields: dict[str, Any] = {"connections": "aws", **node}
+    code = "import os; print(os.listdir()); os.wait()"
+    output = run(client, "children", python={"code": code}, timeout="20s", **fields)
+    assert "['__main__.py']" in output and "ChildProcessError" in output, output
+    assert "start_failed" in run(client, "absent", exec={"command": ["absent"]}, **fields).lower()
+
+
+def test_tokens_last_as_long_as_the_task(client: berth.Client, node: dict[str, Any]) -> None:
+    fields: dict[str, Any] = {"files": {"a.py": AWKWARD}, "timeout": "5s", "stop_grace": "10m", **node}
+    command = {"command": ["sh", "-c", "python3 a.py; true"]}
+    assert "AccessKeyId" in run(client, "grace", exec=command, connections="aws", **fields)
+
+
+def test_result_cannot_contain_a_token(cluster: Cluster, node: dict[str, Any], tmp_path: Path) -> None:
+    flows = f"""
+    import berth, os, urllib.request
+    @berth.task(connections=["aws"], **{node})
+    def work(length):
+        return {TOKEN}[:length]
+    @berth.job
+    def token(length: int): work(length)
+    """
+    line = "berth job run flows.py --wait -p length="
+    cluster.check(write(tmp_path, {"flows.py": flows}), f"{line}5")
+    cluster.check(tmp_path, f"{line}999", "a connection's token", succeeds=False)

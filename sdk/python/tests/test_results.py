@@ -24,7 +24,7 @@ def logs(client: berth.Client, run: berth.Run | str) -> str:
     return "\n".join(line.text for line in client.logs(run))
 
 
-@pytest.mark.parametrize("how", ["_exit", "exec", "exit"])
+@pytest.mark.parametrize("how", ["_exit", "overwrite", "exec", "exit"])
 def test_exit_without_a_result_fails_the_task(client: berth.Client, how: str) -> None:
     run = client.wait(client.start(results.exits, {"how": how}), check=False)
     assert run.status == "failed"
@@ -43,6 +43,13 @@ def test_stop_signal_runs_finally(client: berth.Client) -> None:
     lines = logs(client, run).splitlines()
     assert run.status == "failed" and "cleanup" in lines and "caught" not in lines
     assert sum("Traceback" in line for line in lines) == 1, lines
+
+
+def test_script_runs_finally_with_sigint(client: berth.Client) -> None:
+    job = berth.Job("interrupted")
+    code = "import time\ntry: time.sleep(60)\nfinally: print('cleanup')"
+    job.add("work", python={"code": code}, timeout="3s", stop_signal="SIGINT")
+    assert "cleanup" in logs(client, client.wait(client.start(job), check=False)).splitlines()
 
 
 def test_result_with_a_secret_fails_at_any_size(cluster: Cluster, client: berth.Client) -> None:

@@ -1,11 +1,11 @@
 //! Offers a task's cloud connections to the vendors' SDKs, in the places where those look for credentials
 //! (`docs/adr/0142`).
 //!
-//! Keys become environment variables. Tokens expire, so a child process serves them on the loopback interface, in the
+//! Keys become environment variables. Tokens expire, so another process serves them on the loopback interface, in the
 //! protocols of AWS container credentials, Azure App Service managed identities and the Compute Engine metadata server.
 //! That interface may be the host's, so every URL starts with a random path.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::ffi::OsString;
 use std::io::{self, Read as _, Write as _};
@@ -13,15 +13,15 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
-use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::process::{self, Command, Stdio};
 use std::{env, fs};
 
 use berth_transfer_spec::connection::{Auth, Cloud};
 use http::StatusCode;
 use jiff::Timestamp;
-use nix::sys::prctl;
-use nix::sys::signal::{SigSet, Signal};
+use nix::poll::{PollFd, PollFlags, poll};
+use nix::sys::signal::SigSet;
+use nix::unistd::{Pid, getpid, getppid, getsid};
 use object_store::signer::Url;
 use serde_json::{Value, json};
 
@@ -35,7 +35,15 @@ pub const SERVE_FLAG: &str = "--serve-tokens";
 /// Passes the random path to the server. A command line is visible to other users.
 const PATH_VARIABLE: &str = "BERTH_TOKEN_PATH";
 const REQUEST_BYTES_MAX: usize = 8 << 10;
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Passes the PID of the task's main process to the server.
+const MAIN_VARIABLE: &str = "BERTH_TOKEN_CLIENT";
+/// The URL that lists the tokens served so far, so that the Python runtime can keep them out of results.
+const ISSUED_VARIABLE: &str = "BERTH_ISSUED_TOKENS_URL";
+/// Beyond this many tokens, the oldest are forgotten.
+const ISSUED_MAX: usize = 256;
+/// Beyond this many incomplete requests, the oldest is dropped.
+const PENDING_MAX: usize = 128;
+const EXIT_CHECK_INTERVAL_MS: u16 = 200;
 
 /// A connection to one of the clouds.
 struct Account {
@@ -59,12 +67,18 @@ pub fn exec(dir: &Path, command: &[OsString]) -> Result<Infallible, Error> {
         let variables = account.variables(*cloud, server.as_deref().unwrap_or_default())?;
         command.envs(variables.into_iter().filter(|(name, _)| env::var_os(name).is_none()));
     }
+    command.envs(server.map(|server| (ISSUED_VARIABLE, format!("http://{server}/issued"))));
     if has_tokens && ["http_proxy", "HTTP_PROXY"].iter().any(|name| env::var_os(name).is_some()) {
         let own = env::var("no_proxy").or_else(|_| env::var("NO_PROXY")).unwrap_or_default();
         command.envs(["no_proxy", "NO_PROXY"].map(|name| (name, format!("127.0.0.1,{own}"))));
     }
     let error = command.args(arguments).exec();
-    Err(Error::invalid(format!("cannot run `{}`: {error}", program.display())))
+    let message = format!("cannot run `{}`: {error}", program.display());
+    if let Some(output) = env::var_os("BERTH_OUTPUT") {
+        // The agent then reports `start_failed`, instead of an exit code that the program could have returned.
+        let _ = fs::write(output, format!("berth-not-started={message}"));
+    }
+    Err(Error::invalid(message))
 }
 
 /// Returns the connection of each cloud for which the task has exactly one, and no credentials of its own.
@@ -166,73 +180,147 @@ impl Account {
     }
 }
 
-/// Starts the child that calls [`serve`], and returns its `HOST:PORT/PATH`.
+/// Starts the process that calls [`serve`], and returns its `HOST:PORT/PATH`.
 fn start_server(dir: &Path) -> io::Result<String> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
     let address = listener.local_addr()?;
     let random = ring::rand::generate::<[u8; 16]>(&ring::rand::SystemRandom::new());
     let random = random.map_err(|_| io::Error::other("cannot obtain random bytes"))?;
     let path = format!("{:032x}", u128::from_le_bytes(random.expose()));
-    let mut server = Command::new(env::current_exe()?);
-    server.arg(SERVE_FLAG).arg(dir).env(PATH_VARIABLE, &path);
-    server.stdin(OwnedFd::from(listener)).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    let mut server = server_command(dir)?;
+    server.env(PATH_VARIABLE, &path).env(MAIN_VARIABLE, process::id().to_string());
+    let status =
+        server.stdin(OwnedFd::from(listener)).stdout(Stdio::null()).stderr(Stdio::null()).status()?;
+    if !status.success() {
+        return Err(io::Error::other(status.to_string()));
+    }
     Ok(format!("{address}/{path}"))
 }
 
-/// Answers requests for tokens on the listener that is stdin, until the parent process exits.
+fn server_command(dir: &Path) -> io::Result<Command> {
+    let mut command = Command::new(env::current_exe()?);
+    command.arg(SERVE_FLAG).arg(dir);
+    Ok(command)
+}
+
+/// Answers requests for tokens on the listener that is stdin, until the task's other processes have exited.
 ///
 /// # Errors
 /// Returns an error if a connection is invalid, or stdin is not a listener.
-pub fn serve(dir: &Path) -> Result<Infallible, Error> {
+pub fn serve(dir: &Path) -> Result<(), Error> {
     // A task that is being stopped still needs its credentials to clean up.
     let _ = SigSet::all().thread_block();
-    let _ = prctl::set_pdeathsig(Signal::SIGKILL);
+    let failed = |error| Error::from_disk("serve the task's tokens", &error);
+    let main = env::var(MAIN_VARIABLE).map_err(Error::invalid)?;
+    let main = Pid::from_raw(main.parse().map_err(Error::invalid)?);
+    if getppid() == main {
+        // Fork twice, because the task's program may wait for all of its children.
+        return server_command(dir).and_then(|mut server| server.spawn()).map(drop).map_err(failed);
+    }
     let accounts = read_accounts(dir)?;
-    let failed = |error| Error::from_disk("accept a request for a token", &error);
     let listener = TcpListener::from(io::stdin().as_fd().try_clone_to_owned().map_err(failed)?);
+    listener.set_nonblocking(true).map_err(failed)?;
     // Hashes are compared in constant time.
     let expected = blake3::hash(env::var(PATH_VARIABLE).map_err(Error::invalid)?.as_bytes());
-    loop {
-        let (mut stream, _) = listener.accept().map_err(failed)?;
-        let Some(url) = read_url(&mut stream) else { continue };
+    let mut issued = VecDeque::new();
+    let mut answer = |url: Url| {
         let segments: Vec<&str> = url.path().split('/').filter(|segment| !segment.is_empty()).collect();
-        let (status, body) = match segments.split_first() {
+        match segments.split_first() {
             Some((secret, route)) if blake3::hash(secret.as_bytes()) == expected => {
-                respond(&accounts, route, &url)
+                respond(&accounts, &mut issued, route, &url)
             }
             Some(_) | None => (StatusCode::FORBIDDEN, Value::Null),
-        };
+        }
+    };
+    let mut pending: VecDeque<Request> = VecDeque::new();
+    while is_task_running(main) {
+        let sockets = pending.iter().map(|request| request.stream.as_fd()).chain([listener.as_fd()]);
+        let _ = poll(
+            &mut Vec::from_iter(sockets.map(|fd| PollFd::new(fd, PollFlags::POLLIN))),
+            EXIT_CHECK_INTERVAL_MS,
+        );
+        if let Ok((stream, _)) = listener.accept()
+            && stream.set_nonblocking(true).is_ok()
+        {
+            pending.push_back(Request { stream, head: Vec::new() });
+        }
+        pending.retain_mut(|request| match request.read_url() {
+            Ok(url) => {
+                let (status, body) = answer(url);
+                // A client that has gone away repeats its request.
+                let _ = request.reply(status, &body);
+                false
+            }
+            Err(error) => error.kind() == io::ErrorKind::WouldBlock,
+        });
+        if pending.len() > PENDING_MAX {
+            pending.pop_front();
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether the main process or another one of its session exists. A grace period lasts until the task's last
+/// process has exited, and that includes the server.
+fn is_task_running(main: Pid) -> bool {
+    if getsid(Some(main)).is_ok() {
+        return true;
+    }
+    // The parent is the task's init or its shim.
+    let own = [getpid(), getppid()];
+    let session = getsid(None);
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries
+        .filter_map(|entry| entry.file_name().to_str()?.parse().ok().map(Pid::from_raw))
+        .any(|pid| !own.contains(&pid) && getsid(Some(pid)) == session)
+}
+
+/// A connection whose request has not been answered yet.
+struct Request {
+    stream: TcpStream,
+    head: Vec<u8>,
+}
+
+impl Request {
+    /// Reads the head of the request. Fails with `WouldBlock` while it is incomplete.
+    fn read_url(&mut self) -> io::Result<Url> {
+        let mut buffer = [0; REQUEST_BYTES_MAX];
+        let length = self.stream.read(&mut buffer)?;
+        self.head.extend(&buffer[..length]);
+        if length == 0 || self.head.len() > REQUEST_BYTES_MAX {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let mut headers = [httparse::EMPTY_HEADER; 64];
+        let mut request = httparse::Request::new(&mut headers);
+        if request.parse(&self.head).map_err(io::Error::other)?.is_partial() {
+            return Err(io::ErrorKind::WouldBlock.into());
+        }
+        Url::parse(&format!("http://localhost{}", request.path.unwrap_or_default())).map_err(io::Error::other)
+    }
+
+    fn reply(&mut self, status: StatusCode, body: &Value) -> io::Result<()> {
         let (kind, body) = body
             .as_str()
             .map_or(("application/json", body.to_string()), |text| ("text/plain", text.to_owned()));
         let head = format!("HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n", body.len());
-        // A client that has gone away repeats its request.
-        let _ = stream.write_all(
-            format!("{head}Metadata-Flavor: Google\r\nConnection: close\r\n\r\n{body}").as_bytes(),
-        );
+        // Only the task itself can get a reply that exceeds the socket's buffer.
+        self.stream.set_nonblocking(false)?;
+        self.stream
+            .write_all(format!("{head}Metadata-Flavor: Google\r\nConnection: close\r\n\r\n{body}").as_bytes())
     }
 }
 
-/// Reads the head of a request. Returns `None` if it is malformed, too long or too slow.
-fn read_url(stream: &mut TcpStream) -> Option<Url> {
-    stream.set_read_timeout(Some(REQUEST_TIMEOUT)).ok()?;
-    let mut buffer = vec![0; REQUEST_BYTES_MAX];
-    let mut length = 0;
-    loop {
-        length += stream.read(&mut buffer[length..]).ok().filter(|read| *read > 0)?;
-        let mut headers = [httparse::EMPTY_HEADER; 64];
-        let mut request = httparse::Request::new(&mut headers);
-        if request.parse(&buffer[..length]).ok()?.is_complete() {
-            return Url::parse(&format!("http://localhost{}", request.path?)).ok();
-        }
-    }
-}
-
-fn respond(accounts: &BTreeMap<Cloud, Account>, route: &[&str], url: &Url) -> (StatusCode, Value) {
+fn respond(
+    accounts: &BTreeMap<Cloud, Account>,
+    issued: &mut VecDeque<Value>,
+    route: &[&str],
+    url: &Url,
+) -> (StatusCode, Value) {
     let error =
         |status, message: &str| (status, json!({ "error": "invalid_request", "error_description": message }));
     let resource = url.query_pairs().find(|(name, _)| name == "resource").unwrap_or_default().1;
     let cloud = match route {
+        ["issued"] => return (StatusCode::OK, issued.iter().cloned().collect()),
         ["aws"] => Cloud::Aws,
         ["azure"] if resource.starts_with("https://storage.azure.com") || resource.contains(".core.") => {
             Cloud::Azure
@@ -271,5 +359,11 @@ fn respond(accounts: &BTreeMap<Cloud, Account>, route: &[&str], url: &Url) -> (S
             "expires_in": expiry.duration_since(Timestamp::now()).as_secs(),
         }),
     };
+    for secret in ["SecretAccessKey", "Token", "access_token"].map(|key| &body[key]) {
+        if secret.is_string() && !issued.contains(secret) {
+            issued.push_front(secret.clone());
+        }
+    }
+    issued.truncate(ISSUED_MAX);
     (StatusCode::OK, body)
 }

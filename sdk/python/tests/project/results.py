@@ -15,6 +15,8 @@ import berth
 def square(number: int, how: str) -> int:
     if number == 2 and how == "_exit":
         os._exit(0)
+    if number == 2 and how == "overwrite":
+        os.execlp("sh", "sh", "-c", "echo a=1 > $BERTH_OUTPUT")
     if number == 2 and how == "exec":
         os.execlp("true", "true")
     if number == 2 and how == "exit":

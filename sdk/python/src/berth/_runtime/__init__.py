@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 DIRECTORY = ".berth-call"
 CALL_FILE = f"{DIRECTORY}/call.json"
 SKIP_EXIT_CODE = 219
-_UNFINISHED = b"berth-unfinished=the process exited before its function returned, so it has no result\n"
-"""The first line of the output until there is a result. The agent fails a task that leaves it there."""
+_UNFINISHED = "unfinished"
+"""A file next to the output until there is a result. The agent fails a task that leaves it there."""
 _STOP_SIGNALS = ("SIGTERM", "SIGINT", "SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2")
 _LOG_FORMAT = "%(levelname)s %(filename)s:%(lineno)d %(message)s"
 
@@ -32,11 +32,11 @@ def main(root: str) -> None:
     del sys.argv[1:]
     # A container may start in a directory of its image.
     os.chdir(root)
-    with open(os.environ["BERTH_OUTPUT"], "wb") as output:
-        output.write(_UNFINISHED)
+    task_dir = os.path.dirname(os.environ["BERTH_OUTPUT"])
+    open(f"{task_dir}/{_UNFINISHED}", "wb").close()
     _raise_on_stop()
     try:
-        _run(root)
+        _run(root, task_dir)
     except SystemExit:
         raise
     except BaseException as error:
@@ -64,13 +64,11 @@ def _raise_on_stop() -> None:
     os.register_at_fork(after_in_child=restore)
 
 
-def _run(root: str) -> None:
+def _run(root: str, task_dir: str) -> None:
     _context.call = call = {**from_line(_read(CALL_FILE)), "root": root}
-    files, output_path, process = (
-        Files(os.path.abspath(DIRECTORY), call),
-        os.environ["BERTH_OUTPUT"],
-        os.getpid(),
-    )
+    files = Files(_move_call_directory(task_dir), call)
+    output_path = os.environ["BERTH_OUTPUT"]
+    process = os.getpid()
     sys.path[1:1] = [os.path.normpath(os.path.join(root, path)) for path in call["path"]]
     _context.defined_jobs = []
     __import__(call["module"])
@@ -108,13 +106,20 @@ def _run(root: str) -> None:
         from .derived import output_lines
 
         lines += output_lines(result, files.decode(call["derived"]), files)
-    with open(output_path, "r+b") as output:
-        # The function may have overwritten the file. Empty lines are ignored.
-        if output.read(len(_UNFINISHED)) == _UNFINISHED:
-            output.seek(0)
-            output.write(b"\n" * len(_UNFINISHED))
-        output.seek(0, os.SEEK_END)
+    with open(output_path, "ab") as output:
         output.write("".join(f"\n{line}" for line in [*lines, ""]).encode())
+    os.unlink(f"{task_dir}/{_UNFINISHED}")
+
+
+def _move_call_directory(task_dir: str) -> str:
+    """Moves inputs and secrets out of the project, which the function may search or archive."""
+    try:
+        # The project's own path is another mount, which rename(2) cannot leave.
+        os.rename(f"{task_dir}/work/{DIRECTORY}", f"{task_dir}/call")
+    except OSError:
+        # A container's user may not own the directory.
+        return os.path.abspath(DIRECTORY)
+    return f"{task_dir}/call"
 
 
 def _read(path: str) -> str:
@@ -181,7 +186,8 @@ class Files(Decoder):
     def new_file(self) -> tuple[str, str]:
         """Returns a path relative to the initial working directory, and its absolute form."""
         self._written += 1
-        return f"{DIRECTORY}.{self._written}", f"{self._directory}.{self._written}"
+        name = f"{DIRECTORY}.{self._written}"
+        return name, os.path.join(self._call["root"], name)
 
 
 class _LoggingSetup:

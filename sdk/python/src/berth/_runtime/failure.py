@@ -6,14 +6,19 @@ import atexit
 import os
 import signal
 import sys
-from traceback import TracebackException
+from traceback import TracebackException, walk_tb
 
+from .. import _context
 from .._task import Skip, Stopped
 from .._values import CodecError
 from . import SKIP_EXIT_CODE
 
 _PACKAGE = os.path.dirname(os.path.dirname(__file__)) + os.sep
 _CAUSES_MAX = 8
+_NOT_UPLOADED = (
+    "is not among the uploaded files. If Git ignores it, add it to .berthignore with `!`. "
+    "If another task writes it, use `${run.dir}`, because each task has its own copy of the project."
+)
 
 
 def report(error: BaseException, root: str) -> int:
@@ -31,27 +36,43 @@ def report(error: BaseException, root: str) -> int:
         sys.stdout.flush()
         signal.signal(error.signal_number, signal.SIG_DFL)
         signal.raise_signal(error.signal_number)
-    if subject := _describe_missing(error, root):
-        print(
-            f"{subject} is not among the uploaded files. If Git ignores it, add it to .berthignore with `!`. "
-            "If another task writes it, use `${run.dir}`, because each task has its own copy of the project.",
-            file=sys.stderr,
-        )
+    if hint := _explain_missing(error, root):
+        print(hint, file=sys.stderr)
     return 1
 
 
-def _describe_missing(error: BaseException | None, root: str) -> str | None:
-    """Names the project's file or module whose absence has caused an error."""
+def _explain_missing(error: BaseException | None, root: str) -> str | None:
+    """Gives the remedy if the absence of a module, a program or a project's file has caused an error."""
     for _ in range(_CAUSES_MAX):
-        if isinstance(error, ModuleNotFoundError):
-            return f"The module `{error.name}` is not installed, and"
-        if isinstance(error, FileNotFoundError):
-            # Libraries such as pyarrow and Polars name the file only in their message.
-            path = os.path.abspath(os.fsdecode(error.filename)) if error.filename else None
-            if path is None or path.startswith(root + os.sep):
-                return f"`{os.path.relpath(path, root)}`" if path else "The file probably"
+        if isinstance(error, ModuleNotFoundError) and error.name:
+            package = sys.modules.get(error.name.rpartition(".")[0])
+            if any(path.startswith(root + os.sep) for path in getattr(package, "__path__", [])):
+                return f"The module `{error.name}` {_NOT_UPLOADED}"
+            return f"The module `{error.name}` is not installed. Add its package to the task's dependencies."
+        if isinstance(error, FileNotFoundError) and (hint := _explain_missing_file(error, root)):
+            return hint
         error = error and (error.__cause__ or error.__context__)
     return None
+
+
+def _explain_missing_file(error: FileNotFoundError, root: str) -> str | None:
+    # Libraries such as pyarrow and Polars name the file only in their message.
+    if not error.filename:
+        return f"The file probably {_NOT_UPLOADED}"
+    name = os.fsdecode(error.filename)
+    for frame, _ in walk_tb(error.__traceback__):
+        is_spawn = frame.f_globals.get("__name__") == "subprocess" and "cwd" in frame.f_locals
+        if is_spawn and os.sep not in name and frame.f_locals["cwd"] != error.filename:
+            return f"The program `{name}` is not in PATH. Install it on the node, or as a dependency."
+    if not os.path.abspath(name).startswith(root + os.sep):
+        return None
+    path = os.path.relpath(name, root)
+    for directory in (_context.call or {}).get("path", []):
+        if directory != "." and os.path.exists(os.path.join(root, directory, path)):
+            return (
+                f"Tasks start at the top of the upload. Use `{directory}/{path}`, or a path from `__file__`."
+            )
+    return f"`{path}` {_NOT_UPLOADED}"
 
 
 def print_traceback(error: BaseException, root: str) -> None:

@@ -5,9 +5,11 @@ The servers search outputs too, but cannot see through compression, Base64 or th
 
 from __future__ import annotations
 
+import functools
 import json
+import os
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, urlsplit
 
 from .._values import CodecError, Encoder, to_line
 
@@ -20,7 +22,7 @@ class CheckingEncoder(Encoder):
 
     def __init__(self, directory: str, names: list[str], allow_pickle: bool) -> None:
         super().__init__(allow_pickle)
-        self._names: dict[str, str] = {}
+        self._names = dict.fromkeys(_issued_tokens(), "a connection's token")
         for number, name in enumerate(names):
             with open(f"{directory}/secret.{number}", encoding="utf-8") as file:
                 lines = [line.strip() for line in file if len(line.strip().encode()) >= _LINE_BYTES_MIN]
@@ -40,6 +42,18 @@ class CheckingEncoder(Encoder):
                 if text.encode() in value or text.encode("utf-32-le") in value:
                     raise _leak(name)
         return super().encode(value)
+
+
+@functools.cache
+def _issued_tokens() -> list[str]:
+    """Returns the tokens that the task's SDKs have obtained (ADR 142). The function must have returned."""
+    if not (url := urlsplit(os.environ.get("BERTH_ISSUED_TOKENS_URL", ""))).netloc:
+        return []
+    from http.client import HTTPConnection
+
+    server = HTTPConnection(url.netloc, timeout=60)
+    server.request("GET", url.path)
+    return [token for token in json.load(server.getresponse()) if len(token) >= _LINE_BYTES_MIN]
 
 
 def _leak(name: str) -> CodecError:
