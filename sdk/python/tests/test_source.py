@@ -31,6 +31,7 @@ class Config:
         return datetime.date.today()
 config = Config()
 """
+DATACLASS = "import dataclasses as d\n@d.dataclass\nclass C: at: object = d.field(default_factory={})"
 Load = Callable[..., berth.Job]
 
 
@@ -63,6 +64,10 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Load]:
         ("load(day())", "def day(): return date.today()", "frozen.py:9", "RUN_DATE"),
         ("each.map([1])", "@berth.group\ndef each(n): load(time.time())", "frozen.py:10", "RUN_DATE"),
         ("own()", "@berth.task(env={'A': getenv('A', '')})\ndef own(): pass", "frozen.py:9", "secrets="),
+        ("load(C)", "C = {}; C.update(pw=os.environ['PATH'])", "frozen.py:9", "secrets="),
+        ("load(C.get('a'))", "C = {'a': []}; C['a'].append(time.time())", "frozen.py:9", "RUN_DATE"),
+        ("load(C().at)", DATACLASS.format("datetime.now"), "frozen.py:11", "RUN_DATE"),
+        ("load(c.at)", DATACLASS.format("lambda: time.time()") + "\nc = C()", "frozen.py:11", "RUN_DATE"),
         ("load(settings.PASSWORD)", "", "settings.py:3", "secrets="),
         ("load(Config.HOST)", "from settings import Config", "settings.py:6", "secrets="),
         ("load(settings.config.stamp())", "", "settings.py:8", "RUN_DATE"),
@@ -71,6 +76,29 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Load]:
 def test_warns_of_frozen_values(load: Load, body: str, top: str, place: str, remedy: str) -> None:
     (warning,) = load(body, top).warnings
     assert warning.startswith(f"{place}: ") and remedy in warning, warning
+
+
+@pytest.mark.parametrize(
+    ("call", "count"),
+    [
+        ("make(1, getenv('A'))", 1),
+        ("make(1, used=getenv('A'))", 1),
+        ("outer(time.time())", 1),
+        ("make(getenv('A'), 1)", 0),
+    ],
+)
+def test_follows_the_arguments_of_a_job_factory(load: Load, call: str, count: int) -> None:
+    factory = "def make(unused, used):\n @berth.job\n def made(): load(used)\n return made\n"
+    assert (
+        len(load(f"flow = {call}", f"{factory}def outer(a): return make(1, a)", "if True:").warnings) == count
+    )
+
+
+def test_warns_of_a_parameter_that_cannot_be_none(load: Load) -> None:
+    (warning,) = load(
+        "load(n)", head="@berth.job\ndef flow(n: int | None = 5, m: int | None = None):"
+    ).warnings
+    assert "`n` can never be None" in warning
 
 
 def test_warns_of_a_frozen_default(load: Load) -> None:

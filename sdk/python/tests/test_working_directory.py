@@ -169,3 +169,57 @@ def test_cli_and_sdk_select_what_git_would_track(
     client.apply(spec)
     (tmp_path / "job.json").write_text(spec.text)
     cluster.check(tmp_path, "berth job apply job.json --upload p", "unchanged")
+
+
+def test_links_and_wildcards_upload_nothing_private(
+    cluster: Cluster, client: berth.Client, tmp_path: Path
+) -> None:
+    files = dict.fromkeys(["shared", "untracked", "p/a", "p/key", "p/w/.env", "p/w/b"], "")
+    project = repository(tmp_path, files | {".gitignore": "key", ".berthignore": "!p/w/*\n!named"}) / "p"
+    cluster.check(tmp_path, "git add shared")
+    for number, target in enumerate(
+        ["../a", "../../shared", "../../untracked", "../key", ".env", "/etc/passwd"]
+    ):
+        (project / f"w/{number}").symlink_to(target)
+    (project / "named").symlink_to("key")
+    assert sorted(map(str, Selection(project))) == ["a", "named", "w/0", "w/1", "w/b"]
+    spec = berth.Job("links", upload=project)
+    spec.add("work", exec={"command": ["true"]})
+    client.apply(spec)
+    write(tmp_path, {"job.json": spec.text})
+    cluster.check(tmp_path, "berth job apply job.json --upload p", "unchanged", "w/.env, w/2, w/3, w/4, w/5")
+
+
+def test_client_and_log_report_writes(
+    client: berth.Client, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    spec = berth.Job("writes", upload=write(tmp_path, {"a": "1", "b": "2", ".env.example": ""}))
+    spec.add("copy", exec={"command": ["cp", "-p", "a", "b"]})
+    spec.add("fail", exec={"command": ["sh", "-c", "touch failed; exit 1"]}, allow_failure=True)
+    spec.add("skip", exec={"command": ["sh", "-c", "touch skipped; exit 7"]}, skip_exit_codes=[7])
+    spec.add("clash", exec={"command": ["true"]}, files={"a/x": ""}, allow_failure=True)
+    run = client.run(spec)
+    printed = capsys.readouterr().err
+    assert "`copy` left b (changed)" in printed and "variables" not in printed
+    assert {"failed", "skipped"} <= {line.text.split("directory: ")[-1] for line in client.logs(run)}
+    assert "the uploaded file `a`" in str(run.view)
+
+
+def test_call_files_are_outside_the_project(cluster: Cluster, tmp_path: Path) -> None:
+    write(tmp_path, {"flows.py": job("clean", "assert not list(pathlib.Path().rglob('*.json'))")})
+    cluster.check(tmp_path, RUN)
+
+
+@pytest.mark.parametrize(
+    ("body", "hint"),
+    [
+        ("import absent", "`absent` is not installed"),
+        ("import subprocess; subprocess.run(['absent'])", "`absent` is not in PATH"),
+        ("open('beside')", "Use `etl/beside`"),
+    ],
+)
+def test_hint_fits_what_is_missing(cluster: Cluster, tmp_path: Path, body: str, hint: str) -> None:
+    repository(tmp_path, {"etl/flows.py": job("hints", body), "etl/beside": "", "requirements.txt": ""})
+    assert ".berthignore" not in cluster.check(
+        tmp_path, "berth job run etl/flows.py --wait", hint, succeeds=False
+    )

@@ -166,6 +166,9 @@ class AsyncClient:
             finished = await asyncio.wait_for(_runs.wait(self._pool, _id(run)), timeout)
         except TimeoutError:
             raise TimeoutError(f"run {_id(run)} is still active after {timeout} s") from None
+        for step in finished.view.steps:
+            if step.warning:
+                print(f"warning: `{step.name}` {step.warning}", file=sys.stderr)
         is_redundant = finished.view.reason.skip == SKIP_REASON_ALREADY_SUCCEEDED
         if check and finished.status != "succeeded" and not is_redundant:
             raise RunFailed(finished)

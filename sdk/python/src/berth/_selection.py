@@ -25,6 +25,7 @@ class Selection:
         self._root = directory.resolve(strict=True)
         self.left_out: list[Path] = []
         self._tracked: set[Path] = set()
+        self._links: list[Path] = []
 
     def __iter__(self) -> Iterator[Path]:
         root = self._root
@@ -45,22 +46,39 @@ class Selection:
                 git_rules += _read(parent, parent / ".gitignore")
             tracked = self._git("ls-files", "-z", "--cached", "--ignored", "--exclude-standard").split("\0")
             self._tracked = {path for name in tracked for path in [Path(name), *Path(name).parents]}
-        return self._visit(root, berth_rules, git_rules, False)
+        selected = set()
+        for path in self._visit(root, berth_rules, git_rules, False):
+            selected.add(root / path)
+            yield path
+        for link in self._links:
+            if (target := (root / link).resolve()) in selected or self._is_tracked_outside(target):
+                yield link
+            else:
+                self.left_out.append(link)
+
+    def _is_tracked_outside(self, target: Path) -> bool:
+        if target.is_relative_to(self._root) or is_env_file(target):
+            return False
+        return bool(self._git("--literal-pathspecs", "ls-files", str(target)))
 
     def _visit(self, directory: Path, berth: _Rules, git: _Rules, is_in_ignored: bool) -> Iterator[Path]:
         berth = berth + _read(directory, directory / ".berthignore")
         git = git + _read(directory, directory / ".gitignore")
         for entry in directory.iterdir():
             path, is_dir = entry.relative_to(self._root), entry.is_dir() and not entry.is_symlink()
-            is_ignored = is_in_ignored or bool(_ignores(git, entry, is_dir))
-            explicit = _ignores(berth, entry, is_dir)
+            is_ignored = is_in_ignored or bool(_ignores(_matching(git, entry, is_dir)))
+            pattern = _matching(berth, entry, is_dir)
+            explicit = _ignores(pattern)
+            is_named = pattern is not None and _names(pattern, entry)
             if explicit is not False and _is_generated(entry):
                 continue
             is_untracked = is_ignored and path not in self._tracked
-            if explicit or (explicit is None and (is_env_file(entry) or is_untracked)):
+            if explicit or (is_env_file(entry) and not is_named) or (explicit is None and is_untracked):
                 self.left_out.append(path)
             elif is_dir:
                 yield from self._visit(entry, berth, git, is_ignored and explicit is None)
+            elif entry.is_symlink() and entry.is_file() and not is_named:
+                self._links.append(path)
             elif entry.is_file():
                 yield path
             elif entry.is_dir():
@@ -93,10 +111,19 @@ def _read(directory: Path, file: Path) -> _Rules:
     return [(directory, pattern) for pattern in gitmatch.compile(lines).patterns]
 
 
-def _ignores(rules: _Rules, path: Path, is_dir: bool) -> bool | None:
-    """Returns whether the last matching pattern excludes a path, or `None` if none matches."""
+def _names(pattern: gitmatch.Pattern[str], path: Path) -> bool:
+    last = pattern.pattern.lstrip("!").rstrip("/").rpartition("/")[2]
+    return last.startswith(".env") or last == path.name
+
+
+def _ignores(pattern: gitmatch.Pattern[str] | None) -> bool | None:
+    return None if pattern is None else not pattern.negative
+
+
+def _matching(rules: _Rules, path: Path, is_dir: bool) -> gitmatch.Pattern[str] | None:
+    """Returns the last pattern that matches a path."""
     text = path.as_posix()
     for directory, pattern in reversed(rules):
         if pattern.match(text[len(str(directory)) :].lstrip("/"), is_dir):
-            return not pattern.negative
+            return pattern
     return None

@@ -74,7 +74,8 @@ def _describe(directory: Path, sizes: Mapping[Path, int], left_out: list[Path]) 
     if left_out:
         more = f" and {len(left_out) - _NAMES_SHOWN} more" if left_out[_NAMES_SHOWN:] else ""
         text += f"; left out: {', '.join(map(str, left_out[:_NAMES_SHOWN]))}{more}"
-    if file := next(filter(is_env_file, left_out), None):
+    templates = (".example", ".sample", ".template", ".dist")
+    if file := next((path for path in left_out if is_env_file(path) and path.suffix not in templates), None):
         text += f"\nnote: {file} stays on this machine, so tasks do not have its variables; "
         text += "pass them with `env` or as secrets"
     return text

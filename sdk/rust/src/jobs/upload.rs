@@ -34,7 +34,7 @@ impl Upload {
     pub const MOUNT_PATH: &str = UPLOAD_DIR;
 
     /// Reads the files of a directory that Git would track, except `.env` files, virtual environments and caches.
-    /// A `.berthignore` file adds or lifts exclusions. Symlinks to files are followed.
+    /// A `.berthignore` file adds or lifts exclusions. Symlinks to such files are followed.
     ///
     /// # Errors
     /// Returns [`Error::Invalid`] if a file cannot be read or the directory is too large.
@@ -65,9 +65,14 @@ impl Upload {
         &self.left_out
     }
 
-    /// Returns the `.env` files among those that were left out.
+    /// Returns the `.env` files among those that were left out, except for templates such as `.env.example`.
     pub fn left_out_env_files(&self) -> impl Iterator<Item = &PathBuf> {
-        self.left_out.iter().filter(|path| selection::is_env_file(path))
+        let is_template = |path: &Path| {
+            ["example", "sample", "template", "dist"]
+                .iter()
+                .any(|end| path.extension().is_some_and(|own| own == *end))
+        };
+        self.left_out.iter().filter(move |path| selection::is_env_file(path) && !is_template(path))
     }
 
     /// Adds a file that is not on disk, or replaces the one at `path`.

@@ -66,7 +66,7 @@ class FunctionJob(Job):
         finally:
             del _context.recorders[get_ident()]
         if not _context.call:
-            self.warnings += frozen_values(inspect.unwrap(function), self._root)
+            self.warnings += frozen_values(inspect.unwrap(function), self._root) + _never_none(function)
         nodes = self._graph.nodes.values()
         if any(node.call or "python" in node.fields or "${spec.dir}" in str(node.fields) for node in nodes):
             if not self._file and not self.upload:
@@ -252,6 +252,17 @@ def _declare_params(function: Any, fields: dict[str, Any]) -> dict[str, Variable
             raise GraphError(f"`params` can only add fields to the argument `{name}`")
         fields["params"][name] = {**declared, **extra}
     return placeholders
+
+
+def _never_none(function: Any) -> list[str]:
+    """Warns of the parameters whose annotation allows `None`, although no run can pass it."""
+    hints = get_type_hints(function)
+    return [
+        f"the parameter `{name}` can never be None, because only a default of None makes it optional; "
+        "change its default or its annotation"
+        for name, param in inspect.signature(function).parameters.items()
+        if param.default is not None and type(None) in get_args(hints.get(name))
+    ]
 
 
 def _type_of(default: object) -> Any:

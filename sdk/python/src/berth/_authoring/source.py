@@ -12,6 +12,7 @@ import sys
 from collections.abc import Iterator
 from importlib.util import resolve_name
 from pathlib import Path
+from traceback import walk_stack
 from types import CodeType, FrameType
 from typing import Any
 
@@ -31,19 +32,23 @@ _SOURCES = {
 }
 """Patterns for a name, or for a call with its arguments, after imports have been resolved."""
 _DEFINITIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
+_MUTATORS = ("add", "append", "extend", "insert", "setdefault", "update")
 
 
 class _Scope:
     """A module, class or function, with the statements that bind each of its names."""
 
     def __init__(self, node: ast.AST, module: dict[str, Any], outer: _Scope | None = None) -> None:
-        self.module, self._outer = module, outer
+        self.node, self.module, self._outer = node, module, outer
         self.bindings: dict[str, list[ast.AST]] = {}
         self.imports: dict[str, str] = {}
+        self._added: list[tuple[str, ast.Call]] = []
         pending = list(ast.iter_child_nodes(node))
         while pending:
             self._bind(child := pending.pop())
             pending += [] if isinstance(child, (*_DEFINITIONS, ast.Lambda)) else ast.iter_child_nodes(child)
+        for name, call in self._added:
+            self.bindings.get(name, []).extend([*call.args, *call.keywords])
 
     def _bind(self, node: ast.AST) -> None:
         if isinstance(node, ast.Import):
@@ -55,6 +60,8 @@ class _Scope:
             self.imports.update((alias.asname or alias.name, f"{base}.{alias.name}") for alias in node.names)
         elif isinstance(node, (*_DEFINITIONS, ast.arg)):
             self.bindings.setdefault(node.arg if isinstance(node, ast.arg) else node.name, []).append(node)
+        elif isinstance(node, ast.Call) and getattr(node.func, "attr", None) in _MUTATORS:
+            self._added.append((re.split(r"\W", ast.unparse(node.func))[0], node))
         elif isinstance(node, (ast.Assign, ast.AnnAssign, ast.AugAssign, ast.For)):
             value = node.iter if isinstance(node, ast.For) else node.value
             for target in node.targets if isinstance(node, ast.Assign) else [node.target]:
@@ -86,6 +93,32 @@ def frozen_values(function: Any, root: Path) -> list[str]:
     ]
 
 
+def _passed_values(parameter: ast.arg, scope: _Scope) -> Iterator[tuple[ast.AST, _Scope]]:
+    """Yields what was passed for a parameter of a function that is running, such as a factory of jobs."""
+    function: Any = scope.node
+    for frame, _ in walk_stack(sys._getframe()):
+        is_running = frame.f_globals is scope.module and frame.f_code.co_firstlineno == _first_line(function)
+        if not is_running or not (caller := frame.f_back) or not (tree := _tree(caller.f_code.co_filename)):
+            continue
+        home = _Scope(tree, caller.f_globals)
+        for node in ast.walk(tree):
+            if not getattr(node, "lineno", 0) <= caller.f_lineno <= getattr(node, "end_lineno", 0):
+                continue
+            if isinstance(node, _DEFINITIONS):
+                home = _Scope(node, caller.f_globals, home)
+            elif isinstance(node, ast.Call) and _qualified(node.func, home).endswith(f".{function.name}"):
+                yield from ((value, home) for value in _arguments_for(parameter, function.args, node))
+
+
+def _arguments_for(parameter: ast.arg, signature: ast.arguments, call: ast.Call) -> list[ast.expr]:
+    positional = [one for one in signature.posonlyargs + signature.args if one.arg not in ("self", "cls")]
+    if parameter is signature.vararg:
+        return call.args[len(positional) :]
+    values = call.args[positional.index(parameter) :][:1] if parameter in positional else []
+    takes_all = parameter is signature.kwarg
+    return values or [one.value for one in call.keywords if takes_all or one.arg in (parameter.arg, None)]
+
+
 class _Search:
     def __init__(self) -> None:
         self.found: dict[tuple[Path, int, str], str] = {}
@@ -113,6 +146,12 @@ class _Search:
             if is_plain and (is_called or "berth.group" in decorators):
                 self.enter(node, scope)
             return
+        if isinstance(node, ast.arg) and node in scope.bindings.get(node.arg, []):
+            for value, home in _passed_values(node, scope):
+                self._visit(value, home)
+        if isinstance(node, ast.keyword) and node.arg in ("default_factory", "factory"):
+            factory = node.value
+            self._visit(factory.body if isinstance(factory, ast.Lambda) else ast.Call(factory, [], []), scope)
         target = node.func if isinstance(node, ast.Call) else node
         if isinstance(target, (ast.Name, ast.Attribute)):
             name = _qualified(target, scope)
@@ -160,8 +199,8 @@ def _definitions(path: list[str], scope: _Scope, depth: int = 0) -> Iterator[tup
                 yield from [(member, members), *((base, home) for base in node.bases)]
         elif isinstance(node, ast.Call) and path[1:]:
             # This may be a member of an instance, whose constructor's arguments may set it.
-            for member in _definitions([*ast.unparse(node.func).split("."), *path[1:]], home, depth + 1):
-                yield from [member, *((argument, home) for argument in [*node.args, *node.keywords])]
+            for found in _definitions([*ast.unparse(node.func).split("."), *path[1:]], home, depth + 1):
+                yield from [found, *((argument, home) for argument in [*node.args, *node.keywords])]
         elif not path[1:]:
             yield node, home
 

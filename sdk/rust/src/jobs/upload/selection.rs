@@ -1,11 +1,14 @@
 //! Decides which files of a directory are uploaded (`docs/adr/0139`). The Python SDK's `_selection.py` has the same rules.
 //!
-//! For each path, the first of these that has an opinion decides:
+//! For each path, the first of these that matches decides:
 //!
 //! 1. The `.berthignore` files, the nearest first. They have the syntax of gitignore(5).
 //! 2. The built-in exclusions.
 //! 3. Git's index: a tracked file is uploaded even if a pattern matches it.
 //! 4. The `.gitignore` files, the nearest first, then the repository's and the user's excludes.
+//!
+//! A symlink is uploaded as its target's content, so the target must be selected too, or be tracked elsewhere in the
+//! repository. Only a pattern that names the file includes another symlink, or a `.env` file.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -15,12 +18,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use berth_types::job_spec::upload::{ENTRIES_MAX, PINS_DIR};
-use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use ignore::gitignore::{Gitignore, GitignoreBuilder, Glob};
 
 use super::cannot_upload;
 use crate::error::Error;
 
-/// What tools create, and no task misses.
+/// What tools generate, and tasks do not need.
 const GENERATED: [&str; 9] = [
     ".git",
     ".mypy_cache",
@@ -49,6 +52,8 @@ struct Search<'a> {
     git_rules: Vec<Gitignore>,
     /// The files that Git tracks although it would ignore them, and their directories.
     tracked: BTreeSet<PathBuf>,
+    /// The symlinks whose targets decide whether they are uploaded.
+    links: Vec<PathBuf>,
     found: Selection,
 }
 
@@ -59,6 +64,7 @@ pub(super) fn select(dir: &Path) -> Result<Selection, Error> {
         berth_rules: Vec::new(),
         git_rules: Vec::new(),
         tracked: BTreeSet::new(),
+        links: Vec::new(),
         found: Selection::default(),
     };
     if let Some(top) = root.ancestors().find(|dir| dir.join(".git").exists()) {
@@ -76,10 +82,27 @@ pub(super) fn select(dir: &Path) -> Result<Selection, Error> {
         search.tracked = tracked.flat_map(Path::ancestors).map(Path::to_owned).collect();
     }
     search.visit(Path::new(""), false)?;
-    Ok(search.found)
+    Ok(search.add_links())
 }
 
 impl Search<'_> {
+    fn add_links(mut self) -> Selection {
+        let selected = BTreeSet::from_iter(self.found.files.iter().map(|path| self.root.join(path)));
+        let is_tracked_outside = |target: &Path| {
+            let arguments = ["--literal-pathspecs", "ls-files", "--error-unmatch", &target.to_string_lossy()];
+            !target.starts_with(self.root) && !is_env_file(target) && git(self.root, &arguments).is_some()
+        };
+        for link in self.links {
+            let target = self.root.join(&link).canonicalize();
+            if target.is_ok_and(|target| selected.contains(&target) || is_tracked_outside(&target)) {
+                self.found.files.push(link);
+            } else {
+                self.found.left_out.insert(link);
+            }
+        }
+        self.found
+    }
+
     /// `is_ignored` is set for a directory that Git ignores, and that is visited only for its tracked files.
     fn visit(&mut self, dir: &Path, is_ignored: bool) -> Result<(), Error> {
         let absolute_dir = self.root.join(dir);
@@ -94,17 +117,22 @@ impl Search<'_> {
             let path = dir.join(entry.file_name());
             // As for Git, a symlink is never a directory.
             let is_dir = entry.file_type().map_err(failed)?.is_dir();
-            let is_ignored = is_ignored || ignores(&self.git_rules, &absolute, is_dir) == Some(true);
-            let explicit = ignores(&self.berth_rules, &absolute, is_dir);
+            let is_ignored = is_ignored
+                || matching(&self.git_rules, &absolute, is_dir).is_some_and(|glob| !glob.is_whitelist());
+            let pattern = matching(&self.berth_rules, &absolute, is_dir);
+            let is_named = pattern.is_some_and(|glob| names(glob, &path));
+            let explicit = pattern.map(|glob| !glob.is_whitelist());
             if explicit != Some(false) && is_generated(&absolute) {
                 continue;
             }
-            if explicit
-                .unwrap_or_else(|| is_env_file(&absolute) || (is_ignored && !self.tracked.contains(&path)))
+            if (is_env_file(&path) && !is_named)
+                || explicit.unwrap_or_else(|| is_ignored && !self.tracked.contains(&path))
             {
                 self.found.left_out.insert(path);
             } else if is_dir {
                 self.visit(&path, is_ignored && explicit.is_none())?;
+            } else if absolute.is_symlink() && absolute.is_file() && !is_named {
+                self.links.push(path);
             } else if absolute.is_file() {
                 self.found.files.push(path);
             } else if absolute.is_dir() {
@@ -145,14 +173,15 @@ fn read_rules(dir: &Path, file: &Path) -> Result<Gitignore, Error> {
     builder.build().map_err(|error| cannot_upload(file, error))
 }
 
-/// Returns whether the innermost matching pattern excludes a path, or `None` if none matches.
-fn ignores(rules: &[Gitignore], path: &Path, is_dir: bool) -> Option<bool> {
-    rules
-        .iter()
-        .rev()
-        .map(|rules| rules.matched(path, is_dir))
-        .find(|found| !found.is_none())
-        .map(|found| found.is_ignore())
+/// Returns the innermost pattern that matches a path.
+fn matching<'a>(rules: &'a [Gitignore], path: &Path, is_dir: bool) -> Option<&'a Glob> {
+    rules.iter().rev().find_map(|rules| rules.matched(path, is_dir).inner().copied())
+}
+
+/// Returns whether a matching pattern spells out the file's name, or at least its `.env`.
+fn names(pattern: &Glob, path: &Path) -> bool {
+    let last = pattern.original().trim_start_matches('!').trim_end_matches('/').rsplit('/').next();
+    last.is_some_and(|last| last.starts_with(".env") || path.ends_with(last))
 }
 
 fn is_generated(path: &Path) -> bool {
