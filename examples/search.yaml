@@ -14,7 +14,7 @@ tasks:
     transfer: { from: "az://lake/web/pages/", to: "${run.dir}/pages/", include: "*.html" }
 
   - name: more
-    transfer: { from: "az://lake/web/more.zip", to: "${run.dir}/more/", archive: unpack, include: "*.html" }
+    transfer: { from: "az://lake/web/more.zip", to: "${run.dir}/more/", include: "*.html", files: { archive: unpack } }
 
   - name: authors
     transfer: { from: "pg://crm/public.authors", to: "${run.dir}/authors.csv" }
@@ -31,5 +31,5 @@ tasks:
   - name: index
     after: [clean]
     trigger_rule: none_failed   # an empty array is skipped, but a night without pages should fail the postcondition
-    transfer: { from: "${run.dir}/clean/", to: "es://search/pages", id: path }
+    transfer: { from: "${run.dir}/clean/", to: "es://search/pages", rows: { id: path } }
     postconditions: { exists: "${run.dir}/clean/", min_count: 1 }

@@ -18,16 +18,18 @@ tasks:
     transfer:
       from: az://lake/${tenant}/crawl/${run.date}.zip
       to: az://lake/${tenant}/work/pages/
-      archive: unpack
       include: "*.html"
-      mirror: 50
+      files:
+        archive: unpack
+        mirror: 50
 
   - name: articles
     retry: { max_attempts: 3 }
     transfer:
       from: mongodb://docs/articles
       to: az://lake/${tenant}/work/articles.parquet
-      query: '[{"$project": {"_id": 0, "path": 1, "author_id": 1, "tags": 1, "published": 1}}]'
+      rows:
+        query: '[{"$project": {"_id": 0, "path": 1, "author_id": 1, "tags": 1, "published": 1}}]'
 
   - name: join
     after: [unpack, articles]
@@ -35,12 +37,14 @@ tasks:
     transfer:
       from: az://lake/${tenant}/work/pages/
       to: az://lake/${tenant}/documents/${run.date}.parquet
-      extract: html
-      bad_rows: 10
-      lookup:
-        - { from: "az://lake/${tenant}/work/articles.parquet", by: path, take: [author_id, tags, published] }
-        - { from: pg://crm/authors, by: author_id, take: author }
-      drop: [author_id]
+      files:
+        extract: html
+      rows:
+        bad_rows: 10
+        lookup:
+          - { from: "az://lake/${tenant}/work/articles.parquet", by: path, take: [author_id, tags, published] }
+          - { from: pg://crm/authors, by: author_id, take: author }
+        drop: [author_id]
 
   - name: solr
     after: [join]
@@ -48,8 +52,9 @@ tasks:
     transfer:
       from: az://lake/${tenant}/documents/${run.date}.parquet
       to: solr://solr/${tenant}
-      id: path
       verify: read_back
+      rows:
+        id: path
 
   - name: elasticsearch
     after: [join]
@@ -57,5 +62,6 @@ tasks:
     transfer:
       from: az://lake/${tenant}/documents/${run.date}.parquet
       to: es://search/${tenant}-pages
-      id: path
       verify: read_back
+      rows:
+        id: path

@@ -5,4 +5,4 @@ name: backup
 schedule: { cron: "0 3 * * *" }
 tasks:
   - name: backup
-    transfer: { from: /data/orders/, to: az://lake/backup/orders/, generations: 7 }
+    transfer: { from: /data/orders/, to: az://lake/backup/orders/, backup: { generations: 7 } }

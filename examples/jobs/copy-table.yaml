@@ -8,7 +8,8 @@ tasks:
     transfer:
       from: pg://crm/public.customers
       to: pg://dwh/public.customers
-      rows: merge
-      newer_by: updated_at
-      mask: [mail]
-      mask_key: mask-key
+      rows:
+        mode: merge
+        newer_by: updated_at
+        mask: [mail]
+        mask_key: mask-key

@@ -7,5 +7,6 @@ tasks:
   - name: export
     transfer:
       from: pg://crm/
-      query: "SELECT id, name, country FROM customers JOIN countries USING (country_id)"
       to: "az://lake/reports/${run.date}.csv"
+      rows:
+        query: "SELECT id, name, country FROM customers JOIN countries USING (country_id)"

@@ -10,5 +10,6 @@ tasks:
       from: "az://lake/inbox/${run.date}/"
       to: pg://dwh/public.payments
       include: ["*.csv"]
-      rows: append # exactly once per run, even with retries
-      bad_rows: 100
+      rows:
+        mode: append # exactly once per run, even with retries
+        bad_rows: 100

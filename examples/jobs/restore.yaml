@@ -6,4 +6,4 @@ params:
   until: { default: latest }
 tasks:
   - name: restore
-    transfer: { from: az://lake/backup/orders/, to: /data/restored/, restore: "${params.until}" }
+    transfer: { from: az://lake/backup/orders/, to: /data/restored/, backup: { restore: "${params.until}" } }

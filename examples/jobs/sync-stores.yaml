@@ -6,4 +6,4 @@ schedule: { every: 1h }
 tasks:
   - name: sync
     count: 2 # split the transfer between two tasks, on two nodes if available
-    transfer: { from: az://lake/raw/, to: s3://archive/raw/, mirror: 10 }
+    transfer: { from: az://lake/raw/, to: s3://archive/raw/, files: { mirror: 10 } }

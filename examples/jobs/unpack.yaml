@@ -4,4 +4,4 @@ kind: Job
 name: unpack
 tasks:
   - name: unpack
-    transfer: { from: https://example.org/texts.zip, to: az://lake/texts/, archive: unpack }
+    transfer: { from: https://example.org/texts.zip, to: az://lake/texts/, files: { archive: unpack } }

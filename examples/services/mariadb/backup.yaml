@@ -8,6 +8,7 @@ tasks:
     transfer:
       from: pipe:mariadb-dump --no-defaults --host=maria --user=replicator --single-transaction --routines --events app | gzip
       to: az://lake/backup/maria/
-      generations: 14
+      backup:
+        generations: 14
     env: { MYSQL_PWD: "${secrets.maria-replication-password}" }
     retry: { max_attempts: 5, backoff: { initial: 10s } }

@@ -7,7 +7,7 @@ params:
   until: { default: latest, description: A date or time. The newest dump up to then is restored. }
 tasks:
   - name: download
-    transfer: { from: az://lake/backup/maria/, to: "${run.dir}/dump/", restore: "${params.until}" }
+    transfer: { from: az://lake/backup/maria/, to: "${run.dir}/dump/", backup: { restore: "${params.until}" } }
   - name: load
     after: [download]
     exec: { command: [bash, -eo, pipefail, load.sh, "${params.database}", "${run.dir}/dump"] }

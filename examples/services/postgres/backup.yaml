@@ -5,7 +5,7 @@ name: db-backup
 schedule: { cron: "0 2 * * *" }
 tasks:
   - name: dump
-    transfer: { from: "pipe:pg_dump --format=custom app", to: az://lake/backup/db/, generations: 14 }
+    transfer: { from: "pipe:pg_dump --format=custom app", to: az://lake/backup/db/, backup: { generations: 14 } }
     env: { PGHOST: db-leader, PGUSER: postgres, PGPASSWORD: "${secrets.db-password}" }
     # A failover closes the connection.
     retry: { max_attempts: 5, backoff: { initial: 10s } }

@@ -259,9 +259,9 @@ tasks:
     duckdb:
       inputs:
         orders: pg://crm/orders
-        page_views: { from: 'mongodb://docs/views', drop: _id }
+        page_views: { from: 'mongodb://docs/views', rows: { drop: _id } }
       query: SELECT * FROM orders WHERE day = ${run.date}
-      output: { to: 'pg://dwh/report', rows: append }
+      output: { to: 'pg://dwh/report', rows: { mode: append } }
   - { name: mail, after: [report], exec: { command: [mail] } }
 ";
 
@@ -291,7 +291,7 @@ tasks:
         for (valid, invalid, line, message) in [
             ("network: host", "count: 2", 6, "cannot have `count`"),
             ("orders: pg", "Orders!: pg", 9, "invalid table name"),
-            ("drop: _id", "to: /x", 10, "sets `to` itself"),
+            ("rows: { drop: _id }", "to: /x", 10, "sets `to` itself"),
             ("drop: _id", "dorp: _id", 10, "dorp"),
             ("run.date", "params.missing", 11, "missing"),
             ("append", "upsert", 12, "upsert"),

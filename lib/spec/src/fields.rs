@@ -1,7 +1,8 @@
 //! Definitions of all spec fields, with their types, defaults and documentation. Spec defaults are defined
 //! only here.
 
-mod transfer;
+mod builtin;
+pub(crate) mod transfer;
 mod control;
 mod data;
 mod defaults;
@@ -30,6 +31,7 @@ use crate::shape::text::{
 use crate::shape::value::{Literal, ParamDefault};
 use crate::shape::{integer, millis};
 
+pub(crate) use builtin::{ConditionFields, RemoteFields, SqlFields, WaitFields};
 pub(crate) use control::{ApprovalFields, AwaitedRunFields, ChildJobFields};
 pub(crate) use data::{EventsFields, InputFields, OutputFields, WindowFields};
 pub(crate) use defaults::DefaultsFields;
@@ -39,7 +41,6 @@ pub(crate) use python::{IndexFields, PythonFields};
 pub(crate) use task::{
     BackoffFields, ResourceFields, RetryFields, SpreadFields, StopAfterFields, TaskFields,
 };
-pub(crate) use transfer::{ConditionFields, CsvFields, RemoteFields, SqlFields, TransferFields, WaitFields};
 
 /// A timeout, from 1 ms to 366 days.
 pub(crate) type Timeout = millis!(TIMEOUT);
@@ -311,7 +312,7 @@ object! {
 
 /// Returns all object layouts, outermost first.
 pub(crate) fn layouts() -> Vec<Layout> {
-    vec![
+    let mut layouts = vec![
         JobFields::LAYOUT,
         ParamFields::LAYOUT,
         AfterFields::LAYOUT,
@@ -335,8 +336,9 @@ pub(crate) fn layouts() -> Vec<Layout> {
         WaitFields::LAYOUT,
         ConditionFields::LAYOUT,
         RemoteFields::LAYOUT,
-        TransferFields::LAYOUT,
-        CsvFields::LAYOUT,
+    ];
+    layouts.extend(transfer::layouts());
+    layouts.extend([
         SqlFields::LAYOUT,
         DuckDbFields::LAYOUT,
         ApprovalFields::LAYOUT,
@@ -361,5 +363,6 @@ pub(crate) fn layouts() -> Vec<Layout> {
         service::ReplicasFields::LAYOUT,
         service::TargetFields::LAYOUT,
         service::ScaleWindowFields::LAYOUT,
-    ]
+    ]);
+    layouts
 }

@@ -99,7 +99,7 @@ fn scripts(task: &TaskSpec) -> Vec<Script<'_>> {
                 }
             }
             for (_, query) in transfer.options.iter().filter(|(name, _)| name == "query") {
-                add(query, Language::Sql, "transfer.query");
+                add(query, Language::Sql, "transfer.rows.query");
             }
         }
         ProgramSpec::Wait(wait) => {
@@ -338,7 +338,7 @@ mod tests {
             "exec: { command: [sh, -c, 'cd . && sh ./run'] }, files: { run: 'echo DATA' }",
             "exec: { command: [make] }, files: { run.sh: 'echo DATA' }",
             "transfer: { from: 'pipe:cat DATA', to: /out }",
-            "transfer: { from: 'pg://db/t', to: /out.csv, query: 'select DATA' }",
+            "transfer: { from: 'pg://db/t', to: /out.csv, rows: { query: 'select DATA' } }",
             "wait: { command: 'test -e DATA' }",
             "exec: { command: [x] }, preconditions: { command: 'test -e DATA' }",
         ] {

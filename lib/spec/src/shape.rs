@@ -21,6 +21,7 @@ pub(crate) mod task;
 pub(crate) mod template;
 pub(crate) mod tenancy;
 pub(crate) mod text;
+pub(crate) mod transfer;
 pub(crate) mod value;
 
 use berth_types::job_spec::OnDisconnect;

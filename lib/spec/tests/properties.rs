@@ -7,6 +7,7 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use berth_spec::{Code, Severity, json_schema, parse, to_yaml};
+use berth_transfer_spec::definition;
 use berth_types::job_spec::template::Template;
 use berth_types::job_spec::{
     AllowFailure, CatchUp, Condition, ConditionKind, Constraint, Container, ControlFlow, Count, Deadline,
@@ -661,8 +662,10 @@ fn transfer(rng: &mut Rng) -> Transfer {
         &[("max_rate", "1048576")],
     ];
     const BACKUP: &[Group] = &[&[("exclude", "x")], &[("generations", "7")]];
+    const PAGES: &[Group] = &[&[("extract", "html")], &[("rows", "append"), ("data_stream", "true")]];
     const TABLES: &[Group] = &[
-        &[("drop", "note")],
+        &[("drop", "note"), ("drop", "$${literal}")],
+        &[("extract", "body=html")],
         &[
             ("rows", "merge"),
             ("new_columns", "add"),
@@ -675,6 +678,7 @@ fn transfer(rng: &mut Rng) -> Transfer {
         &[("cast", "rate=round"), ("types", "rate=numeric(8,2)")],
         &[("bad_rows", "10")],
         &[("lookup", "pg://crm/regions"), ("by", "id"), ("take", "name"), ("take", "land")],
+        &[("lookup", "/rates.csv"), ("by", "day"), ("take", "rate")],
     ];
     const LOAD: &[Group] = &[
         &[("mask", "mail"), ("mask", "phone"), ("mask_key", "pepper")],
@@ -682,13 +686,19 @@ fn transfer(rng: &mut Rng) -> Transfer {
     ];
     let (from, to, groups) = [
         ("${run.dir}/out/", "az://lake/raw/${run.date}/", FILES),
+        ("/site/", "es://search/pages", PAGES),
         ("/data/", "s3://lake/backup/", BACKUP),
         ("pg://crm/orders", "pg://dwh/orders", TABLES),
         ("/data/orders.csv", "pg://dwh/orders", LOAD),
-    ][rng.index(4)];
+    ][rng.index(5)];
     let template = |text: &str| Template::parse(text).unwrap();
     let chosen = groups.iter().filter(|_| rng.below(2) == 0).flat_map(|group| group.iter());
-    let options = chosen.map(|(name, value)| ((*name).to_owned(), template(value))).collect();
+    // The parser puts the settings in the order of their definitions.
+    let mut chosen: Vec<_> = chosen.collect();
+    chosen.sort_by_key(|(name, value)| {
+        definition::all().position(|option| Some(option) == definition::of_setting(name, value))
+    });
+    let options = chosen.iter().map(|(name, value)| ((*name).to_owned(), template(value))).collect();
     Transfer { from: template(from), to: template(to), options }
 }
 

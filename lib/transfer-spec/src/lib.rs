@@ -7,6 +7,7 @@ pub mod cast;
 pub mod compression;
 pub mod connection;
 pub mod csv;
+pub mod definition;
 pub mod options;
 pub mod parquet;
 pub mod patterns;
@@ -19,7 +20,7 @@ pub use store::Store;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
-    /// The option at fault, as it is named in a job spec.
+    /// The name of the setting at fault, or of its group.
     pub option: String,
     pub message: String,
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crate::cast::{self, Cast};
 use crate::csv::Csv;
+use crate::definition::{self, Kind, LOOKUP_BY, LOOKUP_TAKE};
 use crate::{Error, patterns};
 
 /// Memory limit if the spec sets none.
@@ -226,25 +227,29 @@ impl Options {
         match name {
             "include" => self.include.push(setting.pattern()?),
             "exclude" => self.exclude.push(setting.pattern()?),
-            "min_size" => self.limits.min_size = setting.number(0..=u64::MAX)?,
-            "max_size" => self.limits.max_size = Some(setting.number(0..=u64::MAX)?),
+            "min_size" => self.limits.min_size = setting.number()?,
+            "max_size" => self.limits.max_size = Some(setting.number()?),
             "newer_than" => self.limits.newer_than = Some(setting.age()?),
             "older_than" => self.limits.older_than = Some(setting.age()?),
             "overwrite" => self.replace = setting.choice(&[("changed", true), ("never", false)])?,
             "verify" => self.verify = setting.choice(&VERIFY)?,
-            "mirror" => self.mirror = Some(setting.number(0..=100)?),
+            "mirror" => self.mirror = Some(setting.number()?),
             "exact" => self.exact = setting.flag()?,
             "allow_empty" => self.allow_empty = setting.flag()?,
             "take_over" => self.take_over = setting.flag()?,
             "server_side" => self.server_side = setting.choice(&SERVER_SIDE)?,
             "only" => self.mode = setting.choice(&ONLY)?,
             "data_version" => self.data_version = Some(text()),
-            "generations" => self.generations = Some(setting.number(1..=10_000)?),
+            "generations" => self.generations = Some(setting.number()?),
             "restore" => self.restore = Some(text()),
             "id" => self.id = Some(text()),
             "data_stream" => self.data_stream = setting.flag()?,
             "archive" => self.archive = Some(setting.choice(&ARCHIVE)?),
-            "extract" => self.extract = Some(setting.choice(&[("html", Extract::Html)])?),
+            "extract" if value.contains('=') => {
+                setting
+                    .insert(&mut self.transforms.extract, |value| Setting { name, value }.choice(&EXTRACT))?;
+            }
+            "extract" => self.extract = Some(setting.choice(&EXTRACT)?),
             "rows" => self.rows = setting.choice(&ROWS)?,
             "query" => self.query = Some(text()),
             "newer_by" => self.newer_by = Some(text()),
@@ -253,8 +258,8 @@ impl Options {
                 let expected = || setting.invalid("a number, or a duration such as 90s, 10m, 6h or 3d");
                 self.lookback = Some(Lookback::parse(value).ok_or_else(expected)?);
             }
-            "bad_rows" => self.bad_rows = setting.number(0..=u64::MAX)?,
-            "splits" => self.splits = u32::try_from(setting.number(1..=MAX_SPLITS.into())?).ok(),
+            "bad_rows" => self.bad_rows = setting.number()?,
+            "splits" => self.splits = u32::try_from(setting.number()?).ok(),
             "row_security" => self.row_security = setting.flag()?,
             "new_columns" => self.new_columns = setting.choice(&NEW_COLUMNS)?,
             "cast" => setting.insert(&mut self.casts, Cast::parse)?,
@@ -265,18 +270,18 @@ impl Options {
             "rename" => setting.insert(&mut self.transforms.rename, |text| Ok(text.to_owned()))?,
             "add" => setting.insert(&mut self.transforms.add, |text| Ok(text.to_owned()))?,
             "lookup" => self.transforms.lookups.push(Lookup { location: text(), ..Lookup::default() }),
-            "by" | "take" => {
+            LOOKUP_BY | LOOKUP_TAKE => {
                 let misplaced = || Error::new("lookup", format!("`{name}` must follow a `lookup`"));
                 let lookup = self.transforms.lookups.last_mut().ok_or_else(misplaced)?;
-                if name == "by" { lookup.by = text() } else { lookup.take.push(text()) }
+                if name == LOOKUP_BY { lookup.by = text() } else { lookup.take.push(text()) }
             }
-            "at_once" => self.concurrency = usize::try_from(setting.number(1..=256)?).unwrap_or(1),
-            "max_rate" => self.rate = setting.number(0..=u64::MAX)?,
+            "at_once" => self.concurrency = usize::try_from(setting.number_in(1..=256)?).unwrap_or(1),
+            "max_rate" => self.rate = setting.number()?,
             "share" => {
                 self.shard = Some(Shard::parse(value).ok_or_else(|| setting.invalid("a form such as 0/4"))?);
             }
-            "rerun" => self.rerun = setting.number(0..=u64::MAX)?,
-            "memory" => self.memory = setting.number(0..=u64::MAX)?,
+            "rerun" => self.rerun = setting.number()?,
+            "memory" => self.memory = setting.number()?,
             _ => match name.strip_prefix("csv.") {
                 Some(name) => self.csv.set(name, value)?,
                 None => {
@@ -308,6 +313,7 @@ const ONLY: [(&str, Mode); 4] = [
 const ROWS: [(&str, RowsMode); 3] =
     [("replace", RowsMode::Replace), ("append", RowsMode::Append), ("merge", RowsMode::Merge)];
 const ARCHIVE: [(&str, Archive); 2] = [("pack", Archive::Pack), ("unpack", Archive::Unpack)];
+const EXTRACT: [(&str, Extract); 1] = [("html", Extract::Html)];
 const NEW_COLUMNS: [(&str, NewColumns); 3] =
     [("add", NewColumns::Add), ("ignore", NewColumns::Ignore), ("fail", NewColumns::Fail)];
 const SERVER_SIDE: [(&str, ServerSide); 2] = [("auto", ServerSide::Auto), ("never", ServerSide::Never)];
@@ -324,7 +330,15 @@ impl Setting<'_> {
         Error::new(name, format!("invalid `{name}` value `{value}`; use {expected}"))
     }
 
-    fn number(&self, range: RangeInclusive<u64>) -> Result<u64, Error> {
+    /// Parses a number within the range that the option's definition has, if any.
+    fn number(&self) -> Result<u64, Error> {
+        match definition::of_setting(self.name, self.value).map(|option| option.kind) {
+            Some(Kind::Integer { min, max }) => self.number_in(min..=max),
+            _ => self.number_in(0..=u64::MAX),
+        }
+    }
+
+    fn number_in(&self, range: RangeInclusive<u64>) -> Result<u64, Error> {
         let number = self.value.parse().ok().filter(|number| range.contains(number));
         number.ok_or_else(|| match *range.end() {
             u64::MAX => self.invalid("a whole number"),
@@ -333,7 +347,7 @@ impl Setting<'_> {
     }
 
     fn age(&self) -> Result<Duration, Error> {
-        self.number(0..=u64::MAX).map(Duration::from_millis)
+        self.number().map(Duration::from_millis)
     }
 
     fn flag(&self) -> Result<bool, Error> {
@@ -378,7 +392,7 @@ pub enum Archive {
     Pack,
 }
 
-/// The format of files whose text is extracted.
+/// The format of files or values whose text is extracted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Extract {
     Html,
@@ -422,6 +436,8 @@ impl Shard {
 /// Column transformations.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Transforms {
+    /// Columns whose markup is replaced by its text, before the other transformations.
+    pub extract: Vec<(String, Extract)>,
     pub lookups: Vec<Lookup>,
     /// Columns whose values are replaced by hashes.
     pub mask: Vec<String>,

@@ -16,7 +16,7 @@ tasks:
   - name: container
     docker: { image: "nginx:1", entrypoint: nginx, work_dir: /srv, tmpfs: /run, shared_memory: 64Mi, ports: { http: 80 } }
   - name: copy
-    transfer: { from: /in/, to: /out/, include: "*.csv", min_size: 1Ki, newer_than: 1d, max_rate: 10Mi, mirror: 10 }
+    transfer: { from: /in/, to: /out/, include: "*.csv", max_rate: 10Mi, files: { min_size: 1Ki, newer_than: 1d, mirror: 10 } }
   - name: sensor
     wait:
       for: [{ exists: /in/, min_count: 2, stable_for: 10s }, { http: "https://example.com/", status: 204 }]

@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::net::UnixDatagram;
+use std::path::PathBuf;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::Duration;
 
@@ -10,18 +11,17 @@ use berth_client::api;
 use berth_durable::write_private_file;
 use berth_shim::progress::{Tracker, Update};
 use berth_types::assignment::format_setting;
-use clap::Args;
+use clap::{ArgGroup, Args};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::commands::cluster::operator::parse_bytes;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::output::live_display::Bar;
 use crate::session::Session;
 use crate::transfer_program;
 
-use flags::{CsvFlags, FileFlags, RowFlags, SpecText};
+use flags::Settings;
 
 mod flags;
 
@@ -31,6 +31,7 @@ const MESSAGE_MAX: usize = 8 << 10;
 
 #[derive(Debug, Args)]
 #[command(
+    group = ArgGroup::new("masking").arg("mask").requires("mask_key_file"),
     after_help = "To resume an interrupted transfer, run the same command again. Configure access to a store \
      with `berth connection set lake --local`."
 )]
@@ -40,54 +41,34 @@ pub(crate) struct Cp {
     from: String,
     /// Destination path or URI
     to: String,
-    #[command(flatten)]
-    files: FileFlags,
-    #[command(flatten)]
-    rows: RowFlags,
-    #[command(flatten)]
-    csv: CsvFlags,
-    /// Fail if anything is skipped or altered, instead of reporting it
-    #[arg(long)]
-    exact: bool,
-    /// Accept a source without files or rows, even if that empties the destination
-    #[arg(long)]
-    allow_empty: bool,
-    /// Bandwidth limit in bytes per second (e.g. 10Mi)
-    #[arg(long, value_name = "BYTES", value_parser = parse_bytes)]
-    max_rate: Option<u64>,
-    /// Show what would be copied and deleted, without changing anything
+    /// Shows what would be copied and deleted, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Skip verification after the transfer
-    #[arg(long)]
-    no_verify: bool,
-    /// After the transfer, read both sides and compare their contents
-    #[arg(long, conflicts_with = "no_verify")]
-    read_back: bool,
-    /// Compare the contents of both sides without copying
+    /// Compares the contents of both sides without copying
     #[arg(long, conflicts_with = "dry_run")]
     verify: bool,
+    #[command(flatten)]
+    settings: Settings,
+    /// File with the key for --mask
+    #[arg(long, value_name = "FILE", requires = "mask")]
+    mask_key_file: Option<PathBuf>,
 }
 
 impl Cp {
     fn transfer_spec(&self) -> String {
-        let mut spec = SpecText::default();
-        spec.add("from", [&self.from]);
-        spec.add("to", [&self.to]);
-        self.files.write(&mut spec);
-        self.rows.write(&mut spec);
-        self.csv.write(&mut spec);
-        spec.add("exact", self.exact.then_some(true));
-        spec.add("allow_empty", self.allow_empty.then_some(true));
-        spec.add("max_rate", self.max_rate);
-        spec.add("verify", self.no_verify.then_some("none").or(self.read_back.then_some("read_back")));
-        spec.add("only", self.dry_run.then_some("plan").or(self.verify.then_some("verify")));
-        spec.0
+        let mut spec = format_setting("from", &self.from) + &format_setting("to", &self.to);
+        spec.extend(self.settings.0.iter().map(|(name, value)| format_setting(name, value)));
+        spec.extend(
+            self.mask_key_file.iter().map(|path| format_setting("mask_key", &path.to_string_lossy())),
+        );
+        spec.extend(self.dry_run.then(|| format_setting("only", "plan")));
+        spec.extend(self.verify.then(|| format_setting("only", "verify")));
+        spec
     }
 
     pub(crate) fn run(self, session: &Session) -> Result<Exit, Failure> {
         let dir = create_spec_dir(&self.transfer_spec(), &[&self.from, &self.to])?;
-        if let Some(path) = &self.rows.mask_key_file {
+        if let Some(path) = &self.mask_key_file {
             let unreadable = |error| Failure::usage(format!("cannot read {}: {error}", path.display()));
             std::os::unix::fs::symlink(
                 fs::canonicalize(path).map_err(unreadable)?,
@@ -199,24 +180,33 @@ mod tests {
 
     use super::*;
 
+    fn transfer_spec(flags: &str) -> Result<String, clap::Error> {
+        let arguments = ["cp", "a\\b/", "az://lake/x/"].into_iter().chain(flags.split_whitespace());
+        let matches = Cp::augment_args(clap::Command::new("cp")).try_get_matches_from(arguments)?;
+        Ok(Cp::from_arg_matches(&matches)?.transfer_spec())
+    }
+
     #[test]
-    fn transfer_spec_omits_defaults() {
-        let arguments = [
-            "cp",
-            "a\\b/",
-            "az://lake/x/",
-            "--include",
-            "*.gz",
-            "--no-overwrite",
-            "--max-rate",
-            "1Mi",
-            "--restore",
-        ];
-        let cp = Cp::augment_args(clap::Command::new("cp")).get_matches_from(arguments);
-        let cp = Cp::from_arg_matches(&cp).unwrap();
-        assert_eq!(
-            cp.transfer_spec(),
-            "from a\\\\b/\nto az://lake/x/\ninclude *.gz\noverwrite never\nrestore latest\nmax_rate 1048576\n"
-        );
+    fn flags_become_settings() {
+        for (flags, settings) in [
+            ("", ""),
+            ("--include *.gz --exact --no-overwrite", "include *.gz\nexact true\noverwrite never\n"),
+            ("--max-rate 1Mi --older-than 2s", "max_rate 1048576\nolder_than 2000\n"),
+            ("--restore", "restore latest\n"),
+            ("--restore=2026-01-31 --dry-run", "restore 2026-01-31\nonly plan\n"),
+            ("--extract html", "extract html\n"),
+            ("--merge --extract a=html --extract b=html", "rows merge\nextract a=html\nextract b=html\n"),
+            ("--csv-header false --csv-columns a,b", "csv.header false\ncsv.columns a\ncsv.columns b\n"),
+            ("--mask a --mask-key-file key", "mask a\nmask_key key\n"),
+        ] {
+            assert_eq!(transfer_spec(flags).unwrap(), format!("from a\\\\b/\nto az://lake/x/\n{settings}"));
+        }
+    }
+
+    #[test]
+    fn rejects_invalid_flags() {
+        for flags in ["--merge --append", "--mirror 101", "--new-columns drop", "--mask a"] {
+            assert!(transfer_spec(flags).is_err(), "{flags}");
+        }
     }
 }

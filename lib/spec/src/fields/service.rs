@@ -48,7 +48,7 @@ fn borrow(layout: &Layout, names: &[&str]) -> Vec<Field> {
         },
         "count" => Field {
             doc: &["Number of tasks. Each has its own host name: `NAME-0`, `NAME-1` and so on."],
-            schema: <integer!(INSTANCES)>::schema,
+            schema: &(<integer!(INSTANCES)>::schema as fn() -> serde_json::Value),
             ..field
         },
         "distinct" => Field {

@@ -8,7 +8,7 @@ use super::{
 use crate::reader::Spanned;
 use crate::reader::object::object;
 use crate::shape::amount::{Amount, Cpu, Memory};
-use crate::shape::builtin::{RemoteShape, SqlShape, TransferShape, WaitShape};
+use crate::shape::builtin::{RemoteShape, SqlShape, WaitShape};
 use crate::shape::collection::OneOrMore;
 use crate::shape::connections::Connections;
 use crate::shape::control::AwaitedRunShape;
@@ -23,6 +23,7 @@ use crate::shape::task::{Attribute, Causes, ConstraintText, CountShape, ForEachS
 use crate::shape::text::{
     DistinctWord, Flag, Name, NetworkWord, StopScopeWord, StopSignalWord, TaskName, TriggerWord,
 };
+use crate::shape::transfer::TransferShape;
 use crate::shape::{OnDisconnectShape, integer, millis};
 
 /// A retry delay, from 1 ms to 7 days.

@@ -6,7 +6,7 @@ use crate::code::Code;
 use crate::diagnostic::Diagnostic;
 use crate::diagnostic::wording::{closest, did_you_mean, list, nearest, quote};
 use crate::fields::{
-    ApprovalFields, ChildJobFields, EventsFields, JobFields, ScheduleFields, TaskFields, service,
+    ApprovalFields, ChildJobFields, EventsFields, JobFields, ScheduleFields, TaskFields, service, transfer,
 };
 use crate::fields::{ConditionFields, FileFields};
 use crate::reader::object::{Field, Layout, Object, Presence};
@@ -29,6 +29,13 @@ pub(crate) struct CheckedMap<'n> {
     /// unknown key or the document is truncated.
     pub(crate) incomplete: bool,
     span: Span,
+}
+
+impl<'n> CheckedMap<'n> {
+    /// Returns the value of a field, if it is set.
+    pub(crate) fn get(&self, name: &str) -> Option<&'n Node> {
+        self.fields.get(name).map(|entry| &*entry.value)
+    }
 }
 
 impl Reader<'_> {
@@ -158,8 +165,9 @@ impl Reader<'_> {
     }
 
     fn report_unknown_field(&mut self, entry: &Entry, layout: &Layout, map: &CheckedMap<'_>) {
-        let misuse =
-            replacement_hint(&entry.key, layout).or_else(|| service::misuse_hint(&entry.key, layout));
+        let misuse = replacement_hint(&entry.key, layout)
+            .or_else(|| service::misuse_hint(&entry.key, layout))
+            .or_else(|| transfer::misplaced_option_hint(&entry.key, layout));
         let suggested = layout.suggest(&entry.key).filter(|name| !map.fields.contains_key(name));
         let executors: Vec<&str> = layout.names(Presence::Executor).collect();
         let is_executor = misuse.is_none()

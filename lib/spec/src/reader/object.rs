@@ -2,6 +2,8 @@
 //! defaults and documentation. The parser, suggestions, JSON Schema and reference page are derived from the
 //! layouts.
 
+use std::fmt::Debug;
+
 use serde_json::{Value, json};
 
 use crate::diagnostic::wording::nearest;
@@ -19,8 +21,18 @@ pub(crate) struct Field {
     pub(crate) default: Option<&'static str>,
     /// Common incorrect names for the field, used for suggestions.
     pub(crate) aka: &'static [&'static str],
-    /// Returns the JSON Schema of the value.
-    pub(crate) schema: fn() -> Value,
+    pub(crate) schema: &'static dyn Schema,
+}
+
+/// The source of a value's JSON Schema.
+pub(crate) trait Schema: Debug + Sync {
+    fn to_json(&self) -> Value;
+}
+
+impl Schema for fn() -> Value {
+    fn to_json(&self) -> Value {
+        self()
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,13 +74,13 @@ impl Field {
 
     /// Returns an example value for the field: its schema's constant or first enum value, if any.
     pub(crate) fn example(&self) -> Option<String> {
-        let schema = (self.schema)();
+        let schema = self.schema.to_json();
         let only = schema.get("const").or_else(|| schema.get("enum")?.get(0))?;
         only.as_str().map(ToOwned::to_owned)
     }
 
     fn schema(&self) -> Value {
-        let mut schema = (self.schema)();
+        let mut schema = self.schema.to_json();
         schema["description"] = self.summary().into();
         if let Some(default) = self.default.filter(|default| *default != "{}") {
             let number = default.parse::<i64>().map(Value::from).ok();
@@ -194,7 +206,7 @@ macro_rules! object {
                     presence: object!(@presence $presence),
                     default: object!(@option $($default)?),
                     aka: &[$($aka),*],
-                    schema: <$shape as $crate::shape::Shape>::schema,
+                    schema: &(<$shape as $crate::shape::Shape>::schema as fn() -> serde_json::Value),
                 }),+],
                 other: object!(@option $(<$other as $crate::shape::Shape>::schema)?),
             };

@@ -1,22 +1,18 @@
-//! Values of the built-in task types: transfers, waits, SQL statements and remote jobs.
+//! Values of the built-in task types: locations, waits, SQL statements and remote jobs.
 
 use berth_types::job_spec::template::Template;
-use berth_types::job_spec::{
-    CONDITIONS_MAX, Condition, ConditionKind, OPTIONS_MAX, Remote, Sql, Transfer, Wait,
-};
+use berth_types::job_spec::{CONDITIONS_MAX, Condition, ConditionKind, Remote, Sql, Transfer, Wait};
 use berth_types::time::Millis;
 use serde_json::{Value, json};
 
 use crate::diagnostic::wording::quote;
-use crate::fields::{ConditionFields, CsvFields, RemoteFields, SqlFields, TransferFields, WaitFields};
-use crate::reader::object::Object;
+use crate::fields::{ConditionFields, RemoteFields, SqlFields, WaitFields};
 use crate::reader::{Reader, Slot};
 use crate::shape::Shape;
 use crate::shape::collection::OneOrMore;
 use crate::shape::data::read_location;
 use crate::shape::duration::{DurationIn, resembles_duration};
 use crate::shape::template::TemplateText;
-use crate::shape::text::FreeText;
 use crate::syntax::tree::{self, Node};
 
 /// A transfer location: a path on the node, or a URI such as `az://CONNECTION/CONTAINER/PATH`.
@@ -38,139 +34,6 @@ impl Shape for Location {
     fn schema() -> Value {
         TemplateText::schema()
     }
-}
-
-/// A transfer whose options all work with its stores.
-#[derive(Debug, Clone)]
-pub(crate) struct TransferShape(pub(crate) Transfer);
-
-impl Shape for TransferShape {
-    fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let fields = TransferFields::read(node, reader)?;
-        if fields.incomplete {
-            return None;
-        }
-        let transfer = transfer(&fields)?;
-        if transfer.options.len() > OPTIONS_MAX {
-            let message =
-                format!("a transfer can have at most {OPTIONS_MAX} options, counting each list item");
-            return reader.reject(reader.invalid_value(node.span, message));
-        }
-        let Err(error) = transfer.check_options() else { return Some(TransferShape(transfer)) };
-        let span = node.get(&error.option).map_or(node.span, |value| value.span);
-        reader.reject(reader.invalid_value(span, error.message))
-    }
-
-    fn schema() -> Value {
-        TransferFields::schema()
-    }
-}
-
-/// Builds a transfer from its fields. Options at their default value are omitted.
-fn transfer(fields: &TransferFields) -> Option<Transfer> {
-    let mut options = Vec::new();
-    let mut add = |name: &str, value: Template| options.push((name.to_owned(), value));
-    for (name, strings) in [
-        ("include", &fields.include),
-        ("exclude", &fields.exclude),
-        ("mask", &fields.mask),
-        ("drop", &fields.drop),
-    ] {
-        let strings = strings.value().map_or(&[][..], |strings| &strings.0);
-        strings.iter().for_each(|text| add(name, Template::literal(text.value.0.as_str())));
-    }
-    for (name, number) in [
-        ("min_size", fields.min_size.value().map(|size| size.0)),
-        ("max_size", fields.max_size.value().map(|size| size.0)),
-        ("newer_than", fields.newer_than.value().map(|duration| duration.0.0)),
-        ("older_than", fields.older_than.value().map(|duration| duration.0.0)),
-    ] {
-        number.iter().for_each(|number| add(name, Template::literal(number.to_string())));
-    }
-    for (name, word) in [
-        ("overwrite", fields.overwrite.value()?.0),
-        ("rows", fields.rows.value()?.0),
-        ("verify", fields.verify.value()?.0),
-        ("new_columns", fields.new_columns.value()?.0),
-        ("server_side", fields.server_side.value()?.0),
-    ] {
-        if Some(word) != TransferFields::LAYOUT.field(name)?.default {
-            add(name, Template::literal(word));
-        }
-    }
-    for (name, flag) in [
-        ("exact", &fields.exact),
-        ("allow_empty", &fields.allow_empty),
-        ("take_over", &fields.take_over),
-        ("row_security", &fields.row_security),
-        ("changes", &fields.changes),
-        ("data_stream", &fields.data_stream),
-    ] {
-        if flag.value()?.0 {
-            add(name, Template::literal("true"));
-        }
-    }
-    let template = |slot: &Slot<TemplateText>| slot.value().map(|text| text.0.clone());
-    for (name, value) in [
-        ("archive", fields.archive.value().map(|archive| Template::literal(archive.0))),
-        ("extract", fields.extract.value().map(|format| Template::literal(format.0))),
-        ("id", literal(&fields.id)),
-        ("query", template(&fields.query)),
-        ("newer_by", literal(&fields.newer_by)),
-        ("lookback", literal(&fields.lookback)),
-        ("mask_key", literal(&fields.mask_key)),
-        ("restore", template(&fields.restore)),
-    ] {
-        value.into_iter().for_each(|value| add(name, value));
-    }
-    for (name, pairs) in
-        [("rename", &fields.rename), ("add", &fields.add), ("cast", &fields.cast), ("types", &fields.types)]
-    {
-        for (key, value) in pairs.value().map_or(&[][..], |pairs| &pairs.0) {
-            add(name, Template::parse(&format!("{}={value}", Template::literal(key.as_str()))).ok()?);
-        }
-    }
-    for (name, number) in [
-        ("mirror", fields.mirror.value().map(|percent| percent.0)),
-        ("bad_rows", fields.bad_rows.value().map(|count| count.0)),
-        ("splits", fields.splits.value().map(|count| count.0)),
-        ("generations", fields.generations.value().map(|count| count.0)),
-        ("max_rate", fields.max_rate.value().map(|rate| rate.0)),
-    ] {
-        number.iter().for_each(|number| add(name, Template::literal(number.to_string())));
-    }
-    for lookup in fields.lookup.value().map_or(&[][..], |lookups| &lookups.0) {
-        let lookup = &lookup.value;
-        add("lookup", lookup.from.value()?.0.clone());
-        add("by", literal(&lookup.by)?);
-        let taken = &lookup.take.value()?.0;
-        taken.iter().for_each(|name| add("take", Template::literal(name.value.0.as_str())));
-    }
-    options.extend(fields.csv.value().map(csv_options).unwrap_or_default());
-    Some(Transfer { from: fields.from.value()?.0.clone(), to: fields.to.value()?.0.clone(), options })
-}
-
-fn csv_options(fields: &CsvFields) -> Vec<(String, Template)> {
-    let has_no_header = fields.header.value().is_some_and(|header| !header.0);
-    let settings = [
-        ("delimiter", literal(&fields.delimiter)),
-        ("quote", literal(&fields.quote)),
-        ("escape", literal(&fields.escape)),
-        ("encoding", literal(&fields.encoding)),
-        ("header", has_no_header.then(|| Template::literal("false"))),
-        ("null", literal(&fields.null)),
-    ];
-    let columns = fields.columns.value().into_iter().flat_map(|columns| &columns.0);
-    let columns = columns.map(|column| ("columns", Some(Template::literal(column.value.0.as_str()))));
-    settings
-        .into_iter()
-        .chain(columns)
-        .filter_map(|(name, value)| Some((format!("csv.{name}"), value?)))
-        .collect()
-}
-
-fn literal(slot: &Slot<FreeText>) -> Option<Template> {
-    slot.value().map(|text| Template::literal(text.0.as_str()))
 }
 
 /// A wait condition: either a location that must exist, or a map such as `{ exists: LOCATION, min_count: 3

@@ -1,5 +1,7 @@
 //! Bounded integers, factors and exact decimals.
 
+use std::ops::RangeInclusive;
+
 use berth_types::job_spec::limits::RETRY_FACTOR_MILLI;
 use serde_json::{Value, json};
 
@@ -25,18 +27,7 @@ impl<const MIN: u64, const MAX: u64> IntIn<MIN, MAX> {
 
 impl<const MIN: u64, const MAX: u64> Shape for IntIn<MIN, MAX> {
     fn read(node: &Node, reader: &mut Reader<'_>) -> Option<Self> {
-        let number = read_integer(node, reader, "an integer")?;
-        if let Some(number) = number.filter(|number| (MIN..=MAX).contains(number)) {
-            return Some(IntIn(number));
-        }
-        let text = reader.source.slice(node.span).to_owned();
-        let message = format!(
-            "{} is {text}, but must be between {} and {}",
-            quote(reader.field()),
-            with_separators(MIN),
-            with_separators(MAX)
-        );
-        reader.reject(reader.invalid_value(node.span, message))
+        read_integer_in(node, reader, MIN..=MAX).map(IntIn)
     }
 
     fn schema() -> Value {
@@ -71,6 +62,26 @@ impl Shape for Factor {
     fn schema() -> Value {
         json!({ "type": "number", "minimum": 1, "maximum": 100 })
     }
+}
+
+/// Reads an integer within `range`.
+pub(crate) fn read_integer_in(
+    node: &Node,
+    reader: &mut Reader<'_>,
+    range: RangeInclusive<u64>,
+) -> Option<u64> {
+    let number = read_integer(node, reader, "an integer")?;
+    if let Some(number) = number.filter(|number| range.contains(number)) {
+        return Some(number);
+    }
+    let text = reader.source.slice(node.span).to_owned();
+    let message = format!(
+        "{} is {text}, but must be between {} and {}",
+        quote(reader.field()),
+        with_separators(*range.start()),
+        with_separators(*range.end())
+    );
+    reader.reject(reader.invalid_value(node.span, message))
 }
 
 /// Reads a YAML 1.2 integer. Returns `Some(None)` if it is negative or overflows `u64`. Rejects notations

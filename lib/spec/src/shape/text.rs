@@ -149,14 +149,6 @@ word!(OnTimeoutWord(&'static str), ["fail", "run", "skip"], identity);
 word!(ApproverWord(Role), Approval::ROLES, Role::as_str);
 word!(ApprovalTimeoutWord(ApprovalTimeout), ApprovalTimeout::ALL, ApprovalTimeout::as_str);
 
-word!(OverwriteWord(&'static str), ["changed", "never"], identity);
-word!(VerifyWord(&'static str), ["listed", "read_back", "none"], identity);
-word!(RowsWord(&'static str), ["replace", "append", "merge"], identity);
-word!(NewColumnsWord(&'static str), ["fail", "add", "ignore"], identity);
-word!(ServerSideWord(&'static str), ["auto", "never"], identity);
-word!(ExtractWord(&'static str), ["html"], identity);
-word!(ArchiveWord(&'static str), ["unpack", "pack"], identity);
-
 /// Returns the keyword for a trigger rule. `None` is written as `always`, meaning that the task does not wait
 /// for its dependencies.
 fn trigger(rule: Option<Trigger>) -> &'static str {

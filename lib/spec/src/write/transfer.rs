@@ -1,84 +1,76 @@
 //! Serializes transfers, waits, SQL statements and remote jobs.
 
+use berth_transfer_spec::definition::{self, Definition, GENERAL, GROUPS, Kind, LOOKUP_BY, LOOKUP_TAKE};
 use berth_types::job_spec::template::{Piece, Template};
 use berth_types::job_spec::{Condition, Remote, Sql, Transfer, Wait};
 use berth_types::time::Millis;
 
 use super::{bytes, double_quote, list, map, template};
 
-/// Options whose value is a list.
-const LISTS: [&str; 4] = ["include", "exclude", "mask", "drop"];
-/// Options whose value is a map.
-const PAIRS: [&str; 4] = ["rename", "add", "cast", "types"];
-/// The prefix of the options that describe the CSV dialect.
-const CSV: &str = "csv.";
-/// The transfer options that together describe one lookup. `take` is a list.
-const LOOKUP: [&str; 3] = ["lookup", "by", "take"];
+type Setting = (String, Template);
 
 pub(super) fn transfer(transfer: &Transfer) -> String {
-    let Transfer { from, to, options } = transfer;
+    let Transfer { from, to, options: settings } = transfer;
     let mut fields = vec![format!("from: {}", template(from)), format!("to: {}", template(to))];
-    let named = |key: &'static str| options.iter().filter(move |(name, _)| name == key);
-    for key in LISTS {
-        let values: Vec<String> = named(key).map(|(_, value)| template(value)).collect();
-        if !values.is_empty() {
-            fields.push(format!("{key}: {}", list(values.into_iter())));
+    fields.extend(GENERAL.iter().filter_map(|option| option_field(option, settings)));
+    for group in GROUPS {
+        let nested: Vec<String> =
+            group.options.iter().filter_map(|option| option_field(option, settings)).collect();
+        if !nested.is_empty() {
+            fields.push(format!("{}: {}", group.name, map(nested)));
         }
     }
-    for key in PAIRS {
-        let pair = |(_, value): &(String, Template)| {
-            let text = value.to_string();
-            let (name, value) = text.split_once('=').unwrap_or((&text, ""));
-            format!("{}: {}", double_quote(&name.replace("$${", "${")), double_quote(value))
-        };
-        let pairs: Vec<String> = named(key).map(pair).collect();
-        if !pairs.is_empty() {
-            fields.push(format!("{key}: {}", map(pairs)));
-        }
-    }
-    let lookups = options.split(|(name, _)| name == LOOKUP[0]).skip(1).zip(named(LOOKUP[0]));
-    let lookups: Vec<String> = lookups.map(|(rest, (_, from))| lookup(from, rest)).collect();
-    if !lookups.is_empty() {
-        fields.push(format!("lookup: {}", list(lookups.into_iter())));
-    }
-    fields.extend(csv(options));
-    let is_single = |name: &str| {
-        !name.starts_with(CSV) && !LISTS.iter().chain(&PAIRS).chain(&LOOKUP).any(|known| *known == name)
-    };
-    fields.extend(options.iter().filter(|(name, _)| is_single(name)).map(
-        |(name, value)| match name.as_str() {
-            "id" | "query" | "newer_by" | "lookback" | "mask_key" | "restore" => {
-                format!("{name}: {}", template(value))
-            }
-            _ => setting(name, &value.to_string()),
-        },
-    ));
+    // API clients can use settings that no option compiles to. A diff must not hide them.
+    let internal = settings.iter().filter(|setting| definition_of(setting).is_none());
+    fields.extend(internal.map(|(name, value)| format!("{name}: {}", template(value))));
     map(fields)
 }
 
-/// Formats the `csv` field, if the transfer has any of its settings.
-fn csv(options: &[(String, Template)]) -> Option<String> {
-    let (mut fields, mut columns) = (Vec::new(), Vec::new());
-    for (name, value) in options {
-        let text: String = value.pieces().iter().filter_map(Piece::text).collect();
-        match name.strip_prefix(CSV) {
-            None => {}
-            Some("columns") => columns.push(double_quote(&text)),
-            Some("header") => fields.push(format!("header: {text}")),
-            Some(name) => fields.push(format!("{}: {}", double_quote(name), double_quote(&text))),
-        }
-    }
-    fields.extend((!columns.is_empty()).then(|| format!("columns: {}", list(columns.into_iter()))));
-    (!fields.is_empty()).then(|| format!("csv: {}", map(fields)))
+fn definition_of((name, value): &Setting) -> Option<&'static Definition> {
+    definition::of_setting(name, &value.to_string())
 }
 
-/// Formats a lookup from the options that follow its `lookup` entry.
-fn lookup(from: &Template, rest: &[(String, Template)]) -> String {
-    let values_of = |key: &str| -> Vec<String> {
-        rest.iter().filter(|(name, _)| name == key).map(|(_, value)| template(value)).collect()
+/// Formats an option, if any of the settings belongs to it.
+fn option_field(option: &Definition, settings: &[Setting]) -> Option<String> {
+    let own: Vec<&Setting> =
+        settings.iter().filter(|setting| definition_of(setting) == Some(option)).collect();
+    let values = own.iter().map(|(_, value)| value);
+    let (_, last) = own.last()?;
+    let number = || last.to_string().parse().unwrap_or_default();
+    let value = match option.kind {
+        Kind::Bool | Kind::Choice(_) | Kind::Integer { .. } => last.to_string(),
+        Kind::Size => bytes(number()),
+        Kind::Duration => Millis(number()).to_string(),
+        Kind::Text => plain_text(last),
+        Kind::Template => template(last),
+        Kind::List => list(values.map(plain_text)),
+        Kind::Map => map(values.map(map_entry)),
+        Kind::Lookups => list(own.chunk_by(|_, (next, _)| next != option.setting).map(lookup)),
     };
-    let by = values_of(LOOKUP[1]).concat();
-    format!("{{ from: {}, by: {by}, take: {} }}", template(from), list(values_of(LOOKUP[2]).into_iter()))
+    Some(format!("{}: {value}", option.name))
+}
+
+/// Formats a value for a field that expands no variables, and so needs no escape for `${`.
+fn plain_text(value: &Template) -> String {
+    let text: Option<String> = value.pieces().iter().map(Piece::text).collect();
+    text.map_or_else(|| template(value), |text| double_quote(&text))
+}
+
+/// Formats a `COLUMN=VALUE` setting.
+fn map_entry(pair: &Template) -> String {
+    let text = pair.to_string();
+    let (column, value) = text.split_once('=').unwrap_or((&text, ""));
+    format!("{}: {}", double_quote(&column.replace("$${", "${")), double_quote(value))
+}
+
+/// Formats the settings of one lookup, of which the first is its location.
+fn lookup(settings: &[&Setting]) -> String {
+    let values_of = |key: &'static str| {
+        settings.iter().filter(move |(name, _)| name == key).map(|(_, value)| plain_text(value))
+    };
+    let (_, from) = settings[0];
+    let by = values_of(LOOKUP_BY).next_back().unwrap_or_default();
+    format!("{{ from: {}, by: {by}, take: {} }}", template(from), list(values_of(LOOKUP_TAKE)))
 }
 
 pub(super) fn remote(remote: &Remote) -> String {
@@ -118,12 +110,12 @@ fn condition(condition: &Condition) -> String {
     map(fields)
 }
 
-/// Formats a transfer or condition setting. Sizes are stored in bytes and durations in milliseconds.
+/// Formats a setting of a condition. Sizes are stored in bytes and durations in milliseconds.
 fn setting(name: &str, value: &str) -> String {
     let number = value.parse::<u64>().unwrap_or_default();
     match name {
-        "newer_than" | "older_than" | "stable_for" => format!("{name}: {}", Millis(number)),
-        "min_size" | "max_size" | "max_rate" => format!("{name}: {}", bytes(number)),
+        "newer_than" | "stable_for" => format!("{name}: {}", Millis(number)),
+        "min_size" => format!("{name}: {}", bytes(number)),
         _ => format!("{name}: {value}"),
     }
 }

@@ -20,7 +20,7 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    const fn number(min: u64, max: u64) -> Bounds {
+    pub(super) const fn number(min: u64, max: u64) -> Bounds {
         Bounds { min, max, is_duration: false }
     }
 
@@ -110,12 +110,11 @@ pub const FAKE_DURATION: Bounds = Bounds::duration(0, YEAR);
 pub const FAKE_FAILURES: Bounds = Bounds::number(0, 1_000_000);
 pub const FAKE_EXIT_CODE: Bounds = Bounds::number(0, 255);
 
-// Waits, remote jobs and transfers.
+// Waits and remote jobs. The ranges of transfer options are part of their definitions.
 /// The poll interval of a wait or a remote job, and a condition's `stable_for`.
 pub const POLL: Bounds = Bounds::duration(SECOND, HOUR);
 pub const MIN_COUNT: Bounds = Bounds::number(1, 1_000_000_000);
 pub const HTTP_STATUS: Bounds = Bounds::number(100, 599);
-pub const BAD_ROWS: Bounds = Bounds::number(0, 1_000_000);
-pub const SPLITS: Bounds = Bounds::number(1, berth_transfer_spec::options::MAX_SPLITS as u64);
-pub const GENERATIONS: Bounds = Bounds::number(1, 10_000);
+
+/// Any percentage.
 pub const PERCENT: Bounds = Bounds::number(0, 100);

@@ -500,7 +500,7 @@ fn array_loads_a_table_in_splits_and_a_rerun_loads_it_again() {
         connect.arg(format!("{}/postgres", database.address)).stdin(fs::File::open(secure.dir.join("key"))?);
         check_output(&connect.output()?, 0, &[])?;
         let text = spec("split", "pg://crm/orders", "pg://crm/copy")
-            .replace(" }\n", ", splits: 6 }\n    count: 3\n");
+            .replace(" }\n", ", rows: { splits: 6 } }\n    count: 3\n");
         fs::write(secure.dir.join("split.yaml"), text)?;
         check_output(&secure.local(&["job", "run", "split.yaml", "--wait"])?, 0, &["succeeded"])?;
         ensure!(sql("SELECT count(*), (SELECT count(*) FROM berth_splits) FROM copy")? == "20000|1");

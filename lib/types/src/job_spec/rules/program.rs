@@ -2,6 +2,8 @@
 
 use std::fmt::Display;
 
+use berth_transfer_spec::definition::{self, Kind};
+
 use super::{Checked, Violation, at_most, distinct, duration, ensure, in_range, no_error, valid_name};
 use crate::job_spec::limits::{self, Bounds};
 use crate::job_spec::{
@@ -10,19 +12,6 @@ use crate::job_spec::{
 };
 use crate::model::OUTPUT_BYTES_MAX;
 use crate::name::{NameKind, is_secret_name};
-
-/// The numeric options of a transfer.
-const TRANSFER_NUMBERS: [(&str, Bounds); 9] = [
-    ("min_size", limits::BYTES),
-    ("max_size", limits::BYTES),
-    ("max_rate", limits::BYTES),
-    ("newer_than", limits::TIMEOUT),
-    ("older_than", limits::TIMEOUT),
-    ("bad_rows", limits::BAD_ROWS),
-    ("splits", limits::SPLITS),
-    ("generations", limits::GENERATIONS),
-    ("mirror", limits::PERCENT),
-];
 
 /// The settings of a condition.
 const CONDITION_SETTINGS: [(&str, Bounds); 5] = [
@@ -82,14 +71,27 @@ fn check_transfer(transfer: &Transfer) -> Checked {
     no_error("transfer.from", Transfer::location_error(&transfer.from))?;
     no_error("transfer.to", Transfer::destination_error(&transfer.to))?;
     at_most("transfer", transfer.options.len(), OPTIONS_MAX)?;
+    let mut numeric = Vec::new();
     for (name, value) in &transfer.options {
-        if let Some(bounds) = bounds_of(name, &TRANSFER_NUMBERS) {
-            number(format_args!("transfer.{name}"), &value.to_string(), bounds)?;
-        }
+        let value = value.to_string();
+        let Some(option) = definition::of_setting(name, &value) else { continue };
+        let bounds = match option.kind {
+            Kind::Integer { min, max } => Bounds::number(min, max),
+            Kind::Size => limits::BYTES,
+            Kind::Duration => limits::TIMEOUT,
+            Kind::Bool
+            | Kind::Choice(_)
+            | Kind::Text
+            | Kind::Template
+            | Kind::List
+            | Kind::Map
+            | Kind::Lookups => continue,
+        };
+        number(format_args!("transfer.{}", option.path()), &value, bounds)?;
+        numeric.push(name);
     }
-    let names = transfer.options.iter().map(|(name, _)| name);
-    distinct("transfer", names.filter(|name| bounds_of(name, &TRANSFER_NUMBERS).is_some()))?;
-    no_error("transfer.lookup", transfer.lookups().find_map(Transfer::location_error))?;
+    distinct("transfer", numeric.iter())?;
+    no_error("transfer.rows.lookup", transfer.lookups().find_map(Transfer::location_error))?;
     no_error("transfer", transfer.check_options().err().map(|error| error.message))
 }
 
