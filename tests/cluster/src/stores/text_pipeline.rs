@@ -16,26 +16,21 @@ use crate::harness::secure_cluster::SecureServer;
 use crate::harness::waiting::until;
 use crate::stores::transfers::{StoreServer, TRANSFER_TIMEOUT};
 
-/// The tenants, and how many pages each has.
+/// The tenants, and how many articles each has.
 const TENANTS: [(&str, usize); 3] = [("acme", 40), ("globex", 50), ("initech", 60)];
-const DAY: &str = "2026-01-31";
 
-/// Writes a tenant's crawl and articles. The arguments are its name, its number of pages and MongoDB's address.
+/// Writes a tenant's articles. The arguments are its name, its number of articles and MongoDB's address.
 const CREATE_SOURCES: &str = r#"
-import bson, datetime, pymongo, sys, zipfile
+import bson, datetime, pymongo, sys
 tenant, count, address = sys.argv[1], int(sys.argv[2]), sys.argv[3]
-with zipfile.ZipFile(f'{tenant}.zip', 'w') as crawl:
-    for n in range(count):
-        crawl.writestr(f'{n}.html', f'<html lang="en"><title>Page {n}</title><script>track()</script>'
-            f'<article><p>The harbor of {tenant} has berth number {n}.</p></article></html>')
 pymongo.MongoClient(address)[tenant].articles.insert_many(
-    {'path': f'{n}.html', 'author_id': n % 2, 'tags': [tenant, 'port'], 'published': datetime.datetime(2026, 1, 1),
+    {'title': f'Article {n}', 'author_id': n % 2, 'tags': [tenant, 'port'], 'published': datetime.datetime(2026, 1, 1),
+        'body': f'<script>track()</script><p>The <b>harbor</b> of {tenant} has berth &#35;{n}.</p>',
         'review': {'_id': bson.ObjectId(), 'at': datetime.datetime(1969, 1, 1)}}
     for n in range(count))
 "#;
 
 struct Stores {
-    blobs: StoreServer,
     postgres: StoreServer,
     mongodb: StoreServer,
     solr: StoreServer,
@@ -45,7 +40,6 @@ struct Stores {
 impl Stores {
     async fn start(dir: &Path, postgres: &Path) -> Result<Option<Stores>> {
         let cores = TENANTS.map(|(tenant, _)| tenant);
-        let Some(blobs) = StoreServer::azurite(dir).await? else { return Ok(None) };
         let Some(mongodb) = StoreServer::mongodb(dir).await? else { return Ok(None) };
         let Some(solr) = StoreServer::solr(dir, &[&cores[..], &["articles"]].concat()).await? else {
             return Ok(None);
@@ -53,18 +47,11 @@ impl Stores {
         let Some(search) = StoreServer::search("BERTH_TEST_ELASTICSEARCH", dir).await? else {
             return Ok(None);
         };
-        Ok(Some(Stores {
-            blobs,
-            postgres: StoreServer::postgres(postgres, dir).await?,
-            mongodb,
-            solr,
-            search,
-        }))
+        Ok(Some(Stores { postgres: StoreServer::postgres(postgres, dir).await?, mongodb, solr, search }))
     }
 
     /// Creates the connections to a tenant's databases. `owner` is `--local` or `--tenant=NAME`.
     fn connect(&self, secure: &SecureServer, tenant: &str, owner: &str) -> Result<()> {
-        self.blobs.connect(secure, &[owner])?;
         for settings in [
             format!("docs --kind mongodb --endpoint {}/{tenant}", self.mongodb.address),
             format!("crm --kind pg --endpoint {}/{tenant} --account postgres", self.postgres.address),
@@ -77,22 +64,21 @@ impl Stores {
         Ok(())
     }
 
-    /// Checks that both indexes have exactly the tenant's pages.
-    fn check(&self, tenant: &str, pages: usize) -> Result<()> {
-        let mut solr = self.solr.get(&format!("/solr/{tenant}/select?q=text:harbor&rows=100"))?;
-        let mut search = self.search.get(&format!("/{tenant}-pages/_search?q=text:harbor&size=100"))?;
+    /// Checks that both indexes have exactly the tenant's articles.
+    fn check(&self, tenant: &str, articles: usize) -> Result<()> {
+        let mut solr = self.solr.get(&format!("/solr/{tenant}/select?q=body:harbor&rows=100"))?;
+        let mut search = self.search.get(&format!("/{tenant}-articles/_search?q=body:harbor&size=100"))?;
         let hits = search["hits"]["hits"].as_array_mut().context("no hits")?;
         let search = hits.iter_mut().map(|hit| hit["_source"].take()).collect();
         for documents in [solr["response"]["docs"].take(), Value::Array(search)] {
             let documents = documents.as_array().context("no documents")?;
-            ensure!(documents.len() == pages, "{tenant} has {} documents", documents.len());
-            for n in 0..pages {
-                let found = documents.iter().find(|document| document["path"] == format!("{n}.html"));
-                let found = found.with_context(|| format!("{tenant} lacks page {n}: {documents:?}"))?;
+            ensure!(documents.len() == articles, "{tenant} has {} documents", documents.len());
+            for n in 0..articles {
+                let found = documents.iter().find(|document| document["title"] == format!("Article {n}"));
+                let found = found.with_context(|| format!("{tenant} lacks article {n}: {documents:?}"))?;
                 let expected = json!({
-                    "title": format!("Page {n}"),
-                    "text": format!("The harbor of {tenant} has berth number {n}."),
-                    "language": "en",
+                    "body": format!("The harbor of {tenant} has berth #{n}."),
+                    "author_id": null,
                     "tags": [tenant, "port"],
                     "author": format!("{tenant}-{}", n % 2),
                 });
@@ -131,26 +117,25 @@ fn three_tenants_get_their_own_indexes_despite_a_node_crash() {
             spec.replace("    transfer:", "    network: host\n    transfer:"),
         )?;
         stores.connect(&secure, "acme", "--local")?;
-        for (tenant, pages) in TENANTS {
+        for (tenant, articles) in TENANTS {
             let mut create = Command::new(&python);
             create.args([
                 "-c",
                 CREATE_SOURCES,
                 tenant,
-                &pages.to_string(),
+                &articles.to_string(),
                 &stores.mongodb.address.to_string(),
             ]);
-            check_output(&create.current_dir(&secure.dir).output()?, 0, &[])?;
+            check_output(&create.output()?, 0, &[])?;
             sql("postgres", &format!("CREATE DATABASE {tenant}"))?;
             let authors =
                 format!("SELECT n AS author_id, '{tenant}-' || n AS author FROM generate_series(0, 1) n");
             sql(tenant, &format!("CREATE TABLE authors AS {authors}"))?;
-            berth(&["cp", &format!("{tenant}.zip"), &format!("az://lake/{tenant}/crawl/{DAY}.zip")])?;
             berth(&["tenant", "apply", tenant])?;
             stores.connect(&secure, tenant, &format!("--tenant={tenant}"))?;
         }
 
-        // A lock holds one tenant's `join` until the node has crashed.
+        // A lock holds one tenant's lookups until the node has crashed.
         let mut lock = psql("acme").stdin(Stdio::piped()).spawn()?;
         let mut session = lock.stdin.take().context("no stdin")?;
         session.write_all(b"BEGIN; LOCK authors;\n")?;
@@ -162,29 +147,40 @@ fn three_tenants_get_their_own_indexes_despite_a_node_crash() {
         until("the lock", READY_TIMEOUT, async || has_lock("granted")).await?;
         let mut first = secure.node("a").await?;
         for (tenant, _) in TENANTS {
-            berth(&["job", "run", "job.yaml", "--tenant", tenant, "--as-of", &format!("{DAY}T02:30:00Z")])?;
+            berth(&["job", "run", "job.yaml", "--tenant", tenant])?;
         }
-        until("`join` to wait for the lock", TRANSFER_TIMEOUT, async || has_lock("NOT granted")).await?;
+        until("a lookup to wait for the lock", TRANSFER_TIMEOUT, async || has_lock("NOT granted")).await?;
         first.crash()?;
         drop(session);
         lock.wait()?;
         let _second = secure.node("b").await?;
 
-        for (tenant, pages) in TENANTS {
+        for (tenant, articles) in TENANTS {
             berth(&["run", "wait", &format!("{tenant}/text-pipeline"), "--timeout", "5m"])?;
-            stores.check(tenant, pages)?;
+            stores.check(tenant, articles)?;
         }
         let shown = secure.local(&["run", "show", "acme/text-pipeline", "--tasks", "-o", "json"])?;
         let shown: Value = serde_json::from_slice(&shown.stdout)?;
-        let join = shown["all_tasks"].as_array().into_iter().flatten().find(|task| task["name"] == "join");
-        ensure!(join.is_some_and(|join| join["attempts"][1]["node"] == "b"), "{shown:#}");
+        let tasks = shown["all_tasks"].as_array().context("no tasks")?;
+        ensure!(tasks.iter().any(|task| task["attempts"][1]["node"] == "b"), "{shown:#}");
 
-        // The shortest way from a collection to an index, as in the MongoDB guide.
+        // The shortest way from a collection to an index, as in the guide.
         berth(&["cp", "mongodb://docs/articles", "articles.parquet"])?;
         for from in ["mongodb://docs/articles", "articles.parquet"] {
-            berth(&["cp", from, "solr://solr/articles", "--id", "_id", "--read-back"])?;
+            berth(&[
+                "cp",
+                from,
+                "solr://solr/articles",
+                "--id",
+                "_id",
+                "--extract",
+                "body=html",
+                "--read-back",
+            ])?;
             let found = stores.solr.get("/solr/articles/select?q=tags:port")?["response"].take();
             ensure!(found["numFound"] == 40 && found["docs"][0]["review._id"].is_string(), "{found}");
+            let body = found["docs"][0]["body"].as_str().unwrap_or_default();
+            ensure!(body.starts_with("The harbor of acme"), "{found}");
         }
         Ok(())
     });
