@@ -7,11 +7,12 @@
 //! ```
 //! A transfer stores no state of its own. After a crash, the next attempt compares both sides again to find
 //! what is already done. The comparison also runs after the last file: a transfer is complete when a pass
-//! finds nothing to do.
+//! finds nothing to do. Paths that appear in the source after its first listing are left to the next transfer.
 //!
 //! An entry that cannot be copied does not stop the others. One that the destination cannot hold, such as a
 //! symlink in an object store, is reported as skipped. Any other fails the transfer at its end.
 
+use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 
@@ -21,6 +22,7 @@ use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
 use crate::spec::location::{self, Endpoints};
 use crate::spec::options::{Options, Verify};
+use crate::store::sort::SortedListing;
 use crate::store::{Entry, Source};
 use crate::task::progress::Counts;
 use compare::{Confirmed, Findings};
@@ -83,7 +85,8 @@ pub(crate) fn files(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Err
     with_transfer(location::open(spec)?, spec, counts, |transfer| {
         let mut summary = transfer.run()?;
         if spec.options.verify == Verify::ReadBack {
-            // The same transfer measures ages from the same instant, and has the same body of a URL.
+            // The same transfer covers the same paths, measures ages from the same instant, and
+            // has the same body of a URL.
             let verification = transfer.verify(&*location::open_destination(spec)?, true)?;
             (summary.is_verified, summary.data_version) = (true, verification.data_version());
         }
@@ -136,6 +139,8 @@ pub struct Transfer<'a> {
     rate_limiter: RateLimiter,
     other_shards: OtherShards,
     confirmed: Confirmed,
+    /// The source's first listing, which determines the paths to copy and to verify.
+    first_listing: OnceLock<SortedListing>,
 }
 
 /// One comparison of both sides, with the work that results from it.
@@ -171,6 +176,7 @@ impl<'a> Transfer<'a> {
             rate_limiter: RateLimiter::new(options.shard_rate()),
             other_shards: OtherShards::default(),
             confirmed: Confirmed::default(),
+            first_listing: OnceLock::new(),
         })
     }
 

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Mutex, PoisonError};
 
-use super::listing::Pair;
+use super::listing::{Pair, Support};
 use super::mirror::Surplus;
 use super::queue::{FileJob, JobOutcome};
 use super::{Pass, Transfer};
@@ -72,6 +72,10 @@ impl Transfer<'_> {
                 Pair::Source { source, existing, has_children } => {
                     self.compare_entry(pass, found, FileJob { source, existing }, has_children)?;
                 }
+                Pair::Added { .. } => {}
+                Pair::Removed { source, existing } => {
+                    self.record_removed(found, &FileJob { source, existing })?
+                }
                 Pair::Surplus(existing) => self.record_surplus(pass, found, &existing)?,
             }
         }
@@ -126,6 +130,29 @@ impl Transfer<'_> {
             return Ok(());
         }
         pass.work.add(job)
+    }
+
+    /// Counts a file that has left the source since the first listing, or reports it if it was not copied in time.
+    /// Mirroring keeps its copy, because the file may have moved to a path that this transfer does not cover.
+    fn record_removed(&self, found: &mut Findings, job: &FileJob) -> Result<(), Error> {
+        let FileJob { source, existing } = job;
+        if source.is_dir() || !self.filter.matches(source)? || self.support(source) != Ok(Support::Copy) {
+            return Ok(());
+        }
+        found.has_files = true;
+        let is_copied = match (self.comparison(job), existing) {
+            (Comparison::Unknown, Some(existing)) => self.endpoints.sink.inspect(existing, source)?,
+            (comparison, _) => comparison == Comparison::Same,
+        };
+        let share = self.share_of(source);
+        found.surplus.total += share.files;
+        if is_copied {
+            found.files += share.files;
+            found.bytes += share.bytes;
+        } else if self.is_in_shard(source) {
+            self.report.skipped(&source.path, "it was deleted or renamed during the transfer");
+        }
+        Ok(())
     }
 
     /// Creates a directory before any file in it is queued, so that it is never less private than its source.

@@ -1,27 +1,36 @@
 //! Lists both sides of a transfer, and pairs their entries by path with a merge join.
+//!
+//! The first listing of the source determines which paths the transfer covers. Later listings are joined with it
+//! too, so that a transfer ends even if its source keeps receiving files.
 
-use std::cmp::Ordering;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 
 use super::Transfer;
+use super::compare::is_unreadable;
 use crate::error::{Error, Kind};
-use crate::store::{Entries, Entry, EntryKind, sort, without_root};
+use crate::store::sort::{self, SortedListing};
+use crate::store::{Entries, Entry, EntryKind, without_root};
 use crate::task::shutdown;
 
 /// The entries that have the same path at the source and the destination.
 #[derive(Debug)]
-#[expect(clippy::large_enum_variant, reason = "pairs are consumed one at a time, and never stored")]
 pub(super) enum Pair {
     /// An entry of the source. `has_children` is true for a directory that is not empty.
     Source { source: Entry, existing: Option<Entry>, has_children: bool },
+    /// A path that has appeared in the source since the first listing.
+    Added { existing: Option<Entry> },
+    /// An entry of the first listing that the source no longer has.
+    Removed { source: Entry, existing: Option<Entry> },
     /// An entry that only the destination has.
     Surplus(Entry),
 }
 
-/// Joins two sorted listings.
+/// Joins sorted listings.
 pub(super) struct Pairs<'a> {
     source: Lookahead,
+    /// The source's first listing, or `None` if `source` is that listing.
+    first: Option<Lookahead>,
     destination: Lookahead,
     /// The destination's name for a single file.
     renamed: Option<&'a str>,
@@ -65,27 +74,41 @@ impl Pairs<'_> {
             if shutdown::is_requested() {
                 return Err(Error::stopped());
             }
-            let path = self.source.path().map(|path| self.renamed.map_or(path, str::as_bytes));
-            let order = match (path, self.destination.path()) {
-                (Some(source), Some(existing)) => source.cmp(existing),
-                (Some(_), None) => Ordering::Less,
-                (None, _) => Ordering::Greater,
+            let renamed = |path| self.renamed.map_or(path, str::as_bytes);
+            let paths = [
+                self.source.path().map(renamed),
+                self.first.as_ref().unwrap_or(&self.source).path().map(renamed),
+                self.destination.path(),
+            ];
+            let Some(least) = paths.into_iter().flatten().min() else { return Ok(None) };
+            let [in_source, in_first, in_destination] = paths.map(|path| path == Some(least));
+            let source = if in_source { self.source.take()? } else { None };
+            let existing = if in_destination { self.destination.take()? } else { None };
+            let original = match &mut self.first {
+                Some(first) if in_first => first.take()?,
+                _ => None,
             };
-            let existing = if order.is_ge() { self.destination.take()? } else { None };
-            let source = if order.is_le() { self.source.take()? } else { None };
-            match (source, existing) {
-                (Some(source), existing) => {
-                    return Ok(Some(Pair::Source {
-                        has_children: self.source.is_below(&source),
-                        source,
-                        existing,
-                    }));
+            return Ok(match (source, original) {
+                // An unreadable entry is never ignored, because it may hide files of the first listing.
+                (Some(source), _) if in_first || is_unreadable(&source) => {
+                    Some(Pair::Source { has_children: self.has_children(&source), source, existing })
                 }
+                (Some(_), _) => Some(Pair::Added { existing }),
+                (None, Some(source)) => Some(Pair::Removed { source, existing }),
                 // In an object store, a directory exists through the objects below it.
-                (None, Some(existing)) if existing.is_dir() && self.source.is_below(&existing) => {}
-                (None, existing) => return Ok(existing.map(Pair::Surplus)),
-            }
+                (None, None)
+                    if existing.as_ref().is_some_and(|dir| dir.is_dir() && self.has_children(dir)) =>
+                {
+                    continue;
+                }
+                (None, None) => existing.map(Pair::Surplus),
+            });
         }
+    }
+
+    /// Returns `true` if the source has, or first had, an entry below the one that was just taken.
+    fn has_children(&self, dir: &Entry) -> bool {
+        self.source.is_below(dir) || self.first.as_ref().is_some_and(|first| first.is_below(dir))
     }
 }
 
@@ -96,6 +119,7 @@ impl Transfer<'_> {
         is_first: bool,
         destination: impl FnOnce() -> Entries<'d> + Send,
     ) -> Result<Pairs<'_>, Error> {
+        let first = self.first_listing.get().map(|listing| Lookahead::new(listing.entries()?)).transpose()?;
         let (source, destination) = thread::scope(|scope| {
             let destination = scope.spawn(|| sort::sorted(without_root(destination())));
             (
@@ -103,13 +127,16 @@ impl Transfer<'_> {
                 destination.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
             )
         });
-        let (source, destination) = (Lookahead::new(source?)?, Lookahead::new(destination?)?);
-        Ok(Pairs { source, destination, renamed: self.endpoints.renamed.as_deref() })
+        let listing = source?;
+        let source = Lookahead::new(listing.entries()?)?;
+        let destination = Lookahead::new(destination?)?;
+        self.first_listing.get_or_init(|| listing);
+        Ok(Pairs { source, first, destination, renamed: self.endpoints.renamed.as_deref() })
     }
 
-    fn list_source(&self, is_first: bool) -> Result<Entries<'static>, Error> {
+    fn list_source(&self, is_first: bool) -> Result<SortedListing, Error> {
         let entries = self.filter.source_entries(&*self.endpoints.source, self.spec);
-        let sorted = sort::sorted(entries.inspect(|entry| {
+        let sorted = SortedListing::new(entries.inspect(|entry| {
             if let (true, Ok(entry)) = (is_first, entry)
                 && self.filter.matches(entry) == Ok(true)
                 && matches!(self.support(entry), Ok(Support::Copy))

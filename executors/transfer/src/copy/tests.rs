@@ -39,6 +39,8 @@ struct Store {
     sent: std::sync::Arc<AtomicU64>,
     /// If true, the store returns listings out of order.
     is_unsorted: bool,
+    /// Simulates another program that changes the store right after each listing.
+    after_listing: Option<fn(&Store)>,
 }
 
 impl Store {
@@ -65,6 +67,9 @@ impl Store {
         let mut objects: Vec<_> = self.state().objects.clone().into_iter().collect();
         if self.is_unsorted {
             objects.reverse();
+        }
+        if let Some(change) = self.after_listing {
+            change(self);
         }
         Box::new(objects.into_iter().map(move |(path, object)| {
             self.step()?;
@@ -425,4 +430,82 @@ fn verification_fails_when_no_file_is_readable() {
     let (options, counts) = (Options::default(), Counts::default());
     let result = Transfer::new(&ends, &spec(options), &counts).unwrap().verify(&Unreadable, false);
     assert_eq!(result.unwrap_err().kind, Kind::Unavailable);
+}
+
+/// Returns a source with the files `f0` to `f8`, which changes after each listing.
+fn changing_source(change: fn(&Store)) -> Store {
+    let source = Store { after_listing: Some(change), ..Store::default() };
+    (0..9).for_each(|n| source.add(&format!("f{n}"), content(n, 20_000)));
+    source
+}
+
+fn add_new_file(store: &Store) {
+    let number = store.state().writes;
+    store.add(&format!("f{number}"), vec![1]);
+}
+
+/// Mirrors a source and reads it back. Returns the summary and the warnings.
+fn mirror_and_verify(source: &Store, sink: &Store, shard: Option<Shard>) -> (Summary, Vec<String>) {
+    source.calls_left.store(i64::MAX, Relaxed);
+    sink.calls_left.store(i64::MAX, Relaxed);
+    let ends = Endpoints { source: Box::new(source.clone()), sink: Box::new(sink.clone()), renamed: None };
+    let spec = spec(Options { mirror: Some(100), shard, ..Options::default() });
+    let counts = Counts::default();
+    let transfer = Transfer { part_size: SMALL_PART, ..Transfer::new(&ends, &spec, &counts).unwrap() };
+    let summary = transfer.run().unwrap();
+    transfer.verify(sink, true).unwrap();
+    (summary, spec.report.totals().messages)
+}
+
+#[test]
+fn growing_source_is_complete_as_of_its_first_listing() {
+    let source = changing_source(add_new_file);
+    let expected = source.contents();
+    let sink = Store::default();
+    sink.add("surplus", vec![1]);
+    let (summary, warnings) = mirror_and_verify(&source, &sink, None);
+    assert_eq!((summary.files, summary.deleted, warnings.len()), (9, 1, 0));
+    assert_eq!(sink.contents(), expected);
+}
+
+#[test]
+fn shards_of_a_growing_source_cover_the_earliest_listing() {
+    let source = changing_source(add_new_file);
+    let expected = source.contents();
+    let sink = Store::default();
+    for index in [2, 1, 0] {
+        mirror_and_verify(&source, &sink, Some(Shard { index, count: 3 }));
+    }
+    let copied = sink.contents();
+    assert!(expected.iter().all(|(path, bytes)| copied.get(path) == Some(bytes)));
+}
+
+#[test]
+fn only_a_file_that_keeps_changing_fails_a_growing_source() {
+    let source = changing_source(|store| {
+        add_new_file(store);
+        store.add("f3", vec![1]);
+    });
+    let error = copy(&source, &Store::default(), i64::MAX, &Options::default()).0.unwrap_err();
+    assert_eq!(error.kind, Kind::Conflict);
+    assert!(error.message.contains("copy 1 of the files") && error.message.ends_with("f3"), "{error}");
+}
+
+#[test]
+fn file_that_is_renamed_during_a_mirror_keeps_its_copy_or_is_reported() {
+    let source = changing_source(|store| {
+        let objects = &mut store.state().objects;
+        for path in ["f1", "f2"] {
+            if let Some(object) = objects.remove(path) {
+                objects.insert(format!("moved/{path}"), object);
+            }
+        }
+    });
+    let sink = Store::default();
+    let only_f1 = Options { include: vec!["f1".into()], ..Options::default() };
+    copy(&Store { after_listing: None, ..source.clone() }, &sink, i64::MAX, &only_f1).0.unwrap();
+    let (summary, warnings) = mirror_and_verify(&source, &sink, None);
+    assert_eq!((summary.files, summary.deleted), (8, 0));
+    assert_eq!(warnings, ["skipped f2: it was deleted or renamed during the transfer"]);
+    assert!(sink.contents().contains_key("f1"));
 }

@@ -157,6 +157,7 @@ impl Transfer<'_> {
                     None
                 }
                 Pair::Surplus(existing) => Some(existing),
+                Pair::Added { existing } | Pair::Removed { existing, .. } => existing,
                 Pair::Source { source, existing, .. } if !self.should_verify(&source) => existing,
                 Pair::Source { source, existing, has_children } => {
                     match (self.admit(&source, has_children), existing) {

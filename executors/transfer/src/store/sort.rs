@@ -8,6 +8,7 @@ use std::collections::BinaryHeap;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Seek, Write};
 use std::ops::Range;
+use std::sync::Arc;
 
 use super::{Entries, Entry};
 use crate::error::{Error, Kind};
@@ -23,11 +24,34 @@ const MAX_RUNS: usize = 128;
 /// # Errors
 /// Returns the first error of the listing, or an error if a temporary file cannot be written.
 pub(crate) fn sorted(entries: impl Iterator<Item = Result<Entry, Error>>) -> Result<Entries<'static>, Error> {
-    let mut sorter = Sorter::default();
-    for entry in entries {
-        sorter.push(&entry?)?;
+    SortedListing::new(entries)?.entries()
+}
+
+/// A sorted listing that can be read more than once.
+#[derive(Debug)]
+pub(crate) struct SortedListing(Arc<Sorter>);
+
+impl SortedListing {
+    /// Sorts a listing. Fails like [`sorted`].
+    pub(crate) fn new(entries: impl Iterator<Item = Result<Entry, Error>>) -> Result<SortedListing, Error> {
+        let mut sorter = Sorter::default();
+        for entry in entries {
+            sorter.push(&entry?)?;
+        }
+        sorter.into_listing()
     }
-    sorter.finish()
+
+    /// Reads the listing from its start. Readers share file positions, so an earlier one must not be used afterwards.
+    pub(crate) fn entries(&self) -> Result<Entries<'static>, Error> {
+        let sorter = Arc::clone(&self.0);
+        if sorter.runs.is_empty() {
+            let indexes = 0..sorter.records.len();
+            let parse = move |index: usize| parse_line(&sorter.buffer[sorter.records[index].line.clone()]);
+            return Ok(Box::new(indexes.map(parse).map(with_temp_error)));
+        }
+        let merge = Merge::new(sorter.runs.clone()).map_err(|error| temp_error(&error))?;
+        Ok(Box::new(merge.map(with_temp_error)))
+    }
 }
 
 /// Collects any number of entries, and returns them in bytewise order of their paths.
@@ -36,7 +60,7 @@ pub(crate) struct Sorter {
     buffer: Vec<u8>,
     buffer_size: usize,
     records: Vec<Record>,
-    runs: Vec<File>,
+    runs: Vec<Arc<File>>,
 }
 
 /// The position of an entry in the buffer.
@@ -69,15 +93,19 @@ impl Sorter {
         Ok(())
     }
 
-    pub(crate) fn finish(mut self) -> Result<Entries<'static>, Error> {
+    pub(crate) fn finish(self) -> Result<Entries<'static>, Error> {
+        self.into_listing()?.entries()
+    }
+
+    fn into_listing(mut self) -> Result<SortedListing, Error> {
         if self.runs.is_empty() {
             self.sort();
-            let Sorter { buffer, records, .. } = self;
-            let parse = move |record: Record| parse_line(&buffer[record.line]);
-            return Ok(Box::new(records.into_iter().map(parse).map(with_temp_error)));
+        } else {
+            self.spill().map_err(|error| temp_error(&error))?;
         }
-        let merge = self.spill().and_then(|()| Merge::new(self.runs));
-        Ok(Box::new(merge.map_err(|error| temp_error(&error))?.map(with_temp_error)))
+        self.buffer.shrink_to_fit();
+        self.records.shrink_to_fit();
+        Ok(SortedListing(Arc::new(self)))
     }
 
     fn sort(&mut self) {
@@ -93,13 +121,13 @@ impl Sorter {
             run.write_all(&self.buffer[record.line])?;
         }
         self.buffer.clear();
-        self.runs.push(run.into_inner()?);
+        self.runs.push(Arc::new(run.into_inner()?));
         if self.runs.len() >= MAX_RUNS {
             let mut run = BufWriter::new(tempfile::tempfile()?);
             for entry in Merge::new(std::mem::take(&mut self.runs))? {
                 write_line(&mut run, &entry?)?;
             }
-            self.runs.push(run.into_inner()?);
+            self.runs.push(Arc::new(run.into_inner()?));
         }
         Ok(())
     }
@@ -114,12 +142,12 @@ struct Merge {
 }
 
 struct Run {
-    reader: BufReader<File>,
+    reader: BufReader<Arc<File>>,
     next: Entry,
 }
 
 impl Merge {
-    fn new(files: Vec<File>) -> io::Result<Merge> {
+    fn new(files: Vec<Arc<File>>) -> io::Result<Merge> {
         let mut merge = Merge { runs: Vec::new(), order: BinaryHeap::new(), line: Vec::new() };
         for (index, mut file) in files.into_iter().enumerate() {
             file.rewind()?;
@@ -189,8 +217,12 @@ mod tests {
                 prop_assert!(sorter.buffer.len() < buffer_size && sorter.runs.len() < MAX_RUNS);
             }
             paths.sort();
-            let sorted: Vec<Entry> = sorter.finish().unwrap().map(Result::unwrap).collect();
-            prop_assert_eq!(sorted, paths.into_iter().map(Entry::at).collect::<Vec<_>>());
+            let expected: Vec<Entry> = paths.into_iter().map(Entry::at).collect();
+            let listing = sorter.into_listing().unwrap();
+            for _ in 0..2 {
+                let sorted: Vec<Entry> = listing.entries().unwrap().map(Result::unwrap).collect();
+                prop_assert_eq!(&sorted, &expected);
+            }
         }
     }
 }

@@ -6,6 +6,8 @@ use std::fs::{self, Permissions};
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::Stdio;
+use std::thread;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
@@ -216,4 +218,24 @@ fn reports_hard_links() -> Result<()> {
     let workspace = source("echo 1 > a; ln a b; echo 2 > c")?;
     copy(&workspace, "")?.expect(0, "does not keep its hard links")?.expect_output("altered", 2)?;
     ensure_same(&workspace)
+}
+
+#[test]
+fn copies_directory_that_keeps_receiving_files() -> Result<()> {
+    for (spec, unpack) in [
+        ("from s/\nto out/\nmirror 10\nverify read_back\nexact true\n", ""),
+        ("from s/\nto out.tar\narchive pack\n", "mkdir out; tar -xf out.tar -C out;"),
+    ] {
+        let workspace = source("for n in $(seq 200); do echo $n > old$n; done; sha256sum * > ../sums")?;
+        let mut transfer = workspace.command(spec)?.spawn()?;
+        let mut count = 0;
+        while transfer.try_wait()?.is_none() {
+            count += 1;
+            fs::rename(workspace.write("next", "new")?, workspace.path(format!("s/new{count}")))?;
+            thread::sleep(Duration::from_millis(1));
+        }
+        ensure!(transfer.wait()?.success(), "{spec}");
+        workspace.sh(&format!("{unpack} cd out; sha256sum --check --quiet ../sums"))?;
+    }
+    Ok(())
 }
