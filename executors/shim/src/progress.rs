@@ -29,6 +29,8 @@ pub const PROGRESS_FILE: &str = "progress.rec";
 pub const UNIT_MAX: usize = 24;
 /// Maximum length in bytes of a progress note, which describes the task's current activity.
 pub const NOTE_MAX: usize = 300;
+/// Maximum length in bytes of the keyword for a remote job's state.
+const KEYWORD_MAX: usize = 16;
 /// Maximum number of metrics per task. Additional ones are dropped.
 const METRICS_MAX: usize = 20;
 /// An extra metric that counts the dropped values, so that the loss shows wherever the others do.
@@ -52,6 +54,8 @@ pub struct Progress {
     pub unit: String,
     /// A description of the current activity.
     pub note: String,
+    /// The keyword for the state of a `remote` task's job, which the agent interprets.
+    pub remote_job: Option<String>,
     /// The latest value of each custom metric.
     pub metrics: Vec<(String, String)>,
     /// Recent rate in units per 1,000 seconds; `None` until it is known.
@@ -69,6 +73,7 @@ impl Record for Progress {
         fields.put_optional("total", self.total);
         fields.put("unit", &self.unit);
         fields.put("note", &self.note);
+        fields.put_optional("remote_job", self.remote_job.as_ref());
         for (name, value) in &self.metrics {
             fields.put("metric", format_args!("{name}={value}"));
         }
@@ -84,6 +89,7 @@ impl Record for Progress {
             total: fields.get("total")?,
             unit: fields.get("unit")?.unwrap_or_default(),
             note: fields.get("note")?.unwrap_or_default(),
+            remote_job: fields.get("remote_job")?,
             metrics: metrics.map(|(name, value)| (name.to_owned(), value.to_owned())).collect(),
             per_1000_s: fields.get("per_1000_s")?,
             changed_ms: fields.require("changed")?,
@@ -112,6 +118,7 @@ pub struct Update {
     total: Option<u64>,
     unit: Option<String>,
     note: Option<String>,
+    remote_job: Option<String>,
     metrics: Vec<(String, String)>,
 }
 
@@ -120,7 +127,7 @@ impl Update {
     pub fn bytes(done: u64, total: u64, note: String) -> Update {
         let (done, total, unit) =
             (Some(done), Some(total).filter(|total| *total > 0), Some("bytes".to_owned()));
-        Update { done, total, unit, note: Some(note), metrics: Vec::new() }
+        Update { done, total, unit, note: Some(note), ..Update::default() }
     }
 
     /// Parses a datagram that contains either JSON lines or sd_notify(3) assignments. All assignments except
@@ -153,6 +160,7 @@ impl Update {
             total: number("total")?,
             unit: text("unit")?,
             note: text("note")?,
+            remote_job: text("remote_job")?,
             metrics: match json.get("metrics") {
                 None | Some(Value::Null) => Vec::new(),
                 Some(Value::Object(metrics)) => {
@@ -210,6 +218,7 @@ impl Update {
             ("total", self.total.map(Value::from)),
             ("unit", self.unit.as_deref().map(Value::from)),
             ("note", self.note.as_deref().map(Value::from)),
+            ("remote_job", self.remote_job.as_deref().map(Value::from)),
             ("metrics", (!self.metrics.is_empty()).then(|| Value::Object(metrics.collect()))),
         ];
         let fields = fields.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
@@ -305,6 +314,10 @@ impl Tracker {
         }
         if let Some(note) = update.note {
             current.note = clean(&note, NOTE_MAX);
+        }
+        if let Some(state) = update.remote_job {
+            // The keyword is never displayed, and masking could make it unrecognizable.
+            current.remote_job = Some(truncate_line(&state, KEYWORD_MAX));
         }
         for (name, value) in update.metrics {
             let (name, value) = (clean(&name, METRIC_NAME_MAX).replace('=', "_"), clean(&value, UNIT_MAX));

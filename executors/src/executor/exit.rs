@@ -7,7 +7,7 @@ use berth_shim::fence::FENCED_FILE;
 use berth_shim::record::fsync;
 use berth_shim::record::{self, EXIT_FILE, ExitRecord, Outcome, Record};
 use berth_shim::{TASK_DIR, clock};
-use berth_types::model::{OUTPUT_BYTES_MAX, Progress};
+use berth_types::model::{OUTPUT_BYTES_MAX, Progress, RemoteJobState};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Timestamp;
 
@@ -83,7 +83,13 @@ pub(crate) fn end(dir: &Path, record: ExitRecord) -> AttemptResult {
 /// Reads the attempt's last reported progress.
 fn progress(dir: &Path) -> Option<Progress> {
     let reported = berth_shim::progress::Progress::load(dir)?;
-    Some(Progress { done: reported.done, total: reported.total, unit: reported.unit, note: reported.note })
+    Some(Progress {
+        done: reported.done,
+        total: reported.total,
+        unit: reported.unit,
+        note: reported.note,
+        remote_job: reported.remote_job.as_deref().and_then(RemoteJobState::parse),
+    })
 }
 
 fn convert_failure_source(fault: record::FailureSource) -> FailureSource {

@@ -4,9 +4,8 @@
 //! job. So all attempts share a unique key, and the job is submitted only if the service does not know that
 //! key (ADR 71). This module makes those decisions for every kind of service; an `Api` only sends requests.
 //!
-//! The servers read an attempt's last status message to prepare the next attempt
-//! (`scheduler/state/src/assignment/transfer.rs`): it starts with `job ` if and only if the job exists, and
-//! with `cancelled job ` once the job has been cancelled.
+//! Each attempt reports a [`RemoteJobState`], from which the servers prepare the next attempt
+//! (`scheduler/state/src/assignment/transfer.rs`).
 
 mod client;
 mod generic;
@@ -17,6 +16,8 @@ mod yarn;
 use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
+
+use berth_transfer_spec::RemoteJobState;
 
 use self::generic::Generic;
 use self::livy::Livy;
@@ -133,7 +134,7 @@ impl RemoteJob {
             let found = if may_be_in_flight { self.find_patiently()? } else { self.find()? };
             found.map_or_else(|| self.submit(), Ok)?
         };
-        progress::note(&format!("job {id} was submitted"));
+        progress::remote_job(RemoteJobState::Submitted, &format!("job {id} was submitted"));
         match self.wait(&id) {
             Err(error) if error.kind == Kind::Stopped => self.cancel(&id),
             result => result,
@@ -209,7 +210,7 @@ impl RemoteJob {
     /// Returns the ID of a job that the service accepted without naming it.
     fn find_accepted(&self) -> Result<String, Error> {
         let job = format!("job {} was accepted", self.key);
-        progress::note(&job);
+        progress::remote_job(RemoteJobState::Submitted, &job);
         let found =
             self.find_patiently().map_err(|error| Error::new(error.kind, format!("{job}: {error}")))?;
         found.ok_or_else(|| {
@@ -251,7 +252,9 @@ impl RemoteJob {
                     return Ok(Finished { id: id.to_owned(), state });
                 }
                 Ok(None | Some(Status { phase: Phase::Failed, .. })) => {
-                    return Err(Error::new(Kind::Stopped, format!("cancelled job {id}")));
+                    let message = format!("cancelled job {id}");
+                    progress::remote_job(RemoteJobState::Cancelled, &message);
+                    return Err(Error::new(Kind::Stopped, message));
                 }
                 Err(error) if error.kind != Kind::Unavailable => return Err(left_running(error)),
                 Ok(Some(_)) | Err(_) => thread::sleep(KILL_DELAY),

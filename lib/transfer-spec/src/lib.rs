@@ -11,9 +11,11 @@ pub mod definition;
 pub mod options;
 pub mod parquet;
 pub mod patterns;
+mod remote_job;
 pub mod rules;
 mod store;
 
+pub use remote_job::RemoteJobState;
 pub use store::Store;
 
 /// An invalid option or combination of options. The message includes the remedy.

@@ -64,7 +64,8 @@ pub use service::{
 };
 pub use step::{MISSING_ON_MAX, Step, StepState, StepTimes};
 pub use task::{
-    Attempt, AttemptState, BlockedOn, DoneTask, Previous, Progress, PublishedPort, Task, TaskState, Usage,
+    Attempt, AttemptState, BlockedOn, DoneTask, Previous, Progress, PublishedPort, RemoteJobState, Task,
+    TaskState, Usage,
 };
 pub use tenant::{
     Claim, DEFAULT_TENANT, Preemption, PreemptionCause, RequestClass, Reservation, ReservationKind, Tenant,

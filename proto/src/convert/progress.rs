@@ -1,12 +1,23 @@
 //! Conversions of task progress.
 
-use berth_types::model::Progress;
+use berth_types::model::{Progress, RemoteJobState};
 
-use crate::v1;
+use crate::{agent, v1};
 
 /// Converts an attempt's final progress, truncating its strings to the limits of the Raft log.
-pub fn from_proto(progress: v1::Progress) -> Progress {
-    bounded(Progress { done: progress.done, total: progress.total, unit: progress.unit, note: progress.note })
+pub fn from_proto(progress: v1::Progress, remote_job: agent::RemoteJobState) -> Progress {
+    let remote_job = match remote_job {
+        agent::RemoteJobState::Unspecified => None,
+        agent::RemoteJobState::Submitted => Some(RemoteJobState::Submitted),
+        agent::RemoteJobState::Cancelled => Some(RemoteJobState::Cancelled),
+    };
+    bounded(Progress {
+        done: progress.done,
+        total: progress.total,
+        unit: progress.unit,
+        note: progress.note,
+        remote_job,
+    })
 }
 
 /// Truncates the strings to the limits of the Raft log.
@@ -15,6 +26,14 @@ pub(super) fn bounded(progress: Progress) -> Progress {
         unit: truncate(progress.unit, Progress::UNIT_MAX),
         note: truncate(progress.note, Progress::NOTE_MAX),
         ..progress
+    }
+}
+
+pub(super) fn remote_job_to_proto(progress: Option<&Progress>) -> agent::RemoteJobState {
+    match progress.and_then(|progress| progress.remote_job) {
+        None => agent::RemoteJobState::Unspecified,
+        Some(RemoteJobState::Submitted) => agent::RemoteJobState::Submitted,
+        Some(RemoteJobState::Cancelled) => agent::RemoteJobState::Cancelled,
     }
 }
 

@@ -45,6 +45,7 @@ pub fn update_from_proto(update: Option<Update>) -> Result<AttemptUpdate, Error>
             Ok(AttemptUpdate::Started { at: Timestamp(started.at_ms), ports })
         }
         Update::Ended(ended) => {
+            let remote_job = ended.remote_job();
             let reason = reason::from_proto(required(ended.reason, "ended.reason")?)
                 .map_err(|error| error.in_field("ended.reason"))?;
             Ok(bounded(AttemptUpdate::Ended {
@@ -58,7 +59,7 @@ pub fn update_from_proto(update: Option<Update>) -> Result<AttemptUpdate, Error>
                     "ended.failure_source",
                 )?,
                 stopped: ended.stopped,
-                progress: ended.progress.map(progress::from_proto),
+                progress: ended.progress.map(|progress| progress::from_proto(progress, remote_job)),
             }))
         }
     }
@@ -116,6 +117,7 @@ pub fn update_to_proto(update: &AttemptUpdate) -> Update {
                 failure_source: reason::failure_source_to_proto(*failure_source).into(),
                 stopped: *stopped,
                 progress: progress.as_ref().map(progress::to_proto),
+                remote_job: progress::remote_job_to_proto(progress.as_ref()).into(),
             })
         }
     }

@@ -14,7 +14,7 @@ use berth_types::job_spec::{
     Predicate, ProgramSpec, Python, PythonEntry, Recurrence, Remote, Retry, RuntimeOptions, Schedule,
     SecurityOptions, Sql, TaskFile, TaskSpec, Tenancy, Transfer, Trigger, VolumeMount, Wait,
 };
-use berth_types::model::{ExecutorStatus, Isolation, NodeFacts, Progress, PublishedPort};
+use berth_types::model::{ExecutorStatus, Isolation, NodeFacts, Progress, PublishedPort, RemoteJobState};
 use berth_types::reason::{EndReason, FailureSource, SkipReason};
 use berth_types::resources::NamedResources;
 use berth_types::time::business::{BusinessDays, Roll};
@@ -510,6 +510,9 @@ pub(crate) fn attempt_report() -> impl Strategy<Value = AttemptReport> {
                         total: started.map(|at| at.0),
                         unit: "rows".into(),
                         note: String::new(),
+                        remote_job: started.map(|_| {
+                            if stopped { RemoteJobState::Cancelled } else { RemoteJobState::Submitted }
+                        }),
                     });
                     AttemptUpdate::Ended {
                         reason,

@@ -79,3 +79,13 @@ fn every_text_is_masked_before_it_is_truncated() {
     tracker.apply(update(&format!("1/2 {secret}")).with(Some(secret.to_owned()), metrics));
     assert!(!format!("{:?}", tracker.current).contains("a-secret"), "{:?}", tracker.current);
 }
+
+#[test]
+fn state_of_a_remote_job_outlasts_later_notes() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut tracker = Tracker::default();
+    tracker.receive(r#"{"remote_job": "submitted"}"#);
+    tracker.receive(r#"{"note": "cannot look up the job"}"#);
+    tracker.save(dir.path(), true);
+    assert_eq!(Progress::load(dir.path()).unwrap().remote_job.as_deref(), Some("submitted"));
+}

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
+use berth_transfer_spec::RemoteJobState;
 use serde_json::json;
 
 /// Environment variable with the path of the progress socket.
@@ -38,6 +39,11 @@ pub(crate) fn percent(done: Option<u64>, text: &str) {
 /// Reports a status message.
 pub fn note(text: &str) {
     send(&json!({ "note": text }).to_string());
+}
+
+/// Reports the state of the task's remote job and a status message. Later messages leave the state as it is.
+pub(crate) fn remote_job(state: RemoteJobState, text: &str) {
+    send(&json!({ "remote_job": state.as_str(), "note": text }).to_string());
 }
 
 /// Reports a status message that also belongs in the log.

@@ -54,26 +54,41 @@ impl Task {
         Run::of(&mut self.0.command("")?)
     }
 
-    /// Starts an attempt, and waits until its status contains `text`.
-    fn start(&self, text: &str) -> Result<Attempt> {
+    /// Creates the progress socket, or replaces it.
+    fn listen(&self) -> Result<UnixDatagram> {
         let address = self.0.path("progress");
         let _ = fs::remove_file(&address);
         let socket = UnixDatagram::bind(&address)?;
         socket.set_nonblocking(true)?;
+        Ok(socket)
+    }
+
+    /// Starts an attempt, and waits until a progress update contains `text`.
+    fn start(&self, text: &str) -> Result<Attempt> {
+        let socket = self.listen()?;
         let mut command = self.0.command("")?;
-        let mut attempt = Attempt(command.env("BERTH_SOCK", address).stderr(Stdio::piped()).spawn()?);
-        let mut buffer = [0; 8192];
+        command.env("BERTH_SOCK", self.0.path("progress"));
+        let mut attempt = Attempt(command.stderr(Stdio::piped()).spawn()?);
         let is_running = wait_for(text, || {
-            while let Ok(length) = socket.recv(&mut buffer) {
-                if String::from_utf8_lossy(&buffer[..length]).contains(text) {
-                    return Some(true);
-                }
+            if has_received(&socket, text) {
+                return Some(true);
             }
             attempt.0.try_wait().ok().flatten().map(|_| false)
         })?;
         ensure!(is_running, "the attempt ended before `{text}`: {:?}", attempt.result()?);
         Ok(attempt)
     }
+}
+
+/// Reads the pending progress updates until one contains `text`.
+fn has_received(socket: &UnixDatagram, text: &str) -> bool {
+    let mut buffer = [0; 8192];
+    while let Ok(length) = socket.recv(&mut buffer) {
+        if String::from_utf8_lossy(&buffer[..length]).contains(text) {
+            return true;
+        }
+    }
+    false
 }
 
 /// A running attempt, which is killed on drop.

@@ -2,6 +2,8 @@
 
 use std::num::NonZeroU32;
 
+pub use berth_transfer_spec::RemoteJobState;
+
 use crate::encoding::canonical::{Canonical, canonical};
 use crate::encoding::stored::{Error, Reader, Stored, Writer};
 use crate::id::{AttemptHandle, ClassHandle, NodeHandle, StepHandle, TaskHandle};
@@ -292,9 +294,12 @@ pub struct Progress {
     pub unit: String,
     /// A free-form status message.
     pub note: String,
+    /// For a `remote` task, the state of its job, or `None` if the attempt has not seen one.
+    pub remote_job: Option<RemoteJobState>,
 }
 
-canonical!(Progress { 1: done, 2: total, 3: unit, 4: note });
+canonical!(Progress { 1: done, 2: total, 3: unit, 4: note, 5: remote_job });
+canonical!(enum RemoteJobState { 1: Submitted, 2: Cancelled });
 
 impl Progress {
     /// The maximum length of `unit`, in bytes.

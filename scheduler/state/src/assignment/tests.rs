@@ -8,7 +8,7 @@ use berth_types::job_spec::{
     Count, ExecutorKind, FakeProgram, JobSpec, Param, ParamKind, ProgramSpec, Remote, Retry, TaskSpec,
     Transfer, Trigger,
 };
-use berth_types::model::{Progress, Usage};
+use berth_types::model::{Progress, RemoteJobState, Usage};
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
 use proptest::prelude::*;
@@ -513,7 +513,7 @@ fn attempts_share_remote_job_until_it_fails_or_is_cancelled() {
     };
     let mut scenario = Scenario::of(vec![remote("a"), remote("b")]);
     // Runs an attempt that ends with a reason and a status. Returns its key, and whether it may not submit.
-    let attempt = |scenario: &mut Scenario, position: u16, reason: EndReason, note: Option<&str>| {
+    let attempt = |scenario: &mut Scenario, position: u16, reason: EndReason, progress: Option<Progress>| {
         scenario.cluster.advance_all();
         let attempt = scenario.start(position, 0);
         let files = launch_of(resolve(&scenario.cluster.state, attempt, date_in_utc).unwrap()).files;
@@ -526,26 +526,27 @@ fn attempts_share_remote_job_until_it_fails_or_is_cancelled() {
             usage: Usage::default(),
             failure_source: FailureSource::Task,
             stopped: false,
-            progress: note.map(|note| Progress { note: note.to_owned(), ..Progress::default() }),
+            progress,
         };
         scenario.cluster.report(attempt, end);
         (files[0].source.clone(), files.iter().any(|file| file.path.ends_with("remote/submitted")))
     };
     let mut keys = Vec::new();
-    for (expected, reason, note) in [
-        ((0, false), EndReason::FailedExit(69), Some("cannot look up the job: timeout")),
-        ((0, false), EndReason::FailedSignal(9), Some("job 7: running")),
-        ((0, true), EndReason::FailedExit(69), Some("cannot look up the job: timeout")),
-        ((0, true), EndReason::FailedExit(1), Some("job 7 finished: dead")),
-        ((1, false), EndReason::FailedExit(75), Some("cancelled job 8")),
+    let reported = |remote_job| Some(Progress { note: "job 7".into(), remote_job, ..Progress::default() });
+    for (expected, reason, progress) in [
+        ((0, false), EndReason::FailedExit(69), reported(None)),
+        ((0, false), EndReason::FailedSignal(9), reported(Some(RemoteJobState::Submitted))),
+        ((0, true), EndReason::FailedExit(69), reported(None)),
+        ((0, true), EndReason::FailedExit(1), reported(Some(RemoteJobState::Submitted))),
+        ((1, false), EndReason::FailedExit(75), reported(Some(RemoteJobState::Cancelled))),
         ((2, false), EndReason::NodeLost, None),
         ((2, true), EndReason::Succeeded, None),
     ] {
-        let (key, is_submitted) = attempt(&mut scenario, 0, reason, note);
+        let (key, is_submitted) = attempt(&mut scenario, 0, reason, progress.clone());
         if !keys.contains(&key) {
             keys.push(key);
         }
-        assert_eq!((keys.len() - 1, is_submitted), expected, "{note:?}");
+        assert_eq!((keys.len() - 1, is_submitted), expected, "{progress:?}");
     }
     assert!(!keys.contains(&attempt(&mut scenario, 1, EndReason::Succeeded, None).0));
     let run = scenario.cluster.state.run(scenario.run).id;

@@ -4,18 +4,14 @@
 use berth_types::assignment::{FileSource, LaunchFile, Part, TRANSFER_DIR, format_setting};
 use berth_types::job_spec::template::{Piece, Template};
 use berth_types::job_spec::{CONNECTION_PREFIX, ConditionKind, Remote, Sql, Transfer, Wait};
-use berth_types::model::{Attempt, AttemptState};
+use berth_types::model::{Attempt, AttemptState, RemoteJobState};
 use berth_types::reason::EndReason;
 use berth_types::resources::MEMORY;
 
 use super::syntax::Syntax;
 use super::{Error, LaunchContext};
 
-/// How the status of `berth-transfer` starts once a remote job exists (`executors/transfer/src/remote_job.rs`).
-const JOB_EXISTS: &str = "job ";
-/// How its status starts once it has cancelled the remote job.
-const JOB_CANCELLED: &str = "cancelled job ";
-/// Its result if the remote job failed.
+/// The result of `berth-transfer` if the remote job failed.
 const JOB_FAILED: EndReason = EndReason::FailedExit(1);
 
 impl LaunchContext<'_> {
@@ -125,18 +121,20 @@ impl LaunchContext<'_> {
     /// Returns the number of the first attempt that shares this attempt's remote job, and whether one of them
     /// has submitted it. Attempts share a job until it has failed or been cancelled (ADR 71).
     fn remote_job_history(&self) -> (u32, bool) {
-        let (mut first, mut is_submitted) = (self.number, false);
+        let mut first = self.number;
+        let mut is_submitted = false;
         for (later, earlier) in self.attempts().zip(self.attempts().skip(1)) {
             let AttemptState::Ended { reason, .. } = &earlier.state else { continue };
             let progress = later.previous.get().and_then(|handle| self.state.tables().progress.get(&handle));
-            let note = progress.map(|progress| progress.note.as_str());
-            if *reason == JOB_FAILED || note.is_some_and(|note| note.starts_with(JOB_CANCELLED)) {
+            let job = progress.and_then(|progress| progress.remote_job);
+            if *reason == JOB_FAILED || job == Some(RemoteJobState::Cancelled) {
                 break;
             }
             first = earlier.number;
             // A lost node reports nothing, so assume that its attempt got as far as submitting the job.
-            let is_unreported = *reason == EndReason::NodeLost && earlier.started.is_some();
-            is_submitted |= note.map_or(is_unreported, |note| note.starts_with(JOB_EXISTS));
+            let is_unreported =
+                progress.is_none() && *reason == EndReason::NodeLost && earlier.started.is_some();
+            is_submitted |= is_unreported || job == Some(RemoteJobState::Submitted);
         }
         (first, is_submitted)
     }

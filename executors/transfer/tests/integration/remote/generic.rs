@@ -6,8 +6,9 @@ use anyhow::{Result, ensure};
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::Task;
 use super::service::{Fault, Request, Response, respond, serve};
+use super::{Task, has_received};
+use crate::support::wait_for;
 
 const KEY: &str = "berth-a-1";
 const PAGE_SIZE: usize = 2;
@@ -156,8 +157,11 @@ fn reused_id_is_neither_reported_nor_cancelled() -> Result<()> {
 fn stop_cancels_job() -> Result<()> {
     let (jobs, url) = Jobs::start()?;
     let task = task(&url, &[("submit", "/submit/slow"), ("find", "/named/{key}")])?;
-    let attempt = task.start("job 5: running")?;
+    let attempt = task.start(r#""remote_job":"submitted""#)?;
+    let socket = task.listen()?;
     attempt.signal(Signal::SIGTERM)?;
+    wait_for("the cancellation", || has_received(&socket, r#""remote_job":"cancelled""#).then_some(()))?;
+    drop(socket);
     attempt.expect(75, "cancelled job 5")?;
     ensure!(jobs.lock()[5].state == "killed");
     Ok(())
