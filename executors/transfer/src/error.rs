@@ -76,11 +76,24 @@ pub enum Kind {
     TimedOut = 80,
 }
 
+/// What reported an error. Callers decide by this and by the [`Kind`], never by the message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Origin {
+    /// A service responded with this status.
+    Http {
+        status: u16,
+    },
+    /// The file system of this host.
+    FileSystem,
+    Other,
+}
+
 /// An error with a message for the job's owner.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Error {
     pub kind: Kind,
+    pub origin: Origin,
     pub message: String,
 }
 
@@ -92,7 +105,11 @@ impl From<berth_transfer_spec::Error> for Error {
 
 impl Error {
     pub fn new(kind: Kind, message: impl fmt::Display) -> Error {
-        Error { kind, message: message.to_string() }
+        Error { kind, origin: Origin::Other, message: message.to_string() }
+    }
+
+    pub(crate) fn with_origin(self, origin: Origin) -> Error {
+        Error { origin, ..self }
     }
 
     pub fn invalid(message: impl fmt::Display) -> Error {
@@ -138,6 +155,6 @@ impl Error {
             io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => Kind::AccessDenied,
             _ => Kind::Disk,
         };
-        Error::new(kind, format!("cannot {operation}: {error}"))
+        Error::new(kind, format!("cannot {operation}: {error}")).with_origin(Origin::FileSystem)
     }
 }

@@ -14,7 +14,7 @@ use ureq::{Agent, Body, ResponseExt as _};
 
 use crate::access::Access;
 use crate::access::tls::{self, Tls};
-use crate::error::{Error, Kind};
+use crate::error::{Error, Kind, Origin};
 use crate::http::limiter::AdaptiveLimiter;
 use crate::spec::Connection;
 use crate::spec::options::Options;
@@ -150,7 +150,8 @@ impl Service {
             }
             let seconds = response.header("retry-after").and_then(|text| text.trim().parse().ok());
             *retry_after = seconds.map(Duration::from_secs);
-            Err(Error::new(Kind::Unavailable, format!("{} returned HTTP {}", self.name, response.status)))
+            let message = format!("{} returned HTTP {}", self.name, response.status);
+            Err(Error::new(Kind::Unavailable, message).with_origin(Origin::Http { status: response.status }))
         })
     }
 
@@ -169,8 +170,10 @@ impl Service {
             let result = attempt(&mut retry_after);
             drop(permit);
             match result {
-                Err(Error { kind: Kind::Unavailable, message }) => {
-                    self.limiter.record_failure(retry_after, &message)?;
+                Err(Error { kind: Kind::Unavailable, origin, message }) => {
+                    self.limiter
+                        .record_failure(retry_after, &message)
+                        .map_err(|error| error.with_origin(origin))?;
                 }
                 result => {
                     self.limiter.record_success();
@@ -284,4 +287,5 @@ pub(crate) fn status_error(service: &str, operation: &str, response: &Response, 
         _ => "",
     };
     Error::new(kind, format!("cannot {operation} {service}: HTTP {}{code}{help}", response.status))
+        .with_origin(Origin::Http { status: response.status })
 }

@@ -18,7 +18,7 @@ use berth_transfer::report::Totals;
 use berth_transfer::spec::TransferSpec;
 use berth_transfer::sql::{Applied, SQL_FILE, Script};
 use berth_transfer::store::{Entries, Entry};
-use berth_transfer::task::{progress, shutdown};
+use berth_transfer::task::{self, progress, shutdown};
 use berth_transfer::wait::{WAIT_FILE, Wait};
 use serde_json::json;
 
@@ -101,18 +101,7 @@ fn main() -> ExitCode {
     let (code, final_status, hint) = match result {
         Ok(final_status) => (ExitCode::SUCCESS, final_status, ""),
         Err(error) => {
-            let hint = match error.kind {
-                Kind::Unavailable | Kind::TimedOut => loopback_hint(dir, &error.message),
-                // Add the hint about which paths a task can see only to file system errors, not to HTTP
-                // errors.
-                Kind::NotFound | Kind::AccessDenied
-                    if error.message.starts_with("cannot ") && !error.message.contains(": HTTP ") =>
-                {
-                    visibility_hint()
-                }
-                _ => None,
-            };
-            let hint = hint.unwrap_or_default();
+            let hint = task::sandbox_hint(dir, &error).unwrap_or_default();
             log(&format!("{}{hint}", error.message));
             (ExitCode::from(error.kind as u8), error.message, hint)
         }
@@ -144,9 +133,8 @@ fn fetch_token() -> ExitCode {
 /// Waits until the conditions specified in `dir` are met. Like the other modes, returns a one-line summary
 /// for the user.
 fn wait(dir: &Path) -> Result<String, Error> {
-    let hint = |missing: &str| loopback_hint(dir, missing).unwrap_or_default();
     let mut wait = Wait::read(dir)?;
-    let missing = wait.run(dir, |missing| progress::note(&format!("{missing}{}", hint(missing))))?;
+    let missing = wait.run(dir, progress::note)?;
     if !wait.outputs().is_empty() {
         write_outputs(wait.outputs());
     }
@@ -172,29 +160,6 @@ fn run_remote_job(dir: &Path) -> Result<String, Error> {
     let id = id.replace(['\n', '\r'], " ");
     write_outputs(&format!("id={id}\nstate={state}\n"));
     Ok(result)
-}
-
-/// Returns a hint about the task's private loopback interface. It applies only if this process runs as a
-/// task, `message` reports a connection failure, and the spec names a loopback address.
-fn loopback_hint(dir: &Path, message: &str) -> Option<&'static str> {
-    let patterns = ["cannot reach ", "is not responding", "cannot connect to ", "Connection refused"];
-    patterns.iter().find(|pattern| message.contains(**pattern))?;
-    std::env::var_os("BERTH_TASK")?;
-    let files = fs::read_dir(dir).ok()?.flatten().filter_map(|file| fs::read_to_string(file.path()).ok());
-    let is_loopback =
-        |text: String| ["127.0.0.1", "localhost", "[::1]"].iter().any(|address| text.contains(address));
-    let hint = " (a task usually has a private loopback interface; set `network: host` to use the node's)";
-    files.into_iter().any(is_loopback).then_some(hint)
-}
-
-/// Returns a hint that a task can see only some of the node's directories, or `None` if this process is not
-/// running as a task.
-fn visibility_hint() -> Option<&'static str> {
-    std::env::var_os("BERTH_TASK")?;
-    Some(
-        " (a task can access only the paths listed in its node's policy: `host_paths` for reading \
-            and `writable_paths` for writing; `berth dev` shares the directory it was started in)",
-    )
 }
 
 /// Runs a transfer and reports the result.

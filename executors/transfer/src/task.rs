@@ -5,7 +5,10 @@ pub mod progress;
 pub mod shutdown;
 pub(crate) mod shell;
 
+use std::fs;
 use std::path::Path;
+
+use crate::error::{Error, Kind, Origin};
 
 /// Path of the progress socket inside a sandbox.
 const SOCKET_IN_SANDBOX: &str = "/berth/sock";
@@ -39,7 +42,29 @@ pub(crate) fn mount_of(location: &str) -> Option<String> {
     std::env::var("BERTH_SOCK").ok().filter(|socket| socket == SOCKET_IN_SANDBOX)?;
     let path = Path::new(location.strip_prefix("file://").unwrap_or(location));
     let existing = path.ancestors().find_map(|ancestor| ancestor.canonicalize().ok())?;
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo").ok()?;
+    let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     let points = mounts.lines().filter_map(|line| Some(line.split(' ').nth(4)?.replace("\\040", " ")));
     points.filter(|point| existing.starts_with(point)).max_by_key(String::len)
+}
+
+/// Returns a suffix for an error that the task's sandbox may have caused, or `None` outside a task.
+pub fn sandbox_hint(spec_dir: &Path, error: &Error) -> Option<&'static str> {
+    std::env::var_os("BERTH_TASK")?;
+    match (error.kind, error.origin) {
+        (Kind::NotFound | Kind::AccessDenied, Origin::FileSystem) => Some(
+            " (a task can access only the paths listed in its node's policy: `host_paths` for reading \
+             and `writable_paths` for writing; `berth dev` shares the directory it was started in)",
+        ),
+        (Kind::Unavailable, Origin::Other) if names_loopback_address(spec_dir) => {
+            Some(" (a task usually has a private loopback interface; set `network: host` to use the node's)")
+        }
+        _ => None,
+    }
+}
+
+/// Returns `true` if the spec or one of its connections contains a loopback address.
+fn names_loopback_address(spec_dir: &Path) -> bool {
+    let Ok(files) = fs::read_dir(spec_dir) else { return false };
+    let mut texts = files.flatten().filter_map(|file| fs::read_to_string(file.path()).ok());
+    texts.any(|text| ["127.0.0.1", "localhost", "[::1]"].iter().any(|address| text.contains(address)))
 }

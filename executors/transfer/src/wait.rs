@@ -169,7 +169,9 @@ impl Wait {
             for check in checks.chain(files).chain(messages) {
                 missing = missing.or(match check {
                     // The error may be transient, so poll again.
-                    Err(Error { kind: Kind::Unavailable | Kind::Disk, message: text }) => Some(text),
+                    Err(error @ Error { kind: Kind::Unavailable | Kind::Disk, .. }) => {
+                        Some(format!("{error}{}", task::sandbox_hint(dir, &error).unwrap_or_default()))
+                    }
                     found => found?,
                 });
             }
@@ -211,11 +213,9 @@ impl Condition {
         match &self.kind {
             Subject::Http(url) => {
                 let shown = url.split('?').next().unwrap_or_default();
-                Ok(match http::status(url) {
-                    Ok(status) if status == self.status => None,
-                    Ok(status) => Some(format!("{shown} returned HTTP {status}")),
-                    Err(why) => Some(format!("cannot reach {shown}: {why}")),
-                })
+                let status = http::status(url)
+                    .map_err(|why| Error::new(Kind::Unavailable, format!("cannot reach {shown}: {why}")))?;
+                Ok((status != self.status).then(|| format!("{shown} returned HTTP {status}")))
             }
             Subject::Tcp(address) => {
                 let found = address.to_socket_addrs().map(|mut found| found.next());
@@ -223,7 +223,12 @@ impl Condition {
                     Some(found) => TcpStream::connect_timeout(&found, CONNECT_TIMEOUT),
                     None => Err(std::io::Error::other("cannot resolve the host name")),
                 });
-                Ok(reached.err().map(|error| format!("cannot connect to {address}: {error}")))
+                match reached {
+                    Ok(_) => Ok(None),
+                    Err(error) => {
+                        Err(Error::new(Kind::Unavailable, format!("cannot connect to {address}: {error}")))
+                    }
+                }
             }
             Subject::Command(command) => run(command, COMMAND_TIMEOUT),
             Subject::Connection(name) => location::check_connection(dir, name).map(|()| None),

@@ -1,6 +1,6 @@
 //! Failures of single entries, which do not stop the others.
 
-use crate::error::{Error, Kind, Rejections};
+use crate::error::{Error, Kind, Origin, Rejections};
 
 /// Maximum number of paths that are remembered.
 const MAX_PATHS: usize = 1000;
@@ -18,6 +18,8 @@ pub(super) struct Failures {
     reasons: Rejections,
     /// The kind that all failures have in common, or else [`Kind::Rejected`].
     kind: Option<Kind>,
+    /// The origin of the first failure.
+    origin: Option<Origin>,
     /// The first paths that could not be written.
     pub(super) unwritten: Vec<Vec<u8>>,
     /// True if the listings are incomplete, so that nothing may be deleted.
@@ -29,6 +31,7 @@ impl Failures {
     pub(super) fn add(&mut self, path: &str, error: &Error) {
         self.kind =
             Some(if self.kind.is_none_or(|kind| kind == error.kind) { error.kind } else { Kind::Rejected });
+        self.origin.get_or_insert(error.origin);
         let names_entry = [' ', '/', '`'].iter().any(|before| {
             let mut starts =
                 error.message.match_indices(path).map(|(start, _)| error.message.split_at(start));
@@ -60,9 +63,10 @@ impl Failures {
             self.kind.filter(|kind| !has_successes || *kind == Kind::Conflict).unwrap_or(Kind::Rejected);
         let (count, named) = (self.reasons.count(), self.reasons.examples());
         let others = if has_successes { " (all others were copied)" } else { "" };
-        match count.as_str() {
-            "1" => Error::new(kind, format!("{named}{others}")),
-            _ => Error::new(kind, format!("cannot copy {count} files{others}:\n  {named}")),
-        }
+        let message = match count.as_str() {
+            "1" => format!("{named}{others}"),
+            _ => format!("cannot copy {count} files{others}:\n  {named}"),
+        };
+        Error::new(kind, message).with_origin(self.origin.unwrap_or(Origin::Other))
     }
 }

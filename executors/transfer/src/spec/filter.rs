@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use berth_transfer_spec::patterns;
+use berth_transfer_spec::{Store, patterns};
 use globset::{Glob, GlobSet, GlobSetBuilder};
 use jiff::{SignedDuration, Timestamp};
 
-use crate::error::{Error, Kind};
+use crate::error::{Error, Kind, Origin};
 use crate::report::Report;
 use crate::spec::options::{Limits, Options};
 use crate::spec::{TransferSpec, location};
@@ -197,7 +197,9 @@ impl Filter {
 pub(crate) fn empty_source_error(verb: &str, spec: &TransferSpec) -> Error {
     let source = location::masked(&spec.from);
     let remedy = "check the name and the mount, or set `allow_empty` (`--allow-empty`)";
+    let origin = if Store::of(&spec.from) == Some(Store::Disk) { Origin::FileSystem } else { Origin::Other };
     Error::new(Kind::NotFound, format!("cannot {verb} {source}: it has no files; {remedy}"))
+        .with_origin(origin)
 }
 
 /// Lists all regular files of `source`, sorted by path, and ignores its other entries.

@@ -11,6 +11,8 @@ use std::thread;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
+use crate::support::{Run, Workspace};
+
 /// Runs the binary on a spec directory. Returns its exit code and last progress message.
 fn run(dir: &Path) -> Result<(i32, Value)> {
     let scratch = tempfile::tempdir()?;
@@ -110,5 +112,15 @@ fn remote_job_reports_final_state() -> Result<()> {
     }
     let (status, message) = run(dir.path())?;
     ensure!(status == 1 && message["note"] == "job 7 finished: KILLED", "{status}, {message}");
+    Ok(())
+}
+
+#[test]
+fn hints_about_the_sandbox_do_not_depend_on_the_wording_of_an_error() -> Result<()> {
+    let workspace = Workspace::new()?;
+    let run_as_task = |spec: &str| Run::of(workspace.command(spec)?.env("BERTH_TASK", "copy"));
+    run_as_task("from log: HTTP 403\nto out/\n")?.expect(66, "`host_paths`")?;
+    workspace.write("spec/wait", "until 1\ntcp 127.0.0.1:1\n")?;
+    run_as_task("")?.expect(80, "`network: host`")?;
     Ok(())
 }

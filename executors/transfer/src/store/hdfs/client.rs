@@ -191,7 +191,7 @@ impl Client {
                 Ok(response) if is_transient(response.status) => {
                     causes.push(self.failure(operation, &response, Kind::Unavailable).message);
                 }
-                Err(Error { kind: Kind::Unavailable, message }) => causes.push(message),
+                Err(Error { kind: Kind::Unavailable, message, .. }) => causes.push(message),
                 result => {
                     self.active.store(index, Relaxed);
                     return result;

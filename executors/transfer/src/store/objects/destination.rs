@@ -6,7 +6,7 @@ use std::sync::{PoisonError, RwLock};
 
 use super::properties::{PropertyRules, Refused, Stored};
 use super::{HeaderList, Protocol};
-use crate::error::{Error, Kind};
+use crate::error::{Error, Origin};
 use crate::http::Response;
 use crate::store::{Comparison, Entries, Entry};
 
@@ -33,10 +33,10 @@ impl Destination {
     /// Passes a listing through, and notes whether it is forbidden. The engine decides whether to continue.
     pub(in crate::store) fn entries<'a>(&'a self, entries: Entries<'a>) -> Entries<'a> {
         Box::new(entries.map(|entry| match entry {
-            Err(Error { kind: Kind::AccessDenied, message }) if message.contains(": HTTP 403") => {
+            Err(error @ Error { origin: Origin::Http { status: 403 }, .. }) => {
                 self.is_write_only.store(true, Relaxed);
                 let remedy = "credentials that can only write require `verify: none` (`--no-verify`)";
-                Err(Error::new(Kind::AccessDenied, format!("{message}; {remedy}")))
+                Err(Error { message: format!("{error}; {remedy}"), ..error })
             }
             entry => entry,
         }))

@@ -105,7 +105,7 @@ impl Session {
     }
 
     fn failed(&self, error: &postgres::Error) -> Error {
-        let Error { kind, message } = convert_error(&self.display_name, error);
+        let Error { kind, message, .. } = convert_error(&self.display_name, error);
         let remedy = match error.code() {
             Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => return Error::new(Kind::AccessDenied, message),
             Some(&SqlState::ACTIVE_SQL_TRANSACTION) => "; set `transaction: false`",

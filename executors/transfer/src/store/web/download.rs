@@ -73,7 +73,7 @@ impl Client {
             return error;
         }
         let remedy = "check the credentials in the URL, and whether it has expired";
-        Error::new(error.kind, format!("cannot read {}: HTTP {}; {remedy}", self.name(), response.status))
+        Error { message: format!("cannot read {}: HTTP {}; {remedy}", self.name(), response.status), ..error }
     }
 
     /// Counts an interruption and pauses.
