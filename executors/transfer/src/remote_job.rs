@@ -183,9 +183,7 @@ impl RemoteJob {
     fn submit(&self) -> Result<String, Error> {
         let started = Instant::now();
         loop {
-            if shutdown::is_requested() {
-                return Err(Error::stopped());
-            }
+            shutdown::check()?;
             let error = match self.api.submit() {
                 Ok(Some(id)) => return Ok(id),
                 Ok(None) => return self.find_accepted(),

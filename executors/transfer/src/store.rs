@@ -207,8 +207,9 @@ pub trait Sink: fmt::Debug + Send + Sync {
     }
 
     /// Asks the store whether `existing` is a copy of `source`, after [`Sink::compare`] could not tell.
-    fn inspect(&self, _existing: &Entry, _source: &Entry) -> Result<bool, Error> {
-        Ok(false)
+    /// By default it compares again, because `source` now has all its properties.
+    fn inspect(&self, existing: &Entry, source: &Entry) -> Result<bool, Error> {
+        Ok(self.compare(existing, source) == Comparison::Same)
     }
 
     /// Returns what this sink cannot keep of a file. The engine reports the loss.

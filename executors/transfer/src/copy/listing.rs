@@ -71,9 +71,7 @@ impl Lookahead {
 impl Pairs<'_> {
     pub(super) fn next(&mut self) -> Result<Option<Pair>, Error> {
         loop {
-            if shutdown::is_requested() {
-                return Err(Error::stopped());
-            }
+            shutdown::check()?;
             let renamed = |path| self.renamed.map_or(path, str::as_bytes);
             let paths = [
                 self.source.path().map(renamed),

@@ -199,9 +199,7 @@ impl<'a> MultipartFile<'a> {
                 self.md5.start();
             }
             for number in 0..self.layout.count {
-                if shutdown::is_requested() {
-                    return Err(Error::stopped());
-                }
+                shutdown::check()?;
                 let (offset, length) = self.range(number);
                 resize(buffer, length);
                 // The first round checks the data that is already at the destination. Later rounds read the
@@ -236,9 +234,7 @@ impl<'a> MultipartFile<'a> {
         }
         self.md5.start();
         for number in 0..self.layout.count {
-            if shutdown::is_requested() {
-                return Err(Error::stopped());
-            }
+            shutdown::check()?;
             let (offset, length) = self.range(number);
             resize(buffer, length);
             let Some(()) = from.read(&self.job.source, offset, buffer)? else { return Ok(None) };

@@ -267,9 +267,7 @@ impl Transfer<'_> {
         }
         let (mut digest, mut at) = (blake3::Hasher::new(), 0);
         while at < copied.size {
-            if shutdown::is_requested() {
-                return Err(Error::stopped());
-            }
+            shutdown::check()?;
             // The two sides share the memory of one part.
             let length = (self.part_size / 2).min(copied.size - at);
             self.rate_limiter.acquire(length)?;

@@ -69,9 +69,7 @@ impl AdaptiveLimiter {
     pub(crate) fn acquire(&self) -> Result<Permit<'_>, Error> {
         let mut state = self.state();
         loop {
-            if shutdown::is_requested() {
-                return Err(Error::stopped());
-            }
+            shutdown::check()?;
             let paused = state.paused_until.saturating_duration_since(Instant::now());
             if state.in_flight < state.limit && paused.is_zero() {
                 state.in_flight += 1;

@@ -102,6 +102,13 @@ impl Entry {
         self.mode.or_else(|| self.properties.recorded_mode())
     }
 
+    /// Returns the permissions of a copy on a remote file system. The owner keeps access, so that a later transfer
+    /// can resume or replace the copy.
+    pub(crate) fn remote_mode(&self) -> Option<u32> {
+        let owner = if self.is_dir() { 0o700 } else { 0o600 };
+        self.file_mode().map(|mode| mode & 0o777 | owner)
+    }
+
     /// Returns a short hash of the size and version: 16 hexadecimal digits. Destinations store it to record
     /// which version of the source file they hold.
     pub fn fingerprint(&self) -> String {

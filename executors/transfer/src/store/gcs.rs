@@ -163,10 +163,6 @@ impl Sink for Gcs {
         self.destination.compare(&existing.copied_from, source)
     }
 
-    fn inspect(&self, existing: &Entry, source: &Entry) -> Result<bool, Error> {
-        Ok(self.compare(existing, source) == Comparison::Same)
-    }
-
     fn losses(&self, source: &Entry) -> Vec<Loss> {
         self.destination.stored(source).losses
     }

@@ -114,12 +114,6 @@ fn changed_if_overtaken(published: Result<WriteOutcome, Error>) -> Result<WriteO
     }
 }
 
-/// Returns the permissions of a copy. Its owner must be able to finish and replace it.
-fn mode_for(source: &Entry) -> Option<u32> {
-    let owner = if source.is_dir() { 0o700 } else { 0o600 };
-    source.file_mode().map(|mode| mode & 0o777 | owner)
-}
-
 /// Returns the modification time of a copy. HDFS has no times before 1970.
 fn time_ms(source: &Entry) -> Option<i64> {
     source.file_time().map(jiff::Timestamp::as_millisecond).filter(|time| *time >= 0)
@@ -213,7 +207,7 @@ impl Sink for Hdfs {
         // Transfers from different sources write different files, so their data cannot mix.
         let identity = format!("{name}/{}", source.fingerprint());
         let partial = format!("{dir}/{}", walk::partial_name(identity.as_bytes(), PARTIAL_SUFFIX));
-        let published = (self.client.write(&partial, bytes, mode_for(source)))
+        let published = (self.client.write(&partial, bytes, source.remote_mode()))
             .and_then(|()| self.publish(&partial, &path, source, existing.is_some()));
         if published.as_ref().is_err_and(|error| error.kind != Kind::Unavailable) {
             let _ = self.delete_partial(&partial);
@@ -231,7 +225,7 @@ impl Sink for Hdfs {
     }
 
     fn create(&self, source: &Entry) -> Result<(), Error> {
-        self.create_dir(&self.path(source)?, mode_for(source))
+        self.create_dir(&self.path(source)?, source.remote_mode())
     }
 
     fn remove(&self, existing: &Entry) -> Result<(), Error> {

@@ -56,13 +56,6 @@ pub struct Sftp {
     settling: Settling,
 }
 
-/// Returns the permissions with which a copy of `source` is created. Its owner must be able to resume and
-/// replace it.
-fn mode_for(source: &Entry) -> Option<u32> {
-    let owner = if source.is_dir() { 0o700 } else { 0o600 };
-    source.file_mode().map(|mode| mode & 0o777 | owner)
-}
-
 /// Returns the parent directory without a trailing slash.
 fn parent(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(parent, _)| parent)
@@ -325,7 +318,7 @@ impl Sink for Sftp {
         let path = self.resolve(source)?;
         let partial = hidden_sibling(&path, &source.fingerprint(), PARTIAL_SUFFIX);
         let written = self.server.run(|session| {
-            let file = session.open_file(&partial, OpenMode::Truncate { mode: mode_for(source) })?;
+            let file = session.open_file(&partial, OpenMode::Truncate { mode: source.remote_mode() })?;
             file.write(0, bytes)?;
             if source.modified.is_none() && source.version.is_empty() {
                 // There is nothing to record, so the file keeps the server's time. Backup leases rely on that.
@@ -352,7 +345,7 @@ impl Sink for Sftp {
             let message = format!("cannot create {}: SFTP takes only files and directories", source.path);
             return Err(Error::new(Kind::Rejected, message));
         }
-        self.create_dir_all(&self.remote_path(source)?, mode_for(source))
+        self.create_dir_all(&self.remote_path(source)?, source.remote_mode())
     }
 
     fn remove(&self, existing: &Entry) -> Result<(), Error> {

@@ -79,9 +79,7 @@ impl Default for Sorter {
 
 impl Sorter {
     pub(crate) fn push(&mut self, entry: &Entry) -> Result<(), Error> {
-        if shutdown::is_requested() {
-            return Err(Error::stopped());
-        }
+        shutdown::check()?;
         let start = self.buffer.len();
         self.buffer.extend_from_slice(entry.path_bytes());
         let middle = self.buffer.len();

@@ -18,6 +18,11 @@ pub fn is_requested() -> bool {
     REQUESTED.load(Ordering::Relaxed)
 }
 
+/// Returns an error if shutdown was requested.
+pub(crate) fn check() -> Result<(), Error> {
+    if is_requested() { Err(Error::stopped()) } else { Ok(()) }
+}
+
 /// Sleeps for `duration`.
 ///
 /// # Errors
@@ -25,9 +30,7 @@ pub fn is_requested() -> bool {
 pub(crate) fn sleep(duration: Duration) -> Result<(), Error> {
     let until = Instant::now() + duration;
     while Instant::now() < until {
-        if is_requested() {
-            return Err(Error::stopped());
-        }
+        check()?;
         thread::sleep(POLL_INTERVAL.min(until.saturating_duration_since(Instant::now())));
     }
     Ok(())

@@ -178,9 +178,7 @@ impl Contents {
 
     /// Counts extracted bytes against the limit.
     fn charge(&mut self, bytes: u64) -> Result<(), Error> {
-        if shutdown::is_requested() {
-            return Err(Error::stopped());
-        }
+        shutdown::check()?;
         let too_large = || rejected(format!("it expands to more than {MAX_EXPANSION_RATIO} times its size"));
         self.bytes_left = self.bytes_left.checked_sub(bytes).ok_or_else(too_large)?;
         Ok(())

@@ -274,9 +274,7 @@ impl<'a> Capture<'a> {
     fn reread(&self, file: &Entry, tolerated: &Drift) -> Result<Reading, Error> {
         let mut reading = Reading::default();
         for number in 0..read_count(file) {
-            if shutdown::is_requested() {
-                return Err(Error::stopped());
-            }
+            shutdown::check()?;
             reading.append(self.store_piece(file, number, tolerated)?);
             if reading.drift >= Drift::Changed {
                 break;

@@ -40,9 +40,7 @@ pub(super) fn map_in_order<J: Send, R: Send>(
         }
         let mut pending = VecDeque::new();
         for job in jobs {
-            if shutdown::is_requested() {
-                return Err(Error::stopped());
-            }
+            shutdown::check()?;
             let (reply, result) = sync_channel(1);
             sender.send((job?, reply)).map_err(|_| lost())?;
             pending.push_back(result);

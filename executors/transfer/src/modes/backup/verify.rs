@@ -129,9 +129,7 @@ fn difference(
         return Ok(Some("its type, size or target differs"));
     }
     for (number, piece) in (0..).zip(record.pieces()) {
-        if shutdown::is_requested() {
-            return Err(Error::stopped());
-        }
+        shutdown::check()?;
         rate_limiter.acquire(piece.length)?;
         let mut buffer = buffer_of(piece.length);
         if source.read(entry, number * PIECE_SIZE, &mut buffer)?.is_none()

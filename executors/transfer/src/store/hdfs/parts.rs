@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use blake3::hazmat::ChainingValue;
 
 use super::client::Operation;
-use super::{Hdfs, changed_if_overtaken, mode_for};
+use super::{Hdfs, changed_if_overtaken};
 use crate::error::Error;
 use crate::store::walk::{self, PARTIAL_SUFFIX, manifest_line, parse_manifest_line};
 use crate::store::{Entry, Parts, WriteOutcome};
@@ -92,7 +92,7 @@ impl Parts for Upload<'_> {
     }
 
     fn put(&self, number: u32, bytes: &[u8], value: ChainingValue) -> Result<(), Error> {
-        self.store.client.write(&self.part_path(number, &value), bytes, mode_for(&self.source))
+        self.store.client.write(&self.part_path(number, &value), bytes, self.source.remote_mode())
     }
 
     fn finish(&self, values: &[ChainingValue], _: &blake3::Hash) -> Result<WriteOutcome, Error> {

@@ -16,7 +16,7 @@ use russh_sftp::protocol::StatusCode;
 use super::error::{SftpError, unless};
 use super::handle::OpenMode;
 use super::session::{Session, Symlinks};
-use super::{Sftp, mode_for, version};
+use super::{Sftp, version};
 use crate::error::{Error, Kind};
 use crate::store::walk::{MANIFEST_SUFFIX, PARTIAL_SUFFIX, manifest_line, parse_manifest_line};
 use crate::store::{Entry, Parts, WriteOutcome};
@@ -86,7 +86,7 @@ impl<'a> PartialFile<'a> {
             session
                 .open_file(&manifest_path, OpenMode::Truncate { mode: None })?
                 .write(0, text.as_bytes())?;
-            session.open_file(&partial_path, OpenMode::Create { mode: mode_for(source) })?;
+            session.open_file(&partial_path, OpenMode::Create { mode: source.remote_mode() })?;
             Ok((completed, text.len() as u64))
         })?;
         let (completed, manifest_len) = opened.map_err(|status| store.write_error(&path, &status))?;

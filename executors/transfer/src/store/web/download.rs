@@ -197,9 +197,7 @@ impl Download {
                     client.back_off(&mut interruptions, error)?;
                 }
             }
-            if shutdown::is_requested() {
-                return Err(Error::stopped());
-            }
+            shutdown::check()?;
         }
         Ok(Some(filled))
     }
