@@ -3,7 +3,7 @@
 mod checkpoints;
 mod client;
 mod load;
-mod spool;
+mod omissions;
 mod table;
 mod tls;
 mod types;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use berth_connector::{
-    Capability, Checkpoints, Column, Error, ErrorKind, Hello, Mode, Row, Selection, Since, Type,
+    Capability, Checkpoints, Column, Error, ErrorKind, Hello, Mode, Omission, Row, Selection, Since, Type,
 };
 use jiff::civil::DateTime;
 use scylla::statement::prepared::PreparedStatement;
@@ -104,7 +104,7 @@ impl Connector for Cassandra {
         Ok(())
     }
 
-    fn describe(&self) -> Result<Option<Vec<Column>>> {
+    fn describe(&self, _: Option<&Since>) -> Result<Option<Vec<Column>>> {
         if self.query.is_none() && self.table().is_none() {
             return Ok(None);
         }
@@ -114,6 +114,13 @@ impl Connector for Cassandra {
             columns.sort_by_key(|column| (column.key.unwrap_or(u16::MAX), column.name.clone()));
         }
         Ok(Some(columns))
+    }
+
+    fn omissions(&self) -> Result<Vec<Omission>> {
+        let Some(table) = self.table().filter(|_| self.query.is_none()) else { return Ok(Vec::new()) };
+        let mut found = server::empty_if_denied(omissions::definitions(&self.client, &table))?;
+        found.extend(server::empty_if_denied(omissions::expiry(&self.client, &table))?);
+        Ok(found)
     }
 
     /// Reads the rows page by page, because `COUNT(*)` times out on a large table.
@@ -285,6 +292,6 @@ fn changed() -> Error {
 
 fn unreadable(column: &Column, value: &CqlValue) -> Error {
     let start: String = format!("{value:?}").chars().take(60).collect();
-    let cause = format!("`{start}` in column `{}` is empty or outside the years 1 to 9999", column.name);
+    let cause = format!("`{start}` in column `{}` is empty or invalid", column.name);
     Error::new(ErrorKind::Rejected, format!("{cause}; correct it, or convert it with `query`"))
 }

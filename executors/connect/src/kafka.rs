@@ -11,7 +11,9 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use berth_connector::{Batch, Capability, Checkpoints, Column, Error, Hello, Mode, Range, Selection};
+use berth_connector::{
+    Batch, Capability, Checkpoints, Column, Error, Hello, Mode, Omission, Range, Selection, Since,
+};
 
 use crate::server::{Connector, Emit, Load, Replay, Result};
 use crate::stream;
@@ -51,16 +53,21 @@ impl Kafka {
 
 impl Connector for Kafka {
     fn capabilities(&self) -> Vec<Capability> {
-        use Capability::{Append, Checkpoints, Delete, Merge, Read, Stream};
-        vec![Read, Stream, Append, Merge, Delete, Checkpoints]
+        use Capability::{Append, Checkpoints, Delete, Documents, Merge, Read, Stream};
+        vec![Read, Documents, Stream, Append, Merge, Delete, Checkpoints]
     }
 
     fn check(&self) -> Result<()> {
         self.cluster.metadata(None).map(drop)
     }
 
-    fn describe(&self) -> Result<Option<Vec<Column>>> {
+    fn describe(&self, _: Option<&Since>) -> Result<Option<Vec<Column>>> {
         Err(not_a_table())
+    }
+
+    /// Returns nothing, because every part of a record has a column.
+    fn omissions(&self) -> Result<Vec<Omission>> {
+        Ok(Vec::new())
     }
 
     /// Counts all offsets that were ever used, so that retention does not look like a loss of rows to an
@@ -87,7 +94,19 @@ impl Connector for Kafka {
     }
 
     fn map(&self, columns: Vec<Column>, _: &BTreeMap<String, String>) -> Result<Vec<Column>> {
-        Ok(columns)
+        let metadata: Vec<&str> = columns
+            .iter()
+            .filter(|column| record::is_metadata(column))
+            .map(|column| column.name.as_str())
+            .collect();
+        if metadata.is_empty() {
+            return Ok(columns);
+        }
+        let remedy = "`drop` or `rename` these columns, or use MirrorMaker to copy records unchanged";
+        Err(Error::invalid(format!(
+            "`{}` would move into the records' values; {remedy}",
+            metadata.join("`, `")
+        )))
     }
 
     fn checkpoints(&self) -> Result<Checkpoints> {

@@ -1,12 +1,9 @@
 //! A map from keys to texts in an unnamed temporary file, for more keys than fit in memory.
 
-use std::fmt::Display;
-
-use berth_connector::{Error, ErrorKind};
 use redb::backends::FileBackend;
 use redb::{Database, ReadableTable as _, TableDefinition, WriteTransaction};
 
-use crate::server::Result;
+use crate::server::{Result, disk_failure};
 
 const CACHE_BYTES: usize = 16 << 20;
 const KEYS: TableDefinition<'_, &str, &str> = TableDefinition::new("keys");
@@ -22,24 +19,26 @@ pub(crate) struct Keys<'a>(redb::Table<'a, &'static str, &'static str>);
 
 impl KeyIndex {
     pub(crate) fn new() -> Result<KeyIndex> {
-        let backend = FileBackend::new(tempfile::tempfile().map_err(failure)?).map_err(failure)?;
-        let database =
-            Database::builder().set_cache_size(CACHE_BYTES).create_with_backend(backend).map_err(failure)?;
-        Ok(KeyIndex { transaction: database.begin_write().map_err(failure)?, _database: database })
+        let backend = FileBackend::new(tempfile::tempfile().map_err(disk_failure)?).map_err(disk_failure)?;
+        let database = Database::builder()
+            .set_cache_size(CACHE_BYTES)
+            .create_with_backend(backend)
+            .map_err(disk_failure)?;
+        Ok(KeyIndex { transaction: database.begin_write().map_err(disk_failure)?, _database: database })
     }
 
     pub(crate) fn open(&self) -> Result<Keys<'_>> {
-        self.transaction.open_table(KEYS).map(Keys).map_err(failure)
+        self.transaction.open_table(KEYS).map(Keys).map_err(disk_failure)
     }
 }
 
 impl Keys<'_> {
     pub(crate) fn get(&self, key: &str) -> Result<Option<String>> {
-        Ok(self.0.get(key).map_err(failure)?.map(|known| known.value().to_owned()))
+        Ok(self.0.get(key).map_err(disk_failure)?.map(|known| known.value().to_owned()))
     }
 
     pub(crate) fn set(&mut self, key: &str, text: &str) -> Result<()> {
-        self.0.insert(key, text).map(drop).map_err(failure)
+        self.0.insert(key, text).map(drop).map_err(disk_failure)
     }
 
     /// Adds a key unless it is known, in which case this returns its text.
@@ -50,9 +49,4 @@ impl Keys<'_> {
         }
         Ok(known)
     }
-}
-
-pub(crate) fn failure(error: impl Display) -> Error {
-    let remedy = "set TMPDIR to a directory with free space";
-    Error::new(ErrorKind::Disk, format!("cannot keep the rows in a temporary file: {error}; {remedy}"))
 }

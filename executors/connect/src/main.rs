@@ -3,6 +3,8 @@
 
 #[cfg(feature = "cassandra")]
 mod cassandra;
+#[cfg(any(feature = "kafka", feature = "mongodb", feature = "parquet"))]
+mod infer;
 #[cfg(feature = "kafka")]
 mod kafka;
 #[cfg(any(feature = "cassandra", feature = "kafka"))]
@@ -11,9 +13,11 @@ mod key_index;
 mod mongo;
 #[cfg(feature = "parquet")]
 mod parquet_file;
-#[cfg(any(feature = "mongodb", feature = "mssql", feature = "oracle"))]
+#[cfg(any(feature = "kafka", feature = "mongodb", feature = "mssql", feature = "oracle"))]
 mod pem;
 mod server;
+#[cfg(any(feature = "cassandra", feature = "kafka", feature = "mongodb"))]
+mod spool;
 #[cfg(any(feature = "kafka", feature = "mongodb"))]
 mod stream;
 #[cfg(feature = "sql")]

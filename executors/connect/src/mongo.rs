@@ -1,5 +1,6 @@
 //! MongoDB, through its official driver. A collection is a table whose columns are the top-level fields.
 
+mod catalog;
 mod changes;
 mod client;
 mod json;
@@ -9,18 +10,20 @@ mod schema;
 mod split;
 mod value;
 
-use std::collections::{BTreeMap, HashMap};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use berth_connector::{
-    Batch, Capability, Checkpoints, Column, Error, ErrorKind, Hello, Mode, Range, Row, Selection, Since, Type,
+    Batch, Capability, Checkpoints, Column, Error, ErrorKind, Hello, Mode, Omission, Range, Row, Selection,
+    Since, Type,
 };
 use bson::{Bson, Document, RawDocument, RawDocumentBuf, doc};
+use mongodb::options::Hint;
 use mongodb::sync::{Collection, Cursor};
 
-use crate::server::{Connector, Emit, Load, Replay, Result, column_changed};
+use crate::server::{Connector, Emit, Load, Replay, Result, column_changed, empty_if_denied};
 use checkpoints::CheckpointStore;
 use client::{Databases, failure};
-use schema::Schema;
 
 /// The field that identifies a document.
 const ID: &str = "_id";
@@ -34,6 +37,8 @@ pub(crate) struct Mongo {
     same_kind: bool,
     /// The fields whose values the transfer interprets.
     interpreted: Vec<String>,
+    /// The fields in which a nested document was found that Extended JSON would take for another type.
+    ambiguous_fields: RefCell<BTreeSet<String>>,
 }
 
 impl Mongo {
@@ -46,12 +51,20 @@ impl Mongo {
             pipeline,
             same_kind: hello.same_kind,
             interpreted: hello.interpreted.clone(),
+            ambiguous_fields: RefCell::default(),
         })
     }
 
     /// Returns `true` if a field must keep all its BSON types, and stay apart from null where it is missing.
     fn is_exact(&self, field: &str) -> bool {
         self.same_kind && self.interpreted.iter().all(|name| name != field)
+    }
+
+    /// Returns `false` if the query has a stage that can repeat an `_id`.
+    fn has_unique_ids(&self) -> bool {
+        self.pipeline.iter().flat_map(Document::keys).all(|stage| {
+            ["$match", "$project", "$sort", "$skip", "$limit", "$unset", "$group"].contains(&stage.as_str())
+        })
     }
 
     /// Lists the collections and views that the user may read.
@@ -77,7 +90,7 @@ impl Connector for Mongo {
     fn capabilities(&self) -> Vec<Capability> {
         use Capability::*;
         let splits = self.pipeline.is_empty().then_some(Splits);
-        [Read, Query, Since, Stream, Replace, Merge, Append, Delete, Normalize, Checkpoints]
+        [Read, Documents, Query, Since, Stream, Replace, Merge, Append, Delete, Normalize, Checkpoints]
             .into_iter()
             .chain(splits)
             .collect()
@@ -87,21 +100,35 @@ impl Connector for Mongo {
         self.collection_names().map(drop)
     }
 
-    /// Scans all documents, because any of them can have a field or a type that no other has.
-    fn describe(&self) -> Result<Option<Vec<Column>>> {
-        if !self.collection_names()?.iter().any(|name| name == self.collection.name()) {
-            return Ok(None);
-        }
-        let mut schema = Schema::default();
-        self.scan(None, |document| schema.add(document))?;
-        // Any other stage can repeat an `_id`.
-        let has_key = self.pipeline.iter().flat_map(Document::keys).all(|stage| {
-            ["$match", "$project", "$sort", "$skip", "$limit", "$unset", "$group"].contains(&stage.as_str())
-        });
-        Ok(Some(schema.columns(has_key, |field| self.is_exact(field))))
+    fn describe(&self, since: Option<&Since>) -> Result<Option<Vec<Column>>> {
+        let exists = self.collection_names()?.iter().any(|name| name == self.collection.name());
+        exists.then(|| schema::describe(self, since)).transpose()
     }
 
+    fn omissions(&self) -> Result<Vec<Omission>> {
+        let ambiguity = |name: &String| {
+            let reason =
+                "a key such as `$date` makes them look like other types in Extended JSON; rename the key";
+            Omission::of_column(name, "the type of some documents", reason)
+        };
+        let mut found: Vec<Omission> = self.ambiguous_fields.borrow().iter().map(ambiguity).collect();
+        // The definitions do not apply to the results of an aggregation.
+        if self.pipeline.iter().all(changes::preserves_id) {
+            found.extend(empty_if_denied(catalog::definitions(&self.databases.own, self.collection.name()))?);
+        }
+        Ok(found)
+    }
+
+    /// Counts the keys of the `_id` index if possible, which examines no documents.
     fn count(&self) -> Result<u64> {
+        if self.pipeline.is_empty() && catalog::has_id_index(&self.databases.own, self.collection.name())? {
+            return self
+                .collection
+                .count_documents(doc! {})
+                .hint(Hint::Keys(doc! { ID: 1 }))
+                .run()
+                .map_err(failure);
+        }
         let mut count = 0;
         self.scan(Some(doc! { "$count": "n" }), |result| {
             count = result.get_i64("n").or_else(|_| result.get_i32("n").map(i64::from)).map_err(malformed)?;
@@ -138,7 +165,7 @@ impl Connector for Mongo {
     ) -> Result<()> {
         let indexes: HashMap<&str, usize> =
             columns.iter().map(|column| column.name.as_str()).zip(0..).collect();
-        let filter = since.as_ref().map(|since| since_filter(columns, since)).transpose()?;
+        let filter = since.as_ref().map(since_filter).transpose()?;
         let visit = |document: &RawDocument| {
             let mut row = vec![None; columns.len()];
             for field in document {
@@ -180,7 +207,7 @@ impl Connector for Mongo {
     fn normalize(&self, columns: &[Column], rows: &mut [Row]) -> Result<()> {
         let cells = rows.iter_mut().flat_map(|row| columns.iter().zip(row));
         for (column, cell) in cells.filter(|(column, _)| column.kind == Type::Json) {
-            if let Some(Ok(value)) = cell.as_deref().map(json::parse) {
+            if let Some(Ok(value)) = cell.as_deref().map(|text| value::from_text(text, column)) {
                 *cell = Some(value::to_json(value, column));
             }
         }
@@ -216,16 +243,17 @@ fn parse_query(text: &str) -> Result<Vec<Document>> {
     }
 }
 
-fn since_filter(columns: &[Column], Since { column: name, value }: &Since) -> Result<Document> {
-    let bound = match columns.iter().find(|column| column.name == *name).map(|column| column.kind) {
-        Some(Type::TimestampTz { .. }) => value::floor_date(value),
-        _ => value.parse().ok().map(Bson::Decimal128),
-    };
+fn lower_bound(Since { column, value }: &Since) -> Result<Bson> {
+    let number = value.parse().map(Bson::Int64).or_else(|_| value.parse().map(Bson::Decimal128));
     // In a filter, a dot would select a nested field.
-    let bound = bound.filter(|_| !name.contains('.')).ok_or_else(|| {
-        Error::invalid(format!("cannot compare `{name}` with {value}; use another field for `newer_by`"))
-    })?;
-    Ok(doc! { "$or": [{ name: { "$gte": bound } }, { name: null }] })
+    number.ok().or_else(|| value::floor_date(value)).filter(|_| !column.contains('.')).ok_or_else(|| {
+        Error::invalid(format!("cannot compare `{column}` with {value}; use another field for `newer_by`"))
+    })
+}
+
+/// Unlike `$gte`, this also matches null, a missing field and values of other types, and it still uses an index.
+fn since_filter(since: &Since) -> Result<Document> {
+    Ok(doc! { &since.column: { "$not": { "$lt": lower_bound(since)? } } })
 }
 
 fn malformed(error: bson::error::Error) -> Error {

@@ -3,21 +3,25 @@
 //! The table is a local file, or for reading a directory of files. `berth-transfer` moves them from and to stores.
 
 mod decode;
-mod durations;
 mod encode;
+mod metadata;
+mod partitions;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt::Display;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use berth_connector::{Capability, Column, Error, ErrorKind, Hello, Mode, Selection};
+use berth_connector::{Capability, Column, Error, ErrorKind, Hello, Mode, Omission, Selection, Since, Type};
 use parquet::arrow::arrow_reader::{
     ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder,
 };
+use parquet::errors::ParquetError;
 
-use crate::server::{Connector, Emit, Load, Result};
+use crate::infer;
+use crate::server::{Connector, Emit, Load, Result, disk_failure};
+use metadata::RangeIndex;
 
 /// Number of rows that are decoded at a time.
 const BATCH_ROWS: usize = 512;
@@ -33,21 +37,59 @@ impl Parquet {
         Parquet { path: PathBuf::from(&hello.table) }
     }
 
+    fn files(&self) -> Result<Vec<PathBuf>> {
+        let mut paths = Vec::new();
+        find_files(&self.path, &mut paths).map_err(disk_failure)?;
+        paths.sort();
+        Ok(paths)
+    }
+
+    fn relative<'p>(&self, path: &'p Path) -> &'p Path {
+        path.strip_prefix(&self.path).unwrap_or(path)
+    }
+
     /// Calls `visit` for each file, in the order of their names.
     fn each_file(&self, mut visit: impl FnMut(&Path, Reader) -> Result<(), String>) -> Result<()> {
-        let mut paths = Vec::new();
-        find_files(&self.path, &mut paths).map_err(disk_error)?;
-        paths.sort();
-        paths.iter().try_for_each(|path| {
-            open(File::open(path).map_err(disk_error)?)
-                .map_err(damaged)
-                .and_then(|reader| visit(path, reader))
-                .map_err(|cause| {
-                    let name = path.strip_prefix(&self.path).unwrap_or(path).display();
-                    Error::new(ErrorKind::Rejected, format!("{name}: {cause}"))
-                })
+        self.files()?.iter().try_for_each(|path| {
+            let reader = open(File::open(path).map_err(disk_failure)?).map_err(damaged);
+            reader.and_then(|reader| visit(path, reader)).map_err(|cause| {
+                Error::new(ErrorKind::Rejected, format!("{}: {cause}", self.relative(path).display()))
+            })
         })
     }
+
+    /// Returns the names and origins of a file's columns. A stored column hides any other with its name.
+    fn layout(&self, path: &Path, reader: &Reader) -> Result<Vec<(String, Origin)>, String> {
+        let file = reader.metadata().file_metadata();
+        let names = reader.schema().fields().iter().map(|field| field.name().clone());
+        let mut layout: Vec<_> = names.zip((0..).map(Origin::Stored)).collect();
+        let index = RangeIndex::of(file).filter(|index| index.fits(file));
+        let index = index.map(|index| (index.name.clone(), Origin::Index(index)));
+        let constants =
+            partitions::parse(self.relative(path)).map(|(name, value)| (name, Origin::Constant(value)));
+        layout
+            .extend(constants.chain(index).filter(|(name, _)| reader.schema().fields().find(name).is_none()));
+        if layout.iter().map(|(name, _)| name).collect::<HashSet<_>>().len() < layout.len() {
+            return Err("two of its columns have the same name; write the file again".to_owned());
+        }
+        Ok(layout)
+    }
+}
+
+/// Where the values of a column come from in one file.
+enum Origin {
+    /// The field of the file's schema at this position.
+    Stored(usize),
+    Constant(Option<String>),
+    Index(RangeIndex),
+}
+
+/// A column of one or more files.
+#[derive(Clone)]
+struct Found {
+    column: Column,
+    /// Without values, the type is only the writer's guess.
+    has_values: bool,
 }
 
 impl Connector for Parquet {
@@ -59,19 +101,50 @@ impl Connector for Parquet {
         self.each_file(|_, _| Ok(()))
     }
 
-    fn describe(&self) -> Result<Option<Vec<Column>>> {
+    fn describe(&self, _: Option<&Since>) -> Result<Option<Vec<Column>>> {
+        let partition_types = partitions::types(self.files()?.iter().map(|path| self.relative(path)));
         let mut all = None;
-        self.each_file(|_, reader| {
-            let columns = reader.schema().fields().iter().map(|field| decode::column(field));
-            let columns = columns.collect::<Result<Vec<_>, _>>()?;
-            if columns.iter().map(|column| &column.name).collect::<HashSet<_>>().len() < columns.len() {
-                return Err("two of its columns have the same name; write the file again".to_owned());
+        self.each_file(|path, reader| {
+            let populated = populated_fields(&reader);
+            let mut own = Vec::new();
+            for (name, origin) in self.layout(path, &reader)? {
+                own.push(match origin {
+                    Origin::Stored(at) => Found {
+                        column: decode::column(reader.schema().field(at))?,
+                        has_values: populated.contains(&at),
+                    },
+                    Origin::Constant(value) => {
+                        let kind = partition_types.get(&name).copied().unwrap_or(Type::Text);
+                        Found { column: Column::new(&name, kind), has_values: value.is_some() }
+                    }
+                    Origin::Index(_) => Found { column: Column::new(&name, Type::Int64), has_values: true },
+                });
             }
-            merge_columns(all.get_or_insert_with(|| columns.clone()), columns)
+            merge_columns(all.get_or_insert_with(|| own.clone()), own)
         })?;
-        Ok(all)
+        Ok(all.map(|all| all.into_iter().map(|found| found.column).collect()))
     }
 
+    fn omissions(&self) -> Result<Vec<Omission>> {
+        let mut found = BTreeSet::new();
+        self.each_file(|_, reader| {
+            let file = reader.metadata().file_metadata();
+            for (name, kind) in metadata::opaque_columns(file) {
+                let reason = "only its internal representation is read; write it as a plain type";
+                found.insert(Omission::of_column(&name, &format!("the type {kind}"), reason));
+            }
+            if let Some(RangeIndex { name, .. }) = RangeIndex::of(file).filter(|index| !index.fits(file))
+                && reader.schema().fields().find(&name).is_none()
+            {
+                let reason = "its range does not match the file's rows; write it with `index=True`";
+                found.insert(Omission::data(format!("the pandas index `{name}`"), reason));
+            }
+            Ok(())
+        })?;
+        Ok(found.into_iter().collect())
+    }
+
+    /// Adds up the numbers in the footers, whereas a read decodes the pages.
     fn count(&self) -> Result<u64> {
         let mut count = 0_u64;
         self.each_file(|_, reader| {
@@ -84,14 +157,25 @@ impl Connector for Parquet {
     fn read(&self, selection: &Selection, emit: &mut Emit<'_>) -> Result<()> {
         self.each_file(|path, reader| {
             decode::check_int96(path, &reader)?;
-            let position = |column: &Column| reader.schema().index_of(&column.name).ok();
-            let positions: Vec<Option<usize>> = selection.columns.iter().map(position).collect();
+            let mut layout = BTreeMap::from_iter(self.layout(path, &reader)?);
+            let origin = |column: &Column| layout.remove(&column.name).unwrap_or(Origin::Constant(None));
+            let origins: Vec<Origin> = selection.columns.iter().map(origin).collect();
+            let mut row_numbers = 0..;
             for batch in reader.with_batch_size(BATCH_ROWS).build().map_err(damaged)? {
                 let batch = batch.map_err(damaged)?;
-                for index in 0..batch.num_rows() {
-                    let mut values = decode::row(&batch, index)?;
-                    emit(positions.iter().map(|at| values[(*at)?].take()).collect())
-                        .map_err(|error| error.message)?;
+                for (index, number) in (0..batch.num_rows()).zip(&mut row_numbers) {
+                    let values =
+                        origins.iter().zip(&selection.columns).map(|(origin, column)| match origin {
+                            Origin::Stored(at) => decode::value(
+                                batch.schema_ref().field(*at),
+                                batch.column(*at),
+                                index,
+                                column.kind,
+                            ),
+                            Origin::Constant(value) => Ok(value.clone()),
+                            Origin::Index(range) => Ok(range.get(number).map(|value| value.to_string())),
+                        });
+                    emit(values.collect::<Result<_, _>>()?).map_err(|error| error.message)?;
                 }
             }
             Ok(())
@@ -111,7 +195,15 @@ impl Connector for Parquet {
 fn open(file: File) -> parquet::errors::Result<Reader> {
     let mut metadata =
         ArrowReaderMetadata::load(&file, ArrowReaderOptions::new().with_skip_arrow_metadata(true))?;
-    if let Some(schema) = durations::restore(&metadata) {
+    // The library trusts the footer, and reads nothing if that says 0.
+    let declared = metadata.metadata().file_metadata().num_rows();
+    let rows: i128 = metadata.metadata().row_groups().iter().map(|group| i128::from(group.num_rows())).sum();
+    if rows != i128::from(declared) {
+        return Err(ParquetError::General(format!(
+            "the footer counts {declared} rows, but the row groups {rows}"
+        )));
+    }
+    if let Some(schema) = metadata::restore_durations(&metadata) {
         let options = ArrowReaderOptions::new().with_schema(schema.into());
         metadata = ArrowReaderMetadata::try_new(metadata.metadata().clone(), options)?;
     }
@@ -126,21 +218,36 @@ fn find_files(path: &Path, into: &mut Vec<PathBuf>) -> io::Result<()> {
     Ok(())
 }
 
+/// Returns the positions of the fields that may have a value, according to their types and statistics.
+fn populated_fields(reader: &Reader) -> HashSet<usize> {
+    let chunks = reader.metadata().row_groups().iter().flat_map(|group| group.columns().iter().enumerate());
+    let populated = chunks.filter_map(|(leaf, chunk)| {
+        let position = reader.parquet_schema().get_column_root_idx(leaf);
+        let data_type = reader.schema().fields().get(position)?.data_type();
+        let nulls = chunk.statistics().and_then(|statistics| statistics.null_count_opt()).unwrap_or(0);
+        let is_null = data_type.is_null() || nulls == chunk.num_values().unsigned_abs();
+        (data_type.is_nested() || !is_null).then_some(position)
+    });
+    populated.collect()
+}
+
 /// Adds a file's columns to those of the earlier files. A column is required only if it is in all files.
-fn merge_columns(known: &mut Vec<Column>, own: Vec<Column>) -> Result<(), String> {
-    for column in known.iter_mut() {
-        column.required &= own.iter().any(|other| other.name == column.name && other.required);
+fn merge_columns(all: &mut Vec<Found>, own: Vec<Found>) -> Result<(), String> {
+    for Found { column, .. } in all.iter_mut() {
+        column.required &= own.iter().any(|other| other.column.name == column.name && other.column.required);
     }
-    for column in own {
-        match known.iter().find(|other| other.name == column.name).map(|other| other.kind) {
-            None => known.push(Column { required: false, ..column }),
-            Some(kind) if kind == column.kind => {}
-            Some(kind) => {
-                let Column { name, kind: own, .. } = column;
-                return Err(format!(
-                    "its column `{name}` is {own}, but {kind} in an earlier file; load them separately"
-                ));
+    for Found { column, has_values } in own {
+        match all.iter_mut().find(|known| known.column.name == column.name) {
+            None => all.push(Found { column: Column { required: false, ..column }, has_values }),
+            Some(known) if has_values => {
+                let Column { name, kind, .. } = column;
+                let earlier = if known.has_values { known.column.kind } else { kind };
+                known.has_values = true;
+                known.column.kind = infer::widen(earlier, kind).ok_or_else(|| {
+                    format!("its column `{name}` is {kind}, but {earlier} in an earlier file; load them separately")
+                })?;
             }
+            Some(_) => {}
         }
     }
     Ok(())
@@ -148,11 +255,4 @@ fn merge_columns(known: &mut Vec<Column>, own: Vec<Column>) -> Result<(), String
 
 fn damaged(error: impl Display) -> String {
     format!("{error}; write the file again, without compression or with Snappy, gzip, LZ4 or Zstandard")
-}
-
-fn disk_error(error: impl Display) -> Error {
-    Error::new(
-        ErrorKind::Disk,
-        format!("cannot use a temporary file: {error}; check the node's free disk space"),
-    )
 }

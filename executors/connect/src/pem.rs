@@ -1,13 +1,13 @@
 //! The certificates of a connection, for drivers that read them only from files.
 
-use std::io::{self, Write as _};
+use std::io::Write as _;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use berth_connector::{Error, ErrorKind};
+use berth_connector::Error;
 use tempfile::NamedTempFile;
 
-use crate::server::Result;
+use crate::server::{Result, disk_failure};
 
 /// Returns the PEM in the setting `ca` or `client_cert`.
 pub(crate) fn decode(setting: &str) -> Result<Vec<u8>> {
@@ -21,9 +21,5 @@ pub(crate) fn file(setting: &str, key: &str) -> Result<NamedTempFile> {
     let content = [&decode(setting)?, key.as_bytes()].join(&b'\n');
     let written =
         NamedTempFile::with_suffix(".pem").and_then(|mut file| file.write_all(&content).map(|()| file));
-    written.map_err(unwritable)
-}
-
-pub(crate) fn unwritable(error: io::Error) -> Error {
-    Error::new(ErrorKind::Disk, format!("cannot write a temporary file: {error}"))
+    written.map_err(disk_failure)
 }

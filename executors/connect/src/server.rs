@@ -1,12 +1,13 @@
 //! The connector's side of the protocol: decodes requests, calls a [`Connector`], and sends the replies.
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::io::{self, Read, Write};
 use std::mem;
 
 use berth_connector::{
-    Batch, Capability, Checkpoints, Column, Commit, Error, ErrorKind, Executed, Frame, Hello, Mode, Range,
-    Rejection, Reply, Request, Row, Selection, Statement, VERSION,
+    Batch, Capability, Checkpoints, Column, Commit, Error, ErrorKind, Executed, Frame, Hello, Mode, Omission,
+    Range, Rejection, Reply, Request, Row, Selection, Since, Statement, VERSION,
 };
 
 /// A frame of rows is sent once it takes about this many bytes.
@@ -29,7 +30,11 @@ pub(crate) trait Connector {
     fn check(&self) -> Result<()>;
 
     /// Returns `None` if the table does not exist.
-    fn describe(&self) -> Result<Option<Vec<Column>>>;
+    fn describe(&self, since: Option<&Since>) -> Result<Option<Vec<Column>>>;
+
+    /// Returns what the columns of the last `describe` or `batch`, and their rows, do not represent. A missing table
+    /// or a missing privilege is not an error.
+    fn omissions(&self) -> Result<Vec<Omission>>;
 
     fn count(&self) -> Result<u64>;
 
@@ -115,6 +120,24 @@ pub(crate) fn column_changed(name: &str) -> Error {
     Error::new(ErrorKind::Unavailable, message)
 }
 
+/// Returns the error for a load that another one has overtaken.
+pub(crate) fn conflict() -> Error {
+    Error::new(ErrorKind::Conflict, "another transfer has written to it; run them one after the other")
+}
+
+pub(crate) fn disk_failure(error: impl Display) -> Error {
+    let remedy = "set TMPDIR to a directory with free space";
+    Error::new(ErrorKind::Disk, format!("cannot use a temporary file: {error}; {remedy}"))
+}
+
+/// Treats a part of the catalog that the user may not read as empty.
+pub(crate) fn empty_if_denied<T: Default>(result: Result<T>) -> Result<T> {
+    match result {
+        Err(error) if error.kind == ErrorKind::AccessDenied => Ok(T::default()),
+        result => result,
+    }
+}
+
 /// Fails unless a load has as many rows as the transfer expects.
 pub(crate) fn ensure_complete(stored: u64, expected: u64) -> Result<()> {
     if stored == expected {
@@ -165,7 +188,10 @@ impl Session {
             || Error::invalid("a frame is out of order; install the same release of both binaries");
         Ok(match frame {
             Frame::Control(Request::Check) => connector.check().map(|()| Reply::Done)?,
-            Frame::Control(Request::Describe) => Reply::Columns { columns: connector.describe()? },
+            Frame::Control(Request::Describe { since }) => {
+                Reply::Columns { columns: connector.describe(since.as_ref())? }
+            }
+            Frame::Control(Request::Omissions) => Reply::Omissions { omissions: connector.omissions()? },
             Frame::Control(Request::Count { any: false }) => Reply::Count { rows: connector.count()? },
             Frame::Control(Request::Count { any: true }) => {
                 Reply::Count { rows: connector.has_rows()?.into() }

@@ -25,9 +25,11 @@ use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::rc::Rc;
 
-use berth_connector::{Capability, Checkpoints, Column, Error, Executed, Hello, Mode, Selection, Statement};
+use berth_connector::{
+    Capability, Checkpoints, Column, Error, Executed, Hello, Mode, Omission, Selection, Since, Statement,
+};
 
-use crate::server::{Connector, Emit, Load, Result};
+use crate::server::{Connector, Emit, Load, Result, empty_if_denied};
 use catalog::TableName;
 use dialect::{Dialect, Session};
 
@@ -88,8 +90,22 @@ impl<D: Dialect> Connector for Sql<D> {
         Ok(())
     }
 
-    fn describe(&self) -> Result<Option<Vec<Column>>> {
+    fn describe(&self, _: Option<&Since>) -> Result<Option<Vec<Column>>> {
         Ok(self.find_source()?.map(|source| source.columns()))
+    }
+
+    fn omissions(&self) -> Result<Vec<Omission>> {
+        if self.query.is_some() {
+            return Ok(Vec::new());
+        }
+        let parameters = self.name()?.parameters();
+        let subjects = |query| {
+            let rows = empty_if_denied(self.database.session.rows(query, &parameters));
+            rows.map(|rows| rows.into_iter().flatten().flatten())
+        };
+        let reason = "a read of the table does not return this; select what you need with `query`";
+        let data = subjects(D::CATALOG.omissions)?.map(|subject| Omission::data(subject, reason));
+        Ok(data.chain(subjects(D::CATALOG.definitions)?.map(Omission::definition)).collect())
     }
 
     fn count(&self) -> Result<u64> {

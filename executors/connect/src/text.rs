@@ -7,6 +7,9 @@ use jiff::civil::{self, DateTime, Time};
 
 const EPOCH: DateTime = civil::datetime(1970, 1, 1, 0, 0, 0, 0);
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
+/// The Gregorian calendar repeats after this many years, which have this many days.
+const CYCLE_YEARS: i128 = 400;
+const CYCLE_DAYS: i128 = 146_097;
 /// The offset that ends a `timestamptz` value.
 pub(crate) const UTC: &str = "+00";
 
@@ -34,6 +37,11 @@ pub(crate) fn format_float<F: Copy + Into<f64> + LowerExp + ToString>(value: F) 
         wide if wide == 0.0 || (1e-5..1e15).contains(&wide.abs()) => value.to_string(),
         _ => format!("{value:e}"),
     }
+}
+
+/// Formats a double for a column that also has integers. The shortest text of a large one is another integer.
+pub(crate) fn format_numeric(value: f64) -> String {
+    if value.fract() == 0.0 && value.abs() < 1e20 { format!("{value:.0}") } else { format_float(value) }
 }
 
 /// Returns `true` if a JSON number has a fraction or an exponent, and survives as a double.
@@ -81,19 +89,25 @@ impl Unit {
         Unit { nanos: NANOS_PER_SECOND / 10_i128.pow(digits as u32) }
     }
 
-    /// Formats the date that is `count` units after 1970. Returns `None` outside the years 1 to 9999.
+    /// Formats the date that is `count` units after 1970. Returns `None` unless that is at midnight.
     pub(crate) fn format_date(self, count: i64) -> Option<String> {
-        Some(self.after_epoch(count).filter(|moment| moment.time() == Time::MIN)?.date().to_string())
+        let (day, time, era) = self.after_epoch(count);
+        (time == Time::MIN).then(|| day + era)
     }
 
-    /// Like [`Unit::format_date`], with the time of day.
-    pub(crate) fn format_timestamp(self, count: i64) -> Option<String> {
-        self.after_epoch(count).map(|moment| format!("{} {}", moment.date(), moment.time()))
+    /// Formats the moment that is `count` units after 1970. `offset` is empty or [`UTC`].
+    pub(crate) fn format_timestamp(self, count: i64, offset: &str) -> String {
+        let (day, time, era) = self.after_epoch(count);
+        format!("{day} {time}{offset}{era}")
     }
 
-    /// Formats the time that is `count` units after midnight.
+    /// Formats the time that is `count` units after midnight. Returns `None` if that is on another day.
     pub(crate) fn format_time(self, count: i64) -> Option<String> {
-        Some(self.after_epoch(count).filter(|moment| moment.date() == EPOCH.date())?.time().to_string())
+        let nanos = i128::from(count) * self.nanos;
+        if nanos == Unit::DAY.nanos {
+            return Some("24:00:00".to_owned());
+        }
+        Some(Time::MIN.checked_add(SignedDuration::from_nanos(nanos.try_into().ok()?)).ok()?.to_string())
     }
 
     /// Returns the units from 1970 to a date or timestamp, which has no offset or is in UTC.
@@ -106,11 +120,14 @@ impl Unit {
         self.since_epoch(EPOCH.date().to_datetime(text.parse().ok()?))
     }
 
-    fn after_epoch(self, count: i64) -> Option<DateTime> {
+    /// Returns the day, the time and the era as PostgreSQL writes them, also outside the years 1 to 9999.
+    fn after_epoch(self, count: i64) -> (String, Time, &'static str) {
         let nanos = i128::from(count) * self.nanos;
-        let (seconds, nanos) = (nanos / NANOS_PER_SECOND, nanos % NANOS_PER_SECOND);
-        let duration = SignedDuration::new(seconds.try_into().ok()?, nanos.try_into().ok()?);
-        EPOCH.checked_add(duration).ok().filter(|moment| moment.year() >= 1)
+        let cycle = CYCLE_DAYS * Unit::DAY.nanos;
+        let moment = EPOCH + SignedDuration::from_nanos_i128(nanos % cycle);
+        let year = i128::from(moment.year()) + nanos / cycle * CYCLE_YEARS;
+        let (year, era) = if year < 1 { (1 - year, " BC") } else { (year, "") };
+        (format!("{year:04}-{:02}-{:02}", moment.month(), moment.day()), moment.time(), era)
     }
 
     fn since_epoch(self, moment: DateTime) -> Option<i64> {
@@ -128,12 +145,12 @@ mod tests {
         let millis = Unit::with_digits(3);
         for text in ["0001-01-01 00:00:00", "1969-12-31 23:59:59.999", "9999-12-31 23:59:59.5"] {
             let count = millis.parse_timestamp(&format!("{text}{UTC}")).unwrap();
-            assert_eq!(millis.format_timestamp(count).unwrap(), text);
+            assert_eq!(millis.format_timestamp(count, ""), text);
         }
         for text in ["2026-01-31 00:00:00.0001", "infinity", "0044-03-15 BC"] {
             assert_eq!(millis.parse_timestamp(text), None, "{text}");
         }
         assert_eq!(Unit::DAY.parse_timestamp("1969-12-31"), Some(-1));
-        assert_eq!((millis.format_timestamp(i64::MIN), millis.format_time(-1)), (None, None));
+        assert_eq!(millis.format_time(-1), None);
     }
 }

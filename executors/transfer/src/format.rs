@@ -19,6 +19,7 @@ mod encoding;
 mod export;
 mod exported_rows;
 mod file_rows;
+pub(crate) mod hive;
 pub(crate) mod html;
 mod infer;
 pub(crate) mod json;

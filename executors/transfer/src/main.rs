@@ -33,7 +33,7 @@ const FETCH_TOKEN_FLAG: &str = "--fetch-token";
 /// Followed by a directory of connections and a command, makes this process execute that command with their credentials.
 const WITH_CONNECTIONS_FLAG: &str = "--with-connections";
 /// The message that explains why repeating a `rows: append` transfer adds no rows.
-const ALREADY_APPENDED: &str = "this run already appended its rows (berth_receipts)";
+const ALREADY_APPENDED: &str = "this run already appended its rows";
 /// Number of warnings that the `warnings` output quotes. The log has more.
 const WARNINGS_IN_OUTPUT: usize = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

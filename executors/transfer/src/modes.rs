@@ -13,6 +13,7 @@ pub(crate) mod table_copy;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{self, Thread};
 
+use berth_transfer_spec::plan::{self, Staging, Work};
 use berth_transfer_spec::rules;
 
 use crate::copy::{self, Plan, Summary, Transfer, Verification};
@@ -20,10 +21,11 @@ use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
 use crate::spec::location;
-use crate::spec::options::{Archive, Mode, Options};
+use crate::spec::options::{Archive, Mode};
 use crate::store::Entries;
 use crate::task;
 use crate::task::progress::Counts;
+use table_copy::{load, schema, split};
 
 /// The result of running a transfer spec.
 #[expect(missing_debug_implementations, reason = "a listing is read lazily")]
@@ -45,10 +47,13 @@ pub enum Outcome {
 
 /// Checks and runs a transfer spec.
 pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
-    rules::check(&spec.from, &spec.to, &spec.options)?;
-    let outcome = dispatch(spec)?;
+    let plan = rules::resolve(&spec.from, &spec.to, &spec.options)?;
+    let outcome = match &spec.options.restore {
+        Some(selector) => restore(spec, plan, selector)?,
+        None => start(spec, plan)?,
+    };
     spec.report.ensure_exact()?;
-    if spec.options.rerun > 0 && spec.receipt().is_some() && !stream::applies_to(spec) {
+    if spec.options.rerun > 0 && spec.receipt().is_some() && plan.work != Work::Stream {
         spec.report.warn(
             "this is a rerun, so rows that the task appended before are duplicated unless they were deleted",
         );
@@ -56,71 +61,60 @@ pub fn run(spec: &TransferSpec) -> Result<Outcome, Error> {
     Ok(outcome)
 }
 
-/// Selects the mode. A mode that stages its data on disk comes back here with a rewritten spec.
-fn dispatch(spec: &TransferSpec) -> Result<Outcome, Error> {
-    let options = &spec.options;
-    if let Some(selector) = &options.restore {
-        return restore(spec, selector);
-    }
-    let command = pipe::command(&spec.from).or(pipe::command(&spec.to));
-    let is_file_transfer = !search_index::applies_to(spec)
-        && !table_copy::applies_to(spec)
-        && !documents::applies_to(spec)
-        && command.is_none();
-    let has_rows = table_copy::applies_to(spec) && command.is_none();
+/// Stages the source if the plan calls for it, and does this task's part of the work.
+fn start(spec: &TransferSpec, plan: plan::Plan) -> Result<Outcome, Error> {
     if task::mount_of(&spec.to).as_deref() == Some("/tmp") {
         let why = "is in the task's private /tmp, which is deleted when the task ends; write to ${run.dir}, a \
             volume, or a writable path in the node's policy";
         return Err(Error::invalid(format!("{} {why}", spec.to)));
     }
-    match options.mode {
-        Mode::Copy => {}
-        Mode::List => return list(spec).map(Outcome::Listed),
-        Mode::Plan if has_rows => return table_copy::plan(spec).map(Outcome::PlannedRows),
-        Mode::Verify if has_rows => return table_copy::verify(spec).map(Outcome::VerifiedRows),
-        Mode::Generations => return backup::generations(spec).map(Outcome::Generations),
-        Mode::Plan => {
-            let plan =
-                options.generations.map_or_else(|| copy::plan(spec), |retain| backup::plan(spec, retain));
-            return plan.map(Outcome::Planned);
-        }
-        Mode::Verify if options.generations.is_some() => return backup::verify(spec).map(Outcome::Verified),
-        Mode::Verify => return verify(spec).map(Outcome::Verified),
+    let mut spec = spec.clone();
+    match spec.options.shard.take_if(|_| !plan.is_divisible()) {
+        Some(shard) if shard.index > 0 => return Ok(Outcome::Copied(Summary::default())),
+        Some(_) => spec
+            .report
+            .warn("`count` has no effect: this transfer cannot be split, so the first task does all of it"),
+        None => {}
     }
-    if let Some(shard) = options.shard {
-        let is_sharded = rules::can_split(&spec.from, &spec.to, options)
-            || is_file_transfer && options.archive != Some(Archive::Pack) && options.generations.is_none();
-        if !is_sharded && shard.index > 0 {
-            return Ok(Outcome::Copied(Summary::default()));
-        }
-        if !is_sharded {
-            spec.report.warn(
-                "`count` has no effect: this transfer cannot be split, so the first task does all of it",
-            );
-            let options = Options { shard: None, ..options.clone() };
-            return dispatch(&TransferSpec { options, ..spec.clone() });
-        }
+    let next = |staged: &TransferSpec| execute(staged, plan.work);
+    match plan.staging.filter(|_| !matches!(spec.options.mode, Mode::List | Mode::Generations)) {
+        Some(Staging::Command) => pipe::from(&spec, plan.work, next),
+        Some(Staging::Documents) => documents::stage(&spec, plan.work, next),
+        None => next(&spec),
     }
-    let counts = Counts::default();
-    let summary = if let Some(command) = pipe::command(&spec.from) {
-        return pipe::from(spec, command, dispatch);
-    } else if documents::applies_to(spec) {
-        return documents::stage(spec, dispatch);
-    } else if let Some(command) = pipe::command(&spec.to) {
-        pipe::to(spec, command)?
-    } else if stream::applies_to(spec) {
-        stream::copy(spec)?
-    } else if search_index::applies_to(spec) {
-        search_index::copy(spec)?
-    } else if table_copy::applies_to(spec) {
-        table_copy::copy(spec)?
-    } else {
-        with_progress(&counts, || match options.generations {
-            Some(retain) => backup::run(spec, retain, &counts),
-            None => files(spec, &counts),
-        })?
-    };
-    Ok(Outcome::Copied(summary))
+}
+
+fn execute(spec: &TransferSpec, work: Work) -> Result<Outcome, Error> {
+    Ok(match (spec.options.mode, work) {
+        (Mode::Copy, _) => Outcome::Copied(transfer(spec, work)?),
+        (Mode::List, _) => Outcome::Listed(list(spec)?),
+        (Mode::Generations, _) => Outcome::Generations(backup::generations(spec)?),
+        (Mode::Plan, Work::Backup(retain)) => Outcome::Planned(backup::plan(spec, retain)?),
+        (Mode::Plan, Work::Stream) => Outcome::PlannedRows(stream::plan(spec)?),
+        (Mode::Plan, Work::Schema) => Outcome::PlannedRows(schema::sum(spec, table_copy::plan)?),
+        (Mode::Plan, _) if work.has_rows() => Outcome::PlannedRows(table_copy::plan(spec)?),
+        (Mode::Plan, _) => Outcome::Planned(copy::plan(spec)?),
+        (Mode::Verify, Work::Backup(_)) => Outcome::Verified(backup::verify(spec)?),
+        (Mode::Verify, Work::Schema) => Outcome::VerifiedRows(schema::sum(spec, table_copy::verify)?),
+        (Mode::Verify, _) if work.has_rows() => Outcome::VerifiedRows(table_copy::verify(spec)?),
+        (Mode::Verify, _) => Outcome::Verified(verify(spec)?),
+    })
+}
+
+fn transfer(spec: &TransferSpec, work: Work) -> Result<Summary, Error> {
+    let counts = &Counts::default();
+    match work {
+        Work::Files => with_progress(counts, || copy::files(spec, counts)),
+        Work::Archive(Archive::Pack) => with_progress(counts, || archive::pack(spec, counts)),
+        Work::Archive(Archive::Unpack) => with_progress(counts, || archive::unpack(spec, counts)),
+        Work::Backup(retain) => with_progress(counts, || backup::run(spec, retain, counts)),
+        Work::Command => pipe::to(spec),
+        Work::Export => table_copy::export(spec, |exported| copy::files(exported, counts)),
+        Work::Load => load::run(spec, &mut *table_copy::open_destination(spec)?),
+        Work::Splits => split::run(spec),
+        Work::Schema => schema::copy(spec),
+        Work::Stream => stream::copy(spec),
+    }
 }
 
 /// Lists the files of the source.
@@ -132,23 +126,15 @@ fn list(spec: &TransferSpec) -> Result<Entries<'static>, Error> {
 }
 
 /// Runs the transfer with a backup generation as its source.
-fn restore(spec: &TransferSpec, selector: &str) -> Result<Outcome, Error> {
+fn restore(spec: &TransferSpec, plan: plan::Plan, selector: &str) -> Result<Outcome, Error> {
     let snapshot = backup::Snapshot::open(spec, selector)?;
     let spec = snapshot.as_source_of(spec);
-    let mut outcome = dispatch(&spec)?;
+    let mut outcome = start(&spec, plan)?;
     if let Outcome::Copied(summary) = &mut outcome {
         snapshot.report_lost_attributes(&spec)?;
         summary.generation = Some(snapshot.name().to_owned());
     }
     Ok(outcome)
-}
-
-fn files(spec: &TransferSpec, counts: &Counts) -> Result<Summary, Error> {
-    match spec.options.archive {
-        Some(Archive::Unpack) => archive::unpack(spec, counts),
-        Some(Archive::Pack) => archive::pack(spec, counts),
-        None => copy::files(spec, counts),
-    }
 }
 
 /// Verifies the destination by reading it back. If the spec has the data version (content digest) from an

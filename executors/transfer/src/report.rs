@@ -91,6 +91,15 @@ impl Report {
         totals.warnings += other.warnings;
     }
 
+    pub fn is_exact(&self) -> bool {
+        self.is_exact
+    }
+
+    /// Forgets all entries, because the transfer starts over.
+    pub fn clear(&self) {
+        *self.entries() = Entries::default();
+    }
+
     pub fn totals(&self) -> Totals {
         self.entries().totals.clone()
     }

@@ -18,11 +18,11 @@ use std::path::{Path, PathBuf};
 pub use berth_transfer_spec::options;
 pub use connection::Connection;
 
-use crate::error::Error;
+use crate::error::{Error, Kind};
 use crate::modes::backup::Snapshot;
-use crate::modes::stream::Batch;
 use crate::report::Report;
 use crate::spec::options::{Options, RowsMode};
+use crate::store::connector::Batch;
 use crate::task;
 
 /// File name of the spec within its directory.
@@ -37,12 +37,14 @@ pub struct TransferSpec {
     pub dir: PathBuf,
     /// True if `from` is a temporary file or directory that each attempt creates anew.
     pub is_staged: bool,
-    /// The `pipe:` location whose output `from` holds, if any.
+    /// The command or search index whose output `from` holds, if any.
     pub piped_from: Option<String>,
     /// The backup generation that `restore` has selected. It is opened in place of its location.
     pub snapshot: Option<Snapshot>,
     /// The part of a stream that is being loaded. It is opened in place of `from`.
-    pub batch: Option<Batch>,
+    pub(crate) batch: Option<Batch>,
+    /// The spec stands for one table of a schema that is copied.
+    pub is_part_of_schema: bool,
     /// Collects what the transfer skips or alters.
     pub report: Report,
 }
@@ -66,6 +68,19 @@ impl TransferSpec {
             .filter(|_| self.options.rows == RowsMode::Append && self.batch.is_none())
     }
 
+    /// Keeps a truncated export or a wrong filter from emptying a table or an index, which would get this many rows.
+    pub(crate) fn refuse_empty(&self, rows: u64) -> Result<(), Error> {
+        if rows > 0
+            || self.options.rows != RowsMode::Replace
+            || self.options.allow_empty
+            || self.batch.is_some()
+        {
+            return Ok(());
+        }
+        let cause = "the source is empty or has no valid rows; see any bad-rows.csv, or set `allow_empty` to empty it";
+        Err(Error::new(Kind::Rejected, format!("cannot replace the rows of {}: {cause}", self.to)))
+    }
+
     fn parse(text: &str, dir: &Path) -> Result<TransferSpec, Error> {
         let (mut from, mut to, mut options) = (None, None, Options::default());
         for line in SpecLine::all(text) {
@@ -80,13 +95,10 @@ impl TransferSpec {
         Ok(TransferSpec {
             from,
             to,
-            is_staged: false,
-            piped_from: None,
-            snapshot: None,
-            batch: None,
             report: Report::new(options.exact),
             options,
             dir: dir.to_owned(),
+            ..TransferSpec::default()
         })
     }
 }

@@ -30,6 +30,12 @@ pub(crate) fn array_key() -> Option<String> {
     Some(format!("{}/{}", variable("BERTH_RUN_ID")?, variable("BERTH_TASK").unwrap_or_default()))
 }
 
+/// Returns a key that this task has in all runs of its job, or `None` outside a run.
+pub(crate) fn task_key() -> Option<String> {
+    let parts = ["BERTH_TENANT", "BERTH_JOB", "BERTH_TASK", "BERTH_TASK_INDEX"];
+    run_key().map(|_| parts.map(|name| std::env::var(name).unwrap_or_default()).join("/"))
+}
+
 /// Returns the number of this attempt, starting at 1, or `None` outside a run.
 pub(crate) fn attempt() -> Option<u32> {
     std::env::var("BERTH_ATTEMPT").ok()?.parse().ok()

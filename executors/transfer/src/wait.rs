@@ -32,6 +32,7 @@ use crate::spec::location;
 use crate::spec::options::Options;
 use crate::spec::{SpecLine, TransferSpec};
 use crate::store::Entry;
+use crate::table::ReadSettings;
 use crate::task::{self, shell, shutdown};
 
 /// Name of the file that lists the conditions.
@@ -301,7 +302,7 @@ fn observe(dir: &Path, location: &str) -> Result<Observation, Error> {
 
 fn scan(dir: &Path, location: &str) -> Result<Observation, Error> {
     if let Some(mut table) = location::table(dir, location, None)? {
-        // For a table, count the rows.
+        table.configure(ReadSettings::default())?;
         let count = if table.columns()?.is_some() { table.count()? } else { 0 };
         return Ok(Observation { count, ..Observation::default() });
     }

@@ -12,7 +12,7 @@ pub use column::{Column, Type};
 pub use frame::{Frame, MAX_FRAME_BYTES};
 pub use message::{
     Batch, Capability, CheckpointUpdate, Checkpoints, Commit, Connection, Error, ErrorKind, Executed, Hello,
-    Mode, Range, Rejection, Reply, Request, Selection, Since, Statement,
+    Mode, Omission, Range, Rejection, Reply, Request, Selection, Since, Statement,
 };
 
 /// The version of the protocol.

@@ -15,7 +15,14 @@ pub enum Request {
     Hello(Hello),
     /// Checks that the store is reachable and accepts the credentials.
     Check,
-    Describe,
+    Describe {
+        /// A store without a schema describes only the rows that a read with this limit returns.
+        #[serde(default)]
+        since: Option<Since>,
+    },
+    /// Asks what the table has that its rows and columns do not represent.
+    Omissions,
+    /// Counts the rows, by another route than `read` if the store has one.
     Count {
         /// Only whether there are rows matters, so the count may stop at the first one.
         #[serde(default)]
@@ -202,6 +209,8 @@ pub enum Capability {
     Since,
     Splits,
     Schema,
+    /// The columns and their types follow from the values that were read.
+    Documents,
     Replace,
     Merge,
     Append,
@@ -227,6 +236,9 @@ pub enum Reply {
     /// Answers `describe` and `map`. `None` means that the table does not exist.
     Columns {
         columns: Option<Vec<Column>>,
+    },
+    Omissions {
+        omissions: Vec<Omission>,
     },
     /// Answers `plan`. Only the connector interprets a split.
     Splits {
@@ -258,6 +270,36 @@ pub enum Reply {
     Written {
         rejected: Vec<Rejection>,
     },
+}
+
+/// A part of a table that a copy of its rows lacks. It is reported as `skipped {subject}: {reason}`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Omission {
+    /// Describes the part instead of naming it, so that equivalent parts of two tables have the same subject.
+    pub subject: String,
+    pub reason: String,
+    /// The part belongs to the table's definition, like an index, and not to its data. Only a store of the same
+    /// kind could have it.
+    #[serde(default)]
+    pub is_definition: bool,
+    /// The only column that it concerns. A transfer that drops the column does not report it.
+    pub column: Option<String>,
+}
+
+impl Omission {
+    pub fn data(subject: impl Into<String>, reason: impl Into<String>) -> Omission {
+        Omission { subject: subject.into(), reason: reason.into(), is_definition: false, column: None }
+    }
+
+    pub fn of_column(column: &str, subject: &str, reason: &str) -> Omission {
+        let subject = format!("{subject} of column `{column}`");
+        Omission { column: Some(column.to_owned()), ..Omission::data(subject, reason) }
+    }
+
+    pub fn definition(subject: impl Into<String>) -> Omission {
+        let reason = "only the data is copied; define it at the destination first".to_owned();
+        Omission { subject: subject.into(), reason, is_definition: true, column: None }
+    }
 }
 
 /// A row that the store cannot hold.

@@ -12,6 +12,7 @@ pub mod options;
 pub mod parquet;
 pub mod patterns;
 mod remote_job;
+pub mod plan;
 pub mod rules;
 mod store;
 

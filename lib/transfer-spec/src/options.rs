@@ -208,6 +208,11 @@ impl Default for Options {
 }
 
 impl Options {
+    /// Returns the entry of `cast` for a column.
+    pub fn cast(&self, column: &str) -> Option<&Cast> {
+        self.casts.iter().find(|(name, _)| name == column).map(|(_, cast)| cast)
+    }
+
     /// Returns the names in `id`, if it is set.
     pub fn id_fields(&self) -> Option<Vec<&str>> {
         Some(self.id.as_ref()?.split(',').map(str::trim).collect())
@@ -451,6 +456,18 @@ pub struct Transforms {
 impl Transforms {
     pub fn is_empty(&self) -> bool {
         *self == Transforms::default()
+    }
+
+    /// Returns `true` if a transformation makes a column that would collide with a source column of this name.
+    pub fn produces(&self, name: &str) -> bool {
+        let named = self.rename.iter().map(|(_, new)| new).chain(self.add.iter().map(|(new, _)| new));
+        let mut made = named.chain(self.lookups.iter().flat_map(|lookup| &lookup.take));
+        self.name_after(name) == Some(name) && made.any(|made| made == name)
+    }
+
+    /// Returns the source columns whose values are replaced with text.
+    pub fn rewritten(&self) -> impl Iterator<Item = &str> {
+        self.extract.iter().map(|(name, _)| name).chain(&self.mask).map(String::as_str)
     }
 
     /// Returns the name that a source column has afterwards, or `None` if it is dropped.

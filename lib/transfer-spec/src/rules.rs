@@ -2,6 +2,7 @@
 
 use crate::csv::Csv;
 use crate::options::{Archive, Limits, Mode, NewColumns, Options, RowsMode, ServerSide, Verify};
+use crate::plan::Plan;
 use crate::{Error, Store, parquet};
 
 /// A transfer, as far as the rules are concerned.
@@ -69,8 +70,8 @@ impl Transfer<'_> {
     /// Both sides can be read again for a comparison.
     fn is_repeatable(&self) -> bool {
         let stores = [self.from, self.to];
-        let is_staged = self.from.is_index() || (self.has_documents() && !self.loads_rows());
-        !stores.contains(&Store::Pipe) && !is_staged && !self.to.is_index() && self.options.archive.is_none()
+        let is_staged = self.has_documents() && !self.loads_rows();
+        !stores.contains(&Store::Pipe) && !is_staged && self.options.archive.is_none()
     }
 }
 
@@ -98,8 +99,7 @@ const NAMES: &str = "a source that has files to select, or a whole schema";
 const ONE_TABLE: &str = "a single table rather than a schema";
 const ROWS: &str = "a table as the source, or a table or search index as the destination";
 const LOAD: &str = "a table or search index as the destination";
-const NO_STREAM: &str = "a source and a destination other than a stream";
-const REPEATABLE: &str = "a transfer without an archive, a command, a search index or `extract` to a file";
+const REPEATABLE: &str = "a transfer without an archive, a command, or an export of documents to a file";
 
 #[rustfmt::skip]
 const RULES: &[Rule] = &[
@@ -145,7 +145,8 @@ const RULES: &[Rule] = &[
     rule("drop", |o| !o.transforms.drop.is_empty(), |t| t.has_rows(), ROWS),
     rule("rename", |o| !o.transforms.rename.is_empty(), |t| t.has_rows(), ROWS),
     rule("add", |o| !o.transforms.add.is_empty(), |t| t.has_rows(), ROWS),
-    rule("cast", |o| !o.casts.is_empty(), |t| t.has_typed_destination(), "a database or a Parquet file as the destination"),
+    rule("cast", |o| !o.casts.is_empty(), |t| t.loads_rows() || t.writes_parquet,
+        "a table, a search index or a Parquet file as the destination"),
     rule("types", |o| !o.types.is_empty(), |t| t.has_typed_destination() || t.to.is_index(),
         "a database, a Parquet file or a search index as the destination"),
     rule("new_columns", |o| o.new_columns != NewColumns::Fail, |t| t.to.is_sql() || t.to.has_connector(),
@@ -168,7 +169,10 @@ const RULES: &[Rule] = &[
     rule("add", |o| !o.transforms.add.is_empty(), |t| !t.copies_schema, ONE_TABLE),
 
     // File formats.
-    rule("extract", |o| o.extract.is_some(), |t| t.from.has_files() || t.from == Store::Http, "files as the source"),
+    rule("extract", |o| o.extract.is_some(), |t| t.from.has_files() || t.from == Store::Http,
+        "files that are pages as the source, or else the column that has the HTML, as in `--extract body=html`"),
+    rule("extract", |o| !o.transforms.extract.is_empty(), |t| t.has_rows(), ROWS),
+    rule("extract", |o| !o.transforms.extract.is_empty(), |t| !t.copies_schema, ONE_TABLE),
     rule("csv", |o| o.csv != Csv::default(), |t| !t.has_documents(), "a source other than a search index, and no `extract`"),
     rule("csv", |o| o.csv != Csv::default(), |t| t.converts || !t.reads_parquet && !t.writes_parquet, "CSV files rather than Parquet"),
     rule("csv", |o| o.csv != Csv::default(), |t| t.converts || t.from.is_table() != (t.loads_rows() || t.to == Store::Pipe),
@@ -198,8 +202,10 @@ const RULES: &[Rule] = &[
     rule("verify: read_back", |o| o.verify == Verify::ReadBack,
         |t| !(t.is_stream() && t.to.has_connector() && t.options.rows == RowsMode::Append),
         "`rows: merge` for a stream into this store, where an appended batch that differs cannot be rolled back"),
-    rule("only verify", |o| o.mode == Mode::Verify, |t| !t.is_stream() && t.to != Store::Kafka, NO_STREAM),
-    rule("only plan", |o| o.mode == Mode::Plan, |t| !t.is_stream() && t.to != Store::Kafka, NO_STREAM),
+    rule("only verify", |o| o.mode == Mode::Verify, |t| ![t.from, t.to].contains(&Store::Kafka),
+        "a source and a destination other than Kafka, which keeps only its recent records"),
+    rule("only plan", |o| o.mode == Mode::Plan, |t| !t.is_stream() || t.to != Store::Kafka,
+        "a destination other than Kafka for a stream, because reading its position would stop a running load"),
 
     // Search indexes.
     rule("data_stream", |o| o.data_stream, |t| t.to == Store::Search && t.options.rows != RowsMode::Replace,
@@ -213,8 +219,8 @@ const RULES: &[Rule] = &[
     rule("verify: read_back", |o| o.verify == Verify::ReadBack, |t| t.is_repeatable() || t.to.is_index() || (t.has_documents() && t.to != Store::Pipe),
         "a transfer without an archive or a command"),
     rule("only verify", |o| o.mode == Mode::Verify, |t| t.is_repeatable(), REPEATABLE),
-    rule("only verify", |o| o.mode == Mode::Verify, |t| !t.has_rows() || t.to.is_table(),
-        "a table as the destination if the source is one; for an export, use `verify: read_back`"),
+    rule("only verify", |o| o.mode == Mode::Verify, |t| !t.has_rows() || t.loads_rows(),
+        "a table or search index as the destination of rows; for an export, use `verify: read_back`"),
     rule("only plan", |o| o.mode == Mode::Plan, |t| t.is_repeatable(), REPEATABLE),
 ];
 
@@ -224,7 +230,7 @@ pub fn is_schema(location: &str) -> bool {
 }
 
 /// Returns whether a transfer can load its table in splits.
-pub fn can_split(from: &str, to: &str, options: &Options) -> bool {
+pub(crate) fn can_split(from: &str, to: &str, options: &Options) -> bool {
     Store::of(from)
         .is_some_and(|store| (store.is_sql() || store.has_connector()) && !is_stream(store, options))
         && Store::of(to).is_some_and(Store::is_sql)
@@ -237,6 +243,11 @@ pub fn can_split(from: &str, to: &str, options: &Options) -> bool {
 /// Returns `true` if a source is read from a position that the destination stores.
 pub fn is_stream(from: Store, options: &Options) -> bool {
     from == Store::Kafka || options.changes
+}
+
+/// Checks a transfer as [`check`] does, and returns what it has to do.
+pub fn resolve(from: &str, to: &str, options: &Options) -> Result<Plan, Error> {
+    check(from, to, options).map(|()| Plan::new(from, to, options))
 }
 
 /// Checks that a transfer between two locations is possible, and that each of its options has an effect.

@@ -7,7 +7,7 @@ use scylla::value::CqlValue;
 
 use super::client::Client;
 use super::table::Table;
-use crate::server::Result;
+use crate::server::{Result, conflict};
 
 const NAME: &str = "berth_checkpoints";
 const ROW: &str = "table_name = ? AND table_id = ?";
@@ -20,11 +20,6 @@ pub(super) fn read(client: &Client, table: &Table) -> Result<Checkpoints> {
     let stored = client.first_value(&select, (&table.name, id(client, table)?))?;
     let entries = stored.and_then(CqlValue::into_pair_vec).unwrap_or_default();
     Ok(entries.into_iter().filter_map(|(name, value)| name.into_string().zip(value.into_string())).collect())
-}
-
-/// Fails unless `stored` is what the transfer has read.
-pub(super) fn ensure_current(stored: &Checkpoints, update: &CheckpointUpdate) -> Result<()> {
-    if *stored == update.previous { Ok(()) } else { Err(conflict()) }
 }
 
 /// Replaces the checkpoints in a lightweight transaction.
@@ -46,8 +41,4 @@ fn id(client: &Client, table: &Table) -> Result<CqlValue> {
     let select = "SELECT id FROM system_schema.tables WHERE keyspace_name = ? AND table_name = ?";
     let id = client.first_value(select, (&client.keyspace, &table.name))?;
     id.ok_or_else(|| Error::new(ErrorKind::NotFound, "it is a view, or was dropped; load a table"))
-}
-
-fn conflict() -> Error {
-    Error::new(ErrorKind::Conflict, "another transfer has loaded the table; run them one after the other")
 }

@@ -1,6 +1,7 @@
 //! A blocking session with one keyspace, and the classification of the driver's errors.
 
 use std::fmt::Display;
+use std::io;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
@@ -9,7 +10,11 @@ use scylla::client::execution_profile::ExecutionProfile;
 use scylla::client::session::Session;
 use scylla::client::session_builder::SessionBuilder;
 use scylla::cluster::metadata::Keyspace;
-use scylla::errors::{DbError, ExecutionError, NewSessionError, PrepareError, RequestAttemptError};
+use scylla::errors::{
+    BrokenConnectionErrorKind, ConnectionError, ConnectionPoolError, ConnectionSetupRequestErrorKind,
+    DbError, ExecutionError, FrameHeaderParseError, MetadataError, NewSessionError, PrepareError,
+    RequestAttemptError,
+};
 use scylla::response::PagingState;
 use scylla::response::query_result::QueryResult;
 use scylla::serialize::row::SerializeRow;
@@ -157,7 +162,8 @@ impl Client {
         mut select: PreparedStatement,
         mut visit: impl FnMut(Values) -> Result<()>,
     ) -> Result<()> {
-        let (mut position, mut page_rows) = (PagingState::start(), FIRST_PAGE_ROWS);
+        let mut position = PagingState::start();
+        let mut page_rows = FIRST_PAGE_ROWS;
         loop {
             select.set_page_size(page_rows.try_into().unwrap_or(1));
             let (page, next) =
@@ -205,18 +211,42 @@ fn malformed(error: impl Display) -> Error {
 }
 
 fn connect_failure(error: &NewSessionError) -> Error {
-    // The cause is nested in a different way for each step of connecting, and TLS errors are I/O errors.
-    let cause = error.to_string();
-    let remedy = if cause.to_lowercase().contains("authentication") {
-        "check the connection's user and password"
-    } else if cause.contains("invalid peer certificate") {
-        "set the connection's `ca`; each node's certificate must have its IP address or a host of `endpoint`"
-    } else if cause.contains("fatal alert") {
-        "check the connection's `client_cert`"
-    } else {
-        return failure(None, cause);
+    if let NewSessionError::MetadataError(MetadataError::ConnectionPoolError(pool)) = error
+        && let ConnectionPoolError::Broken { last_connection_error } = pool
+        && let Some(remedy) = refusal_remedy(last_connection_error)
+    {
+        return Error::new(ErrorKind::AccessDenied, format!("{error}; {remedy}"));
+    }
+    failure(None, error)
+}
+
+/// Returns a remedy if the credentials or a certificate were not accepted.
+fn refusal_remedy(error: &ConnectionError) -> Option<&'static str> {
+    use ConnectionSetupRequestErrorKind as Setup;
+    let cause: &io::Error = match error {
+        ConnectionError::IoError(cause) => cause,
+        ConnectionError::ConnectionSetupRequestError(setup) => match &setup.error {
+            Setup::MissingAuthentication | Setup::DbError(DbError::AuthenticationError, _) => {
+                return Some("check the connection's user and password");
+            }
+            // In TLS 1.3, a client learns that its certificate was refused only when it first reads.
+            Setup::BrokenConnection(broken) => match broken.downcast_ref()? {
+                BrokenConnectionErrorKind::FrameHeaderParseError(FrameHeaderParseError::HeaderIoError(
+                    cause,
+                )) => cause,
+                _ => return None,
+            },
+            _ => return None,
+        },
+        _ => return None,
     };
-    Error::new(ErrorKind::AccessDenied, format!("{cause}; {remedy}"))
+    match cause.get_ref()?.downcast_ref()? {
+        rustls::Error::InvalidCertificate(_) => Some(
+            "set the connection's `ca`; each node's certificate must have its IP address or a host of `endpoint`",
+        ),
+        rustls::Error::AlertReceived(_) => Some("check the connection's `client_cert`"),
+        _ => None,
+    }
 }
 
 fn execution_failure(error: ExecutionError) -> Error {

@@ -12,12 +12,12 @@ use scylla::statement::prepared::PreparedStatement;
 use scylla::value::{CqlValue, MaybeUnset};
 
 use super::client::{Client, Values};
-use super::spool::Spool;
 use super::table::{Table, quoted, quoted_list};
 use super::types::{self, CqlType};
 use super::{checkpoints, value};
-use crate::key_index::Keys;
+use crate::key_index::{KeyIndex, Keys};
 use crate::server::{self, Load, Result};
+use crate::spool::Spool;
 use crate::text;
 
 /// Number of rows in flight. Each is a request of its own, because servers reject batches of more than 50 kB.
@@ -29,7 +29,9 @@ pub(super) struct Merge {
     /// The table as it is, or else as it will be created, without its columns.
     table: Table,
     fields: Vec<Field>,
+    /// Each record is a JSON array of accepted rows.
     spool: Spool,
+    keys: KeyIndex,
     rows: u64,
     /// The values of the key fields of the rows to delete.
     deleted: Vec<Values>,
@@ -87,7 +89,8 @@ impl Merge {
             let cause = format!("the source lacks the key column `{missing}`; `rename` or `add` a column");
             return Err(Error::invalid(cause));
         }
-        let (user_types, mut fields) = (client.user_types(), Vec::new());
+        let user_types = client.user_types();
+        let mut fields = Vec::new();
         for column @ Column { name, .. } in columns {
             let cql_type =
                 table.type_of(name).cloned().map_or_else(|| types::for_column(column, &user_types), Ok)?;
@@ -108,7 +111,15 @@ impl Merge {
                 "a counter can only be incremented, not set; use a table with `bigint`",
             ));
         }
-        Ok(Merge { client, table, fields, spool: Spool::new()?, rows: 0, deleted: Vec::new() })
+        Ok(Merge {
+            client,
+            table,
+            fields,
+            spool: Spool::new()?,
+            keys: KeyIndex::new()?,
+            rows: 0,
+            deleted: Vec::new(),
+        })
     }
 
     fn encode(&self, row: &Row) -> Result<Values, String> {
@@ -159,7 +170,8 @@ impl Merge {
                 self.select(&values, role).map(|value| value.map(value::identity)).collect::<Vec<_>>()
             )
         };
-        let (partition, statics) = (identity(Role::PartitionKey), identity(Role::Static));
+        let partition = identity(Role::PartitionKey);
+        let statics = identity(Role::Static);
         let cause = match self.key_defect(&values) {
             Some(cause) => cause,
             _ if !self.table.statics.is_empty()
@@ -182,7 +194,8 @@ impl Merge {
         let missing = self.fields.iter().filter(|field| self.table.type_of(&field.name).is_none());
         let missing: Vec<String> =
             missing.map(|field| format!("{} {}", quoted(&field.name), field.type_name())).collect();
-        let (name, columns) = (self.table.quoted_name(), missing.join(", "));
+        let name = self.table.quoted_name();
+        let columns = missing.join(", ");
         if self.table.types.is_empty() {
             self.client.define(&format!(
                 "CREATE TABLE {name} ({columns}, PRIMARY KEY ({}))",
@@ -223,8 +236,8 @@ impl Merge {
     }
 
     fn write_all(&self, was_empty: bool) -> Result<()> {
-        let (table, names) =
-            (self.table.quoted_name(), quoted_list(self.fields.iter().map(|field| &field.name)));
+        let table = self.table.quoted_name();
+        let names = quoted_list(self.fields.iter().map(|field| &field.name));
         let has_statics = self.fields.iter().any(|field| field.role == Role::Static);
         let lookup = format!("SELECT {names} FROM {table} WHERE {}", self.key_condition());
         let statements = Statements {
@@ -232,8 +245,9 @@ impl Merge {
             insert_static: has_statics.then(|| self.prepare_insert(Field::is_per_partition)).transpose()?,
             lookup: (!was_empty).then(|| self.client.prepare(&lookup)).transpose()?,
         };
-        self.spool.replay(|rows| {
-            let writes = stream::iter(rows)
+        self.spool.for_each(|record| {
+            let rows: Vec<Row> = serde_json::from_slice(record).map_err(server::disk_failure)?;
+            let writes = stream::iter(&rows)
                 .map(Ok)
                 .try_for_each_concurrent(CONCURRENCY, |row| self.write(row, &statements));
             self.client.block_on(writes)
@@ -296,15 +310,18 @@ fn new_table(name: &str, columns: &[Column]) -> Result<Table> {
 
 impl Load for Merge {
     fn add(&mut self, rows: &[Row]) -> Result<Vec<Rejection>> {
-        let (mut keys, mut accepted, mut rejected) = (self.spool.keys()?, Vec::new(), Vec::new());
+        let mut keys = self.keys.open()?;
+        let mut accepted = Vec::new();
+        let mut rejected = Vec::new();
         for (index, row) in rows.iter().enumerate() {
             match self.defect(row, &mut keys)? {
                 Some(reason) => rejected.push(Rejection { index, reason }),
-                None => accepted.push(row.clone()),
+                None => accepted.push(row),
             }
         }
         self.rows += accepted.len() as u64;
-        self.spool.append(accepted).map(|()| rejected)
+        self.spool.push(&serde_json::to_vec(&accepted).map_err(Error::invalid)?)?;
+        Ok(rejected)
     }
 
     fn delete(&mut self, keys: &[Row]) -> Result<()> {
@@ -327,7 +344,9 @@ impl Load for Merge {
         let was_empty = !exists || table.is_empty(client)?;
         if let Some(update) = &commit.checkpoints {
             let stored = if exists { checkpoints::read(client, table)? } else { Checkpoints::new() };
-            checkpoints::ensure_current(&stored, update)?;
+            if stored != update.previous {
+                return Err(server::conflict());
+            }
         }
         self.define()?;
         self.delete_all().and_then(|()| self.write_all(was_empty)).map_err(|error| {

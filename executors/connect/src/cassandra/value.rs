@@ -58,7 +58,7 @@ pub(super) fn to_text(value: &CqlValue) -> Option<String> {
         CqlValue::Blob(bytes) => text::format_bytes(bytes),
         CqlValue::Date(date) => Unit::DAY.format_date(i64::from(date.0) - EPOCH_DAY)?,
         CqlValue::Time(time) => NANOS.format_time(time.0)?,
-        CqlValue::Timestamp(time) => MILLIS.format_timestamp(time.0)? + UTC,
+        CqlValue::Timestamp(time) => MILLIS.format_timestamp(time.0, UTC),
         CqlValue::Uuid(uuid) => text::format_uuid(uuid.as_bytes()),
         CqlValue::Timeuuid(uuid) => text::format_uuid(uuid.as_bytes()),
         CqlValue::List(_)
@@ -152,7 +152,8 @@ fn from_text(text: &str, cql_type: &CqlType) -> Option<CqlValue> {
         }
         NativeType::Decimal => {
             let Decimal { unscaled, scale } = Decimal::parse(text)?;
-            let (bytes, scale) = (unscaled.to_signed_bytes_be(), scale.try_into().ok()?);
+            let bytes = unscaled.to_signed_bytes_be();
+            let scale = scale.try_into().ok()?;
             CqlValue::Decimal(CqlDecimal::from_signed_be_bytes_and_exponent(bytes, scale))
         }
         NativeType::Text => CqlValue::Text(text.to_owned()),
@@ -222,7 +223,8 @@ fn from_json(json: &Value, cql_type: &CqlType) -> Option<CqlValue> {
             let fields = types.iter().map(|(name, typ)| {
                 Some((name.to_string(), nullable(members.get(name.as_ref()).unwrap_or(&Value::Null), typ)?))
             });
-            let (keyspace, name) = (definition.keyspace.to_string(), definition.name.to_string());
+            let keyspace = definition.keyspace.to_string();
+            let name = definition.name.to_string();
             Some(CqlValue::UserDefinedType { keyspace, name, fields: fields.collect::<Option<_>>()? })
         }
         _ => None,
@@ -348,7 +350,8 @@ fn parse_duration(text: &str) -> Option<CqlDuration> {
         rest = after;
         if rest.is_empty() {
             let [months, days, nanoseconds] = fields;
-            let (months, days) = (months.try_into().ok()?, days.try_into().ok()?);
+            let months = months.try_into().ok()?;
+            let days = days.try_into().ok()?;
             return Some(CqlDuration { months, days, nanoseconds: nanoseconds.try_into().ok()? });
         }
     }

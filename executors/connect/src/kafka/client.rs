@@ -3,12 +3,16 @@
 use std::collections::BTreeMap;
 use std::ffi::CString;
 use std::ops::{ControlFlow, Range};
+use std::pin::pin;
 use std::sync::{Mutex, PoisonError};
+use std::task::{Context, Poll, Waker};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
-use base64::engine::general_purpose::{STANDARD as BASE64, URL_SAFE_NO_PAD};
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use berth_connector::{Connection, Error, ErrorKind};
+use rdkafka::admin::{AdminClient, AdminOptions, ResourceSpecifier};
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::message::BorrowedMessage;
@@ -16,6 +20,7 @@ use rdkafka::metadata::Metadata;
 use rdkafka::{ClientConfig, ClientContext, Message as _, Offset, TopicPartitionList};
 
 use super::topic_id;
+use crate::pem;
 use crate::server::Result;
 
 /// Longer than the election of a new leader usually takes.
@@ -136,6 +141,17 @@ impl Cluster {
         Ok(Some(Topic { name, id: URL_SAFE_NO_PAD.encode(id.to_be_bytes()), partitions }))
     }
 
+    /// Returns how long a topic keeps tombstones, if it is compacted and the user may see its settings.
+    pub(super) fn tombstone_retention(&self, topic: &str) -> Result<Option<Duration>> {
+        let admin: AdminClient<_> = self.config.create().map_err(failure)?;
+        let results =
+            block_on(admin.describe_configs([&ResourceSpecifier::Topic(topic)], &AdminOptions::new()))?;
+        let setting = |name| results.first()?.as_ref().ok()?.get(name)?.value.as_deref();
+        let is_compacted = setting("cleanup.policy").is_some_and(|policies| policies.contains("compact"));
+        let millis = setting("delete.retention.ms").and_then(|millis| millis.parse().ok());
+        Ok(millis.filter(|_| is_compacted).map(Duration::from_millis))
+    }
+
     /// Returns the offsets that each partition retains, up to its first open transaction.
     pub(super) fn offsets(&self, topic: &Topic<'_>) -> Result<Vec<Range<i64>>> {
         let look_up = |bound| {
@@ -149,7 +165,8 @@ impl Cluster {
             let offsets: Option<Vec<i64>> = topic.partitions.clone().map(offset).collect();
             offsets.ok_or_else(|| explain(None, "a partition has no leader"))
         };
-        let (starts, ends) = (look_up(Offset::Beginning)?, look_up(Offset::End)?);
+        let starts = look_up(Offset::Beginning)?;
+        let ends = look_up(Offset::End)?;
         Ok(starts.into_iter().zip(ends).map(|(start, end)| start..end).collect())
     }
 
@@ -165,7 +182,8 @@ impl Cluster {
             (0..).zip(ranges).filter(|(_, range)| !range.is_empty()).collect();
         let starts = open.iter().map(|(partition, range)| (*partition, Offset::Offset(range.start)));
         self.consumer.assign(&partition_list(topic, starts)?).map_err(failure)?;
-        let (mut flow, mut last_progress) = (ControlFlow::Continue(()), Instant::now());
+        let mut flow = ControlFlow::Continue(());
+        let mut last_progress = Instant::now();
         while !open.is_empty() && flow.is_continue() {
             // Offsets have gaps, so a partition may end without a record at its last offset.
             let finished = match self.consumer.poll(POLL_INTERVAL) {
@@ -204,6 +222,26 @@ impl Cluster {
         self.consumer.unassign().map_err(failure)?;
         Ok(flow)
     }
+}
+
+pub(super) fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    let started = Instant::now();
+    while started.elapsed() < TIMEOUT {
+        if let Some(found) = probe()? {
+            return Ok(found);
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    Err(Error::new(ErrorKind::Unavailable, format!("timed out waiting for {what}; check the brokers")))
+}
+
+/// Waits for the result of an administrative request.
+pub(super) fn block_on<T>(request: impl Future<Output = Result<T, KafkaError>>) -> Result<T> {
+    let mut request = pin!(request);
+    wait_for("a reply", || match request.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => result.map(Some).map_err(failure),
+        Poll::Pending => Ok(None),
+    })
 }
 
 fn partition_list(
@@ -270,18 +308,15 @@ fn configure(Connection { settings, secret, client_key }: &Connection) -> Result
             .set("ssl.endpoint.identification.algorithm", "none");
     }
     match setting("ca") {
-        Some(ca) => config.set("ssl.ca.pem", pem(ca)?),
+        Some(ca) => config.set("ssl.ca.pem", String::from_utf8_lossy(&pem::decode(ca)?)),
         None => config.set("ssl.ca.location", "probe"),
     };
     if let Some(chain) = setting("client_cert") {
-        config.set("ssl.certificate.pem", pem(chain)?).set("ssl.key.pem", client_key);
+        config
+            .set("ssl.certificate.pem", String::from_utf8_lossy(&pem::decode(chain)?))
+            .set("ssl.key.pem", client_key);
     }
     Ok(config)
-}
-
-fn pem(setting: &str) -> Result<String> {
-    let text = BASE64.decode(setting).ok().and_then(|bytes| String::from_utf8(bytes).ok());
-    text.ok_or_else(|| Error::invalid("a certificate is malformed; set it again with `berth connection set`"))
 }
 
 pub(super) fn failure(error: KafkaError) -> Error {

@@ -5,19 +5,16 @@
 //! transaction. The offsets of a consumer group could hold them too, but would expire.
 
 use std::ops::ControlFlow;
-use std::pin::pin;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use berth_connector::{Checkpoints, Column, Commit, Error, ErrorKind, Mode, Rejection, Row};
+use berth_connector::{Checkpoints, Column, Commit, Error, Mode, Rejection, Row};
 use rdkafka::Message as _;
 use rdkafka::admin::{AdminClient, AdminOptions, NewTopic, TopicReplication};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode as Code};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer as _, PurgeConfig};
 
-use super::client::{Cluster, POLL_INTERVAL, TIMEOUT, Topic, failure};
+use super::client::{Cluster, TIMEOUT, Topic, block_on, failure, wait_for};
 use super::record;
 use crate::server::{self, Load, Result};
 
@@ -50,7 +47,8 @@ impl Writer {
     pub(super) fn start(cluster: Rc<Cluster>, topic: &str) -> Result<Writer> {
         // Unlike the producer, this explains why a broker cannot be reached.
         cluster.metadata(Some(topic))?;
-        let (mut config, id) = (cluster.config.clone(), format!("{PREFIX}{topic}"));
+        let mut config = cluster.config.clone();
+        let id = format!("{PREFIX}{topic}");
         config.extend(PRODUCER.map(|(name, value)| (name.to_owned(), value.to_owned())));
         let producer: BaseProducer = config.set("transactional.id", &id).create().map_err(failure)?;
         producer.init_transactions(2 * TIMEOUT).map_err(failure)?;
@@ -64,7 +62,8 @@ impl Writer {
         else {
             return Ok(Checkpoints::new());
         };
-        let (mut unread, mut stored) = (self.cluster.uncommitted()?.offsets(&topic)?, None);
+        let mut unread = self.cluster.uncommitted()?.offsets(&topic)?;
+        let mut stored = None;
         // The outcome of the last transaction may still be on its way to the partition.
         wait_for("the previous transaction to end", || {
             let committed = self.cluster.offsets(&topic)?;
@@ -91,13 +90,7 @@ impl Writer {
         if is_compacted {
             topic = topic.set("cleanup.policy", "compact");
         }
-        let mut request = pin!(admin.create_topics([&topic], &AdminOptions::new()));
-        let results = wait_for("the topic to be created", || {
-            match request.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
-                Poll::Ready(results) => results.map(Some).map_err(failure),
-                Poll::Pending => Ok(None),
-            }
-        })?;
+        let results = block_on(admin.create_topics([&topic], &AdminOptions::new()))?;
         if let Some((_, code)) =
             results.into_iter().filter_map(Result::err).find(|(_, code)| *code != Code::TopicAlreadyExists)
         {
@@ -126,17 +119,6 @@ impl Writer {
             has_failed.then(|| self.producer.commit_transaction(TIMEOUT).err()).flatten().unwrap_or(error),
         )
     }
-}
-
-fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Result<Option<T>>) -> Result<T> {
-    let started = Instant::now();
-    while started.elapsed() < TIMEOUT {
-        if let Some(found) = probe()? {
-            return Ok(found);
-        }
-        thread::sleep(POLL_INTERVAL);
-    }
-    Err(Error::new(ErrorKind::Unavailable, format!("timed out waiting for {what}; check the brokers")))
 }
 
 pub(super) struct Transaction {
@@ -200,8 +182,7 @@ impl Load for Transaction {
         let writer = &self.writer;
         if let Some(update) = &commit.checkpoints {
             if writer.checkpoints()? != update.previous {
-                let message = "another transfer has written to the topic; run them one after the other";
-                return Err(Error::new(ErrorKind::Conflict, message));
+                return Err(server::conflict());
             }
             let topic = writer.ensure_topic(&writer.checkpoint_topic, 1, true)?;
             let next = serde_json::to_string(&update.next).map_err(Error::invalid)?;

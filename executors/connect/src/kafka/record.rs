@@ -7,9 +7,11 @@ use serde::de::IgnoredAny;
 use serde_json::{Map, Number, Value, json};
 
 use super::headers;
-use crate::stream::FieldType;
+use crate::infer::FieldType;
 use crate::text::{self, Unit};
 
+/// Precedes the name of a column of [`METADATA`] in its native type.
+const NATIVE_PREFIX: &str = "kafka:";
 /// The columns that precede those of the value.
 const METADATA: [(&str, Type); 5] = [
     ("_key", Type::Text),
@@ -24,14 +26,18 @@ pub(super) fn metadata_columns(latest: bool) -> Vec<Column> {
     let key: &[&str] = if latest { &["_key"] } else { &["_partition", "_offset"] };
     let column = |(name, kind): (&str, Type)| {
         let key = (0..).zip(key).find(|(_, part)| **part == name).map(|(position, _)| position);
-        Column { key, required: key.is_some(), ..Column::new(name, kind) }
+        let native_type = Some(format!("{NATIVE_PREFIX}{name}"));
+        Column { key, native_type, required: key.is_some(), ..Column::new(name, kind) }
     };
     METADATA.map(column).into()
 }
 
+/// Returns `true` for one of the [`metadata_columns`] of another topic, unless it was renamed.
+pub(super) fn is_metadata(column: &Column) -> bool {
+    column.native_type.as_deref().and_then(|name| name.strip_prefix(NATIVE_PREFIX)) == Some(&column.name)
+}
+
 pub(super) fn metadata(record: &BorrowedMessage<'_>) -> Row {
-    let timestamp =
-        record.timestamp().to_millis().and_then(|millis| Unit::with_digits(3).format_timestamp(millis));
     let headers: Vec<_> = headers::read(record)
         .into_iter()
         .map(|(name, value)| (readable(name), value.map(readable)))
@@ -40,7 +46,7 @@ pub(super) fn metadata(record: &BorrowedMessage<'_>) -> Row {
         record.key().map(readable),
         Some(record.partition().to_string()),
         Some(record.offset().to_string()),
-        timestamp.map(|timestamp| timestamp + text::UTC),
+        record.timestamp().to_millis().map(|millis| Unit::with_digits(3).format_timestamp(millis, text::UTC)),
         (!headers.is_empty()).then(|| json!(headers).to_string()),
     ]
 }

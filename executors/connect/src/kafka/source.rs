@@ -3,8 +3,9 @@
 //! Adding partitions moves keys, and offsets order records only within a partition. A merge therefore compares the
 //! timestamps of a key's records in different partitions, across all batches up to the end of the range.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::ops::{self, ControlFlow};
+use std::time::SystemTime;
 
 use berth_connector::{Batch, Error, ErrorKind, Range, Row};
 use rdkafka::Message as _;
@@ -13,15 +14,19 @@ use serde::{Deserialize, Serialize};
 
 use super::client::{Cluster, Topic};
 use super::record;
+use crate::infer::{self, Fields, KnownFields};
 use crate::key_index::{KeyIndex, Keys};
 use crate::server::{Replay, Result};
-use crate::stream::{self, Fields, KEY_OVERHEAD, KnownFields, MAX_KEY_BYTES, Spool};
+use crate::spool::Spool;
+use crate::stream::{self, KEY_OVERHEAD, MAX_KEY_BYTES};
 
 /// Bounds the temporary file, and the work that a killed transfer loses. Each record counts with [`KEY_OVERHEAD`].
 const MAX_BATCH_BYTES: usize = 128 << 20;
 /// Leaves room for about this much text in the reason why a record is rejected.
 const REASON_BYTES: usize = 256;
 const MOVED_KEYS: &str = "some keys are in several partitions, so their records were ordered by timestamp";
+const EXPIRED_TOMBSTONES: &str = "the last transfer was longer ago than the topic's `delete.retention.ms`, so compaction \
+    may have removed tombstones, and their rows stay; drop the destination to start over, and run more often";
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Position {
@@ -32,6 +37,9 @@ pub(super) struct Position {
     /// Until a merge of several partitions has reached the end of its range, the offsets at which it started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     merge_start: Option<Vec<i64>>,
+    /// When the topic ended here or, during a merge, where that started. Only the merge of a compacted topic stores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    as_of: Option<SystemTime>,
 }
 
 /// The keys of the earlier batches of a merge, each with the [`Origin`] of its latest record as JSON.
@@ -57,7 +65,8 @@ impl History {
         let bounds = start.iter().zip(&from.offsets).zip(cluster.offsets(topic)?);
         let mut unread =
             Vec::from_iter(bounds.map(|((start, end), retained)| retained.start.max(*start)..*end));
-        let (index, mut flow) = (KeyIndex::new()?, ControlFlow::Break(()));
+        let index = KeyIndex::new()?;
+        let mut flow = ControlFlow::Break(());
         while flow.is_break() {
             let mut collector = Collector::new(true, from.fields.clone())?;
             flow = collector.read(cluster, topic, &mut unread, Some(&index))?;
@@ -70,8 +79,9 @@ impl History {
 /// Returns the position after the last committed record.
 pub(super) fn end(cluster: &Cluster, name: &str) -> Result<Position> {
     let topic = require(cluster, name)?;
+    let as_of = Some(SystemTime::now());
     let offsets = cluster.offsets(&topic)?.into_iter().map(|retained| retained.end).collect();
-    Ok(Position { topic_id: topic.id, offsets, ..Position::default() })
+    Ok(Position { topic_id: topic.id, offsets, as_of, ..Position::default() })
 }
 
 fn require<'a>(cluster: &Cluster, name: &'a str) -> Result<Topic<'a>> {
@@ -105,6 +115,7 @@ pub(super) fn batch(
         Some(from) if range.latest => History::resume(history.take(), cluster, &topic, from)?,
         _ => None,
     };
+    let first_offsets = starts(&unread);
     let mut flow = collector.read(cluster, &topic, &mut unread, earlier.as_ref())?;
     if flow.is_continue() && !unread.iter().all(ops::Range::is_empty) {
         // A partition has ended early. That is a gap only if it does so again, with a leader that has caught up.
@@ -118,6 +129,18 @@ pub(super) fn batch(
         collector.save_keys(&index)?;
         *history = Some(History { index, offsets: end.offsets.clone() });
         end.merge_start = Some(merge_start);
+    }
+    if range.latest
+        && let Some(retention) = cluster.tombstone_retention(name)?
+    {
+        let previous = from.and_then(|from| from.as_of);
+        let is_overdue = previous.and_then(|time| time.elapsed().ok()).is_some_and(|age| age > retention);
+        // Compaction has removed nothing if every offset still has its record.
+        let offsets: i64 = end.offsets.iter().zip(first_offsets).map(|(end, start)| end - start).sum();
+        if is_overdue && collector.records < offsets {
+            collector.warnings.insert(EXPIRED_TOMBSTONES);
+        }
+        end.as_of = previous.filter(|_| flow.is_break()).or(to.as_of);
     }
     collector.finish(end, flow.is_continue())
 }
@@ -138,7 +161,8 @@ fn unread_offsets(
         // A partition that was added since is read from its first record.
         let start = from.map_or(retained.start, |from| from.get(partition).copied().unwrap_or(0));
         if start < retained.start {
-            let (first, last) = (start, retained.start - 1);
+            let first = start;
+            let last = retained.start - 1;
             let cause = format!(
                 "offsets {first} to {last} of partition {partition} were deleted before they were read"
             );
@@ -190,7 +214,9 @@ struct Collector {
     /// `None` if every record becomes a row.
     latest: Option<HashMap<String, Latest>>,
     rejected: Vec<String>,
-    has_moved_keys: bool,
+    warnings: BTreeSet<&'static str>,
+    /// The number of records so far, including those that do not become rows.
+    records: i64,
     /// The size of all records so far, and the memory that their keys and reasons take.
     bytes: usize,
     memory: usize,
@@ -204,7 +230,8 @@ impl Collector {
             fields: Fields::new(fields),
             latest: latest.then(HashMap::new),
             rejected: Vec::new(),
-            has_moved_keys: false,
+            warnings: BTreeSet::new(),
+            records: 0,
             bytes: 0,
             memory: 0,
         })
@@ -223,7 +250,8 @@ impl Collector {
     }
 
     fn save_keys(&self, index: &KeyIndex) -> Result<()> {
-        let (mut keys, mut all) = (index.open()?, Vec::from_iter(self.latest.iter().flatten()));
+        let mut keys = index.open()?;
+        let mut all = Vec::from_iter(self.latest.iter().flatten());
         // In this order, each page of the index is written once.
         all.sort_unstable_by_key(|(key, _)| *key);
         all.into_iter()
@@ -249,10 +277,11 @@ impl Collector {
             return Ok(ControlFlow::Break(()));
         }
         self.bytes = bytes;
+        self.records += 1;
         let own = Origin::of(record);
         let accepted = match self.previous(record, earlier)? {
             Some(other) if other.partition != own.partition => {
-                self.has_moved_keys = true;
+                self.warnings.insert(MOVED_KEYS);
                 match own.millis.zip(other.millis) {
                     Some((own, other)) if own > other => self.accept(record),
                     Some((own, other)) if own < other => return Ok(ControlFlow::Continue(())),
@@ -282,10 +311,7 @@ impl Collector {
     /// Notes the fields and the key of a record, or returns why it is rejected.
     fn accept(&mut self, record: &BorrowedMessage<'_>) -> Result<(), String> {
         let members = record.payload().map(record::parse).transpose()?;
-        let types = members
-            .iter()
-            .flatten()
-            .filter_map(|(name, value)| Some((name.as_str(), record::field_type(value)?)));
+        let types = members.iter().flatten().map(|(name, value)| (name.as_str(), record::field_type(value)));
         let types: Vec<_> = types.collect();
         let Some(latest) = &mut self.latest else {
             members.as_ref().ok_or("it is a tombstone, which only `rows: merge` can apply")?;
@@ -307,19 +333,21 @@ impl Collector {
     }
 
     fn finish(self, end: Position, last: bool) -> Result<(Batch, Replay)> {
-        let Collector { mut spool, spooled, fields, latest, rejected, has_moved_keys, .. } = self;
-        let (own, members) = (record::metadata_columns(latest.is_some()), fields.columns());
+        let Collector { spool, spooled, fields, latest, rejected, warnings, .. } = self;
+        let fields = fields.into_known();
+        let own = record::metadata_columns(latest.is_some());
+        let members = infer::stream_columns(&fields);
         let current: Option<HashSet<usize>> =
             latest.as_ref().map(|latest| latest.values().filter_map(|record| record.number).collect());
         let tombstones = latest.into_iter().flatten().filter(|(_, record)| record.number.is_none());
         let batch = Batch {
-            end: stream::format_position(&Position { fields: fields.into_known(), ..end })?,
+            end: stream::format_position(&Position { fields, ..end })?,
             last,
             columns: own.into_iter().chain(members.iter().cloned()).collect(),
             rows: current.as_ref().map_or(spooled, HashSet::len) as u64,
             deleted: tombstones.map(|(key, _)| vec![Some(key)]).collect(),
             rejected,
-            warnings: Vec::from_iter(has_moved_keys.then(|| MOVED_KEYS.to_owned())),
+            warnings: warnings.into_iter().map(str::to_owned).collect(),
         };
         let replay: Replay = Box::new(move |emit| {
             let mut numbers = 0..;

@@ -15,10 +15,11 @@ use mongodb::options::{ReadConcern, ReadPreference, SelectionCriteria};
 use serde::{Deserialize, Serialize};
 
 use super::client::failure;
-use super::load::catalog_entry;
-use super::{ID, Mongo, malformed, schema, value};
+use super::{ID, Mongo, catalog, malformed, schema, value};
+use crate::infer::{self, FieldType, Fields, KnownFields};
 use crate::server::{Replay, Result};
-use crate::stream::{self, Fields, KEY_OVERHEAD, KnownFields, MAX_KEY_BYTES, Spool};
+use crate::spool::Spool;
+use crate::stream::{self, KEY_OVERHEAD, MAX_KEY_BYTES};
 
 /// Number of keys that one query looks up.
 const LOOKUP_KEYS: usize = 1000;
@@ -60,7 +61,7 @@ pub(super) fn position(mongo: &Mongo) -> Result<String> {
 }
 
 fn collection_id(mongo: &Mongo) -> Result<String> {
-    let entry = catalog_entry(&mongo.databases.own, mongo.collection.name())?;
+    let entry = catalog::entry(&mongo.databases.own, mongo.collection.name())?;
     let entry = entry
         .ok_or_else(|| Error::new(ErrorKind::NotFound, "the collection does not exist; check its name"))?;
     match entry.get_document("info").ok().and_then(|info| info.get("uuid")) {
@@ -102,7 +103,7 @@ pub(super) fn batch(mongo: &Mongo, range: &Range) -> Result<(Batch, Replay)> {
 }
 
 /// Returns `true` if a stage turns each document into at most one, with the same `_id`.
-fn preserves_id(stage: &Document) -> bool {
+pub(super) fn preserves_id(stage: &Document) -> bool {
     let is_id = |path: &str| path.split('.').next() == Some(ID);
     stage.iter().all(|(name, argument)| match (name.as_str(), argument) {
         ("$match", _) => true,
@@ -124,7 +125,9 @@ fn key_of(id: Bson) -> Result<Key> {
 
 /// Returns the keys of the documents that changed after `from`, and the time up to which they are complete.
 fn changed_keys(mongo: &Mongo, from: u64, to: u64) -> Result<(BTreeSet<Key>, u64)> {
-    let (mut keys, mut memory, mut reached) = (BTreeSet::new(), 0, from);
+    let mut keys = BTreeSet::new();
+    let mut memory = 0;
+    let mut reached = from;
     if from >= to {
         return Ok((keys, from));
     }
@@ -193,6 +196,8 @@ struct Collector<'a> {
     spool: Spool,
     rows: u64,
     fields: Fields,
+    /// The type in which earlier batches have delivered `_id`.
+    key_type: Option<FieldType>,
     deleted: Vec<Key>,
     rejected: Vec<String>,
 }
@@ -203,6 +208,7 @@ impl<'a> Collector<'a> {
             mongo,
             spool: Spool::new()?,
             rows: 0,
+            key_type: known.iter().find(|(name, _)| name == ID).map(|(_, key_type)| key_type.clone()),
             fields: Fields::new(known),
             deleted: Vec::new(),
             rejected: Vec::new(),
@@ -222,12 +228,12 @@ impl<'a> Collector<'a> {
                 .map_err(malformed)?
                 .map_or(Ok(Bson::Null), Bson::try_from)
                 .map_err(malformed)?;
-            match self.add_columns(document)? {
-                None => self.spool.push(document.as_bytes()).map(|()| self.rows += 1)?,
-                Some(reason) if self.rejected.len() < MAX_REJECTED => {
+            match self.add_columns(document) {
+                Ok(()) => self.spool.push(document.as_bytes()).map(|()| self.rows += 1)?,
+                Err(reason) if self.rejected.len() < MAX_REJECTED => {
                     self.rejected.push(format!("document {id}: {reason}"))
                 }
-                Some(reason) => {
+                Err(reason) => {
                     return Err(stream::lost(&format!("too many documents do not fit: {reason}")));
                 }
             }
@@ -243,7 +249,7 @@ impl<'a> Collector<'a> {
         self.find(doc! { ID: { "$in": ids } }, |id| found.extend(key_of(id)))?;
         for key in keys.iter().filter(|key| !found.contains(*key)) {
             // A key that does not fit its column has never been delivered.
-            if self.add_columns(RawDocument::from_bytes(key).map_err(malformed)?)?.is_none() {
+            if self.add_columns(RawDocument::from_bytes(key).map_err(malformed)?).is_ok() {
                 self.deleted.push(key.clone());
             }
         }
@@ -251,25 +257,31 @@ impl<'a> Collector<'a> {
     }
 
     /// Makes the columns hold a document, or returns why they cannot.
-    fn add_columns(&mut self, document: &RawDocument) -> Result<Option<String>> {
-        let mut types = Vec::new();
-        for field in document {
-            let (name, value) = field.map_err(malformed)?;
-            let found = schema::field_type(value, self.mongo.is_exact(name.as_str()));
-            types.extend(found.map(|found| (name.as_str(), found)));
+    fn add_columns(&mut self, document: &RawDocument) -> Result<(), String> {
+        let mut types = schema::inspect(self.mongo, document)?;
+        for (name, found) in &mut types {
+            if self.mongo.is_exact(name) {
+                // Only JSON can show that a later document lacks the field.
+                *found = Some(schema::exact_type());
+            } else if *name == ID
+                && let Some((known, found)) = self.key_type.as_ref().zip(found.as_ref())
+                && known.kind != Type::Json
+                && known.union(found).kind == Type::Json
+            {
+                // In the destination's key column, `7` and `"7"` would be the same row.
+                return Err(format!(
+                    "its `_id` has another type than the earlier ones ({})",
+                    stream::START_OVER
+                ));
+            }
         }
-        let mut names: Vec<&str> = types.iter().map(|(name, _)| *name).collect();
-        names.sort_unstable();
-        Ok(match names.windows(2).find(|pair| pair[0] == pair[1]) {
-            Some(pair) => Some(format!("it has the field `{}` twice", pair[0])),
-            None => self.fields.add(&types).err(),
-        })
+        self.fields.add(&types)
     }
 
     fn finish(self, mut end: Position, last: bool) -> Result<(Batch, Replay)> {
-        let Collector { mut spool, rows, fields, deleted, rejected, .. } = self;
-        let mut columns = fields.columns();
+        let Collector { spool, rows, fields, deleted, rejected, .. } = self;
         end.fields = fields.into_known();
+        let mut columns = infer::stream_columns(&end.fields);
         let id = columns.iter().position(|column| column.name == ID).unwrap_or_else(|| {
             columns.push(Column::new(ID, Type::Text));
             columns.len() - 1

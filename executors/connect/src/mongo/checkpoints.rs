@@ -7,10 +7,10 @@ use berth_connector::{CheckpointUpdate, Checkpoints, Error, ErrorKind};
 use bson::{Bson, Document, doc};
 use mongodb::sync::{Collection, Database};
 
+use super::catalog::collection_uuid;
 use super::client::failure;
-use super::load::collection_uuid;
 use super::{ID, malformed};
-use crate::server::Result;
+use crate::server::{Result, conflict};
 
 /// It has one document for each collection, with the collection's name as its `_id`.
 const COLLECTION: &str = "berth_checkpoints";
@@ -115,9 +115,4 @@ impl CheckpointStore<'_> {
     fn records(&self) -> Collection<Document> {
         self.database.collection(COLLECTION)
     }
-}
-
-pub(super) fn conflict() -> Error {
-    let message = "another transfer has started to load the collection; run them one after the other";
-    Error::new(ErrorKind::Conflict, message)
 }

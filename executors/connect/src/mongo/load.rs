@@ -10,9 +10,10 @@ use bson::{Bson, Document, RawDocumentBuf, Timestamp, doc};
 use mongodb::error::{self, InsertManyError};
 use mongodb::sync::{Collection, Database};
 
-use super::checkpoints::{self, CheckpointStore};
+use super::catalog;
+use super::checkpoints::CheckpointStore;
 use super::client::{Databases, failure};
-use super::schema::OBJECT_ID;
+use super::schema::{CANONICAL, OBJECT_ID};
 use super::{ID, value};
 use crate::server::{self, Load, Result};
 
@@ -53,12 +54,12 @@ impl Staging {
         let text_id = columns.iter_mut().find(|column| column.name == ID && column.kind == Type::Text);
         // Other stores keep an ObjectId as text, which would not match the document that it came from.
         if let Some(id) = text_id.filter(|_| mode != Mode::Replace)
-            && has_only_object_ids(database, destination)?
+            && let [Bson::ObjectId(_), Bson::ObjectId(_)] = catalog::id_bounds(database, destination)?[..]
         {
             id.native_type = Some(OBJECT_ID.to_owned());
         }
         let encoder = Encoder::new(columns, mode)?;
-        let existing = catalog_entry(database, destination)?;
+        let existing = catalog::entry(database, destination)?;
         if let Some(entry) = &existing {
             ensure_writable(database, entry, mode)?;
         }
@@ -72,7 +73,8 @@ impl Staging {
                 database.collection::<Document>(&name).drop().run().map_err(failure)?;
             }
         }
-        let (databases, destination) = (databases.clone(), destination.to_owned());
+        let databases = databases.clone();
+        let destination = destination.to_owned();
         let collection = database.collection(&staging);
         let mut staging = Staging {
             databases,
@@ -98,10 +100,7 @@ impl Staging {
         );
         run(&self.databases.own, create)?;
         if existing.is_some() {
-            let mut indexes = list(&self.databases.own, doc! { "listIndexes": &self.destination })?;
-            indexes.retain(|index| {
-                index.get_str("name").ok() != Some("_id_") && !index.contains_key("clustered")
-            });
+            let indexes = catalog::secondary_indexes(&self.databases.own, &self.destination)?;
             // A committed append must not fail on a key that the destination already has.
             if self.mode == Mode::Append
                 && indexes.iter().any(|index| index.get_bool("unique").unwrap_or(false))
@@ -112,16 +111,17 @@ impl Staging {
                 run(&self.databases.own, doc! { "createIndexes": name, "indexes": indexes })?;
             }
         }
-        self.entry = catalog_entry(&self.databases.own, name)?;
+        self.entry = catalog::entry(&self.databases.own, name)?;
         Ok(())
     }
 
     /// Fails if the staging collection was dropped since it was created.
     fn ensure_intact(&self) -> Result<()> {
-        if self.entry.is_some() && catalog_entry(&self.databases.own, self.collection.name())? == self.entry {
+        if self.entry.is_some() && catalog::entry(&self.databases.own, self.collection.name())? == self.entry
+        {
             return Ok(());
         }
-        Err(checkpoints::conflict())
+        Err(server::conflict())
     }
 
     /// Fails if the destination has the ID of a staged document.
@@ -144,6 +144,29 @@ impl Staging {
                 format!("it already has the document {id}; use `rows: merge`"),
             ))
         })
+    }
+
+    /// Fails if the destination has the ID of one of the documents only in another type, so that it would get a
+    /// duplicate. That happens to IDs that have passed through a text file.
+    fn ensure_same_id_types(&self, documents: &[RawDocumentBuf]) -> Result<()> {
+        let is_exact = |index: &usize| value::is_native(&self.encoder.columns[*index], CANONICAL);
+        if self.mode == Mode::Replace || self.encoder.key.iter().all(is_exact) {
+            return Ok(());
+        }
+        let destination = self.databases.own.collection::<Document>(&self.destination);
+        let find =
+            |ids: Vec<Bson>| destination.distinct(ID, doc! { ID: { "$in": ids } }).run().map_err(failure);
+        let ids = documents.iter().filter_map(|document| Bson::try_from(document.get(ID).ok()??).ok());
+        for stored in find(ids.flat_map(|id| value::lookalikes(&id)).collect())? {
+            if find(value::lookalikes(&stored))?.is_empty() {
+                let cause = format!(
+                    "a row has the `_id` {stored} in another type, and would duplicate that document"
+                );
+                let remedy = "declare the key's type in `types`, where `text` also matches ObjectIds";
+                return Err(Error::new(ErrorKind::Rejected, format!("{cause}; {remedy}")));
+            }
+        }
+        Ok(())
     }
 
     /// Inserts documents, and returns those that the server rejects, by their index in `documents`.
@@ -176,7 +199,9 @@ impl Staging {
 
 impl Load for Staging {
     fn add(&mut self, rows: &[Row]) -> Result<Vec<Rejection>> {
-        let (mut documents, mut indexes, mut rejected) = (Vec::new(), Vec::new(), Vec::new());
+        let mut documents = Vec::new();
+        let mut indexes = Vec::new();
+        let mut rejected = Vec::new();
         for (index, row) in rows.iter().enumerate() {
             match self.encoder.encode(row) {
                 Ok(document) => {
@@ -186,6 +211,7 @@ impl Load for Staging {
                 Err(reason) => rejected.push(Rejection { index, reason }),
             }
         }
+        self.ensure_same_id_types(&documents)?;
         let refused = self.insert(&documents)?.into_iter();
         rejected.extend(refused.filter_map(|one| Some(Rejection { index: *indexes.get(one.index)?, ..one })));
         self.rows += rows.len().saturating_sub(rejected.len()) as u64;
@@ -203,18 +229,21 @@ impl Load for Staging {
     fn commit(mut self: Box<Self>, commit: &Commit) -> Result<()> {
         server::ensure_complete(self.rows, commit.rows)?;
         self.ensure_intact()?;
-        let (database, destination) = (&self.databases.own, self.destination.as_str());
-        let (store, staging) = (CheckpointStore { database, destination }, self.collection.name());
+        let database = &self.databases.own;
+        let destination = self.destination.as_str();
+        let store = CheckpointStore { database, destination };
+        let staging = self.collection.name();
         let filter = store.expect(commit.checkpoints.as_ref())?;
         let next = commit.checkpoints.as_ref().map(|update| &update.next);
-        if self.mode != Mode::Replace && catalog_entry(database, destination)?.is_none() {
+        if self.mode != Mode::Replace && catalog::entry(database, destination)?.is_none() {
             run(database, doc! { "create": destination })?;
         }
         match self.mode {
             Mode::Replace => {
                 // The collection keeps its UUID, so its checkpoints take effect with the rename.
                 next.map_or(Ok(()), |next| store.save(filter, staging, next))?;
-                let (from, to) = (self.collection.namespace(), format!("{}.{destination}", database.name()));
+                let from = self.collection.namespace();
+                let to = format!("{}.{destination}", database.name());
                 let rename = doc! { "renameCollection": from.to_string(), "to": to, "dropTarget": true };
                 run(&self.databases.admin, rename)
             }
@@ -249,16 +278,6 @@ impl Drop for Staging {
     }
 }
 
-/// Returns `true` if a collection has documents, and all their IDs are ObjectIds. The index is ordered by type.
-fn has_only_object_ids(database: &Database, name: &str) -> Result<bool> {
-    let collection = database.collection::<Document>(name);
-    let is_object_id = |order: i32| {
-        let found = collection.find_one(doc! {}).sort(doc! { ID: order }).projection(doc! { ID: 1 }).run();
-        Ok(found.map_err(failure)?.is_some_and(|document| document.get_object_id(ID).is_ok()))
-    };
-    Ok(is_object_id(1)? && is_object_id(-1)?)
-}
-
 /// Rejects a destination that would not keep the documents, or would lose its definition.
 fn ensure_writable(database: &Database, entry: &Document, mode: Mode) -> Result<()> {
     let is_capped =
@@ -273,20 +292,6 @@ fn ensure_writable(database: &Database, entry: &Document, mode: Mode) -> Result<
         ));
     }
     Ok(())
-}
-
-pub(super) fn catalog_entry(database: &Database, name: &str) -> Result<Option<Document>> {
-    Ok(list(database, doc! { "listCollections": 1, "filter": { "name": name } })?.pop())
-}
-
-/// Returns the ID that a collection keeps when it is renamed. A view has none.
-pub(super) fn collection_uuid(database: &Database, name: &str) -> Result<Option<Bson>> {
-    Ok(catalog_entry(database, name)?.and_then(|entry| entry.get_document("info").ok()?.get("uuid").cloned()))
-}
-
-/// Runs a listing command. Unlike the driver's typed listings, it keeps the options that the driver does not know.
-fn list(database: &Database, command: Document) -> Result<Vec<Document>> {
-    database.run_cursor_command(command).run().and_then(Iterator::collect).map_err(failure)
 }
 
 /// Runs a command that changes the catalog, and waits for a majority of the replica set.

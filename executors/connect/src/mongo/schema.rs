@@ -1,15 +1,13 @@
 //! The columns of a collection, and the types in which a collection keeps the columns of other stores.
 
-use std::collections::HashMap;
-
-use berth_connector::{Column, Error, ErrorKind, Type};
+use berth_connector::{Column, Error, ErrorKind, Since, Type};
 use bson::spec::BinarySubtype;
-use bson::{RawBsonRef, RawDocument};
+use bson::{Bson, RawBson, RawBsonRef, RawDocument, doc};
 
-use super::value::MILLIS;
-use super::{ID, malformed};
+use super::value::ISO_DATES;
+use super::{ID, Mongo, catalog, json, lower_bound, since_filter};
+use crate::infer::{Field, FieldType, Fields};
 use crate::server::Result;
-use crate::stream::{FieldType, MAX_FIELDS, widen};
 
 /// The native type of text that stands for an ObjectId.
 pub(super) const OBJECT_ID: &str = "mongodb:objectId";
@@ -17,134 +15,116 @@ pub(super) const OBJECT_ID: &str = "mongodb:objectId";
 pub(super) const CANONICAL: &str = "mongodb:canonical";
 const DATE: Type = Type::TimestampTz { digits: 3 };
 
-/// The type of a value, or of all values of a field.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Shape {
-    Null,
-    ObjectId,
-    Plain(Type),
+pub(super) fn exact_type() -> FieldType {
+    FieldType { kind: Type::Json, native_type: Some(CANONICAL.into()) }
 }
 
-impl Shape {
-    fn of(value: RawBsonRef<'_>) -> Shape {
-        Shape::Plain(match value {
-            RawBsonRef::Null => return Shape::Null,
-            RawBsonRef::ObjectId(_) => return Shape::ObjectId,
-            RawBsonRef::Boolean(_) => Type::Bool,
-            RawBsonRef::Int32(_) => Type::Int32,
-            RawBsonRef::Int64(_) => Type::Int64,
-            RawBsonRef::Double(_) => Type::Float64,
-            RawBsonRef::Decimal128(_) => Type::Numeric,
-            RawBsonRef::String(_) => Type::Text,
-            RawBsonRef::DateTime(date) if MILLIS.format_timestamp(date.timestamp_millis()).is_some() => DATE,
-            RawBsonRef::Binary(binary) => match binary.subtype {
-                BinarySubtype::Generic => Type::Bytes,
-                BinarySubtype::Uuid if binary.bytes.len() == 16 => Type::Uuid,
-                _ => Type::Json,
-            },
+/// Returns `None` for null.
+fn field_type(value: RawBsonRef<'_>) -> Option<FieldType> {
+    Some(FieldType::from(match value {
+        RawBsonRef::Null => return None,
+        RawBsonRef::ObjectId(_) => {
+            return Some(FieldType { kind: Type::Text, native_type: Some(OBJECT_ID.into()) });
+        }
+        RawBsonRef::Boolean(_) => Type::Bool,
+        RawBsonRef::Int32(_) => Type::Int32,
+        RawBsonRef::Int64(_) => Type::Int64,
+        RawBsonRef::Double(_) => Type::Float64,
+        RawBsonRef::Decimal128(_) => Type::Numeric,
+        RawBsonRef::String(_) => Type::Text,
+        RawBsonRef::DateTime(date) if ISO_DATES.contains(&date.timestamp_millis()) => DATE,
+        RawBsonRef::Binary(binary) => match binary.subtype {
+            BinarySubtype::Generic => Type::Bytes,
+            BinarySubtype::Uuid if binary.bytes.len() == 16 => Type::Uuid,
             _ => Type::Json,
+        },
+        _ => Type::Json,
+    }))
+}
+
+/// Returns the names and types of a document's fields, and notes those that JSON makes ambiguous.
+///
+/// # Errors
+/// Returns the reason if the document is malformed, or repeats a key at any depth.
+pub(super) fn inspect<'d>(
+    mongo: &Mongo,
+    document: &'d RawDocument,
+) -> Result<Vec<(&'d str, Option<FieldType>)>, String> {
+    let mut types = Vec::new();
+    for (name, value) in distinct_fields(document)? {
+        if has_reserved_key(value)? && !mongo.is_exact(name) {
+            mongo.ambiguous_fields.borrow_mut().insert(name.to_owned());
+        }
+        types.push((name, field_type(value)));
+    }
+    Ok(types)
+}
+
+fn distinct_fields(document: &RawDocument) -> Result<Vec<(&str, RawBsonRef<'_>)>, String> {
+    let fields = document.iter().map(|field| field.map(|(name, value)| (name.as_str(), value)));
+    let fields = fields.collect::<Result<Vec<_>, _>>().map_err(|error| error.to_string())?;
+    let mut names: Vec<&str> = fields.iter().map(|(name, _)| *name).collect();
+    names.sort_unstable();
+    match names.windows(2).find(|pair| pair[0] == pair[1]) {
+        Some(pair) => Err(format!("it has the field `{}` twice", pair[0])),
+        None => Ok(fields),
+    }
+}
+
+fn has_reserved_key(value: RawBsonRef<'_>) -> Result<bool, String> {
+    match value {
+        RawBsonRef::Document(document) => {
+            distinct_fields(document)?.into_iter().try_fold(false, |found, (key, value)| {
+                Ok(has_reserved_key(value)? || json::is_reserved(key) || found)
+            })
+        }
+        RawBsonRef::Array(items) => {
+            items.into_iter().flatten().try_fold(false, |found, item| Ok(has_reserved_key(item)? || found))
+        }
+        _ => Ok(false),
+    }
+}
+
+/// Scans the documents that a read would return, because any of them can have a field or a type that no other has.
+pub(super) fn describe(mongo: &Mongo, since: Option<&Since>) -> Result<Vec<Column>> {
+    let type_of = |value: Bson| field_type(RawBson::try_from(value).ok()?.as_raw_bson_ref());
+    let database = &mongo.databases.own;
+    let mut fields = Fields::default();
+    // A key must have the same text in every run, whichever documents are new.
+    if since.is_some()
+        && mongo.pipeline.is_empty()
+        && catalog::has_id_index(database, mongo.collection.name())?
+    {
+        for id in catalog::id_bounds(database, mongo.collection.name())? {
+            fields.widen(ID, type_of(id).as_ref());
+        }
+    }
+    let mut documents = 0;
+    let filter = since.map(since_filter).transpose()?;
+    mongo.scan(filter.map(|filter| doc! { "$match": filter }), |document| {
+        documents += 1;
+        inspect(mongo, document).and_then(|types| fields.add(&types)).map_err(|reason| {
+            let remedy = "select other documents or fields with `query`";
+            Error::new(ErrorKind::Rejected, format!("a document does not fit: {reason}; {remedy}"))
         })
+    })?;
+    if fields.iter().next().is_none() {
+        fields.widen(ID, None);
     }
-
-    /// Returns the narrowest shape that holds the values of both.
-    fn union(self, other: Shape) -> Shape {
-        Shape::Plain(match (self, other) {
-            (Shape::Null, shape) | (shape, Shape::Null) => return shape,
-            _ if self == other => return self,
-            (Shape::Plain(one), Shape::Plain(other)) => widen(one, other),
-            _ => Type::Json,
-        })
+    if let Some(since) = since {
+        let field = fields.widen(&since.column, None);
+        field.value_type = field.value_type.take().or(type_of(lower_bound(since)?));
     }
-}
-
-/// Returns the type of a value in a change stream, or `None` if it is NULL. An exact field is always JSON, because a
-/// later document may lack it.
-pub(super) fn field_type(value: RawBsonRef<'_>, is_exact: bool) -> Option<FieldType> {
-    match Shape::of(value) {
-        _ if is_exact => Some(FieldType { kind: Type::Json, native_type: Some(CANONICAL.into()) }),
-        Shape::Null => None,
-        Shape::ObjectId => Some(FieldType { kind: Type::Text, native_type: Some(OBJECT_ID.into()) }),
-        Shape::Plain(kind) => Some(kind.into()),
-    }
-}
-
-#[derive(Debug)]
-struct Field {
-    name: String,
-    shape: Shape,
-    /// The values have more than one type, apart from null.
-    is_mixed: bool,
-    /// Number of documents that have the field.
-    documents: u64,
-    /// The number of the last of them.
-    last_document: u64,
-}
-
-/// The top-level fields of the documents so far, in the order of their first appearance.
-#[derive(Debug, Default)]
-pub(super) struct Schema {
-    fields: Vec<Field>,
-    indexes: HashMap<String, usize>,
-    documents: u64,
-}
-
-impl Schema {
-    /// # Errors
-    /// Returns an error if the document is malformed or repeats a field, or there are too many fields.
-    pub(super) fn add(&mut self, document: &RawDocument) -> Result<()> {
-        self.documents += 1;
-        let number = self.documents;
-        for element in document {
-            let (name, value) = element.map_err(malformed)?;
-            let (field, shape) = (self.field(name.as_str())?, Shape::of(value));
-            if field.last_document == number {
-                let message = format!("a document has the field `{}` twice; correct it", field.name);
-                return Err(Error::new(ErrorKind::Rejected, message));
-            }
-            field.is_mixed |= shape != field.shape && ![shape, field.shape].contains(&Shape::Null);
-            field.shape = field.shape.union(shape);
-            (field.documents, field.last_document) = (field.documents + 1, number);
+    let column = |field: &Field| {
+        let is_sparse = field.records < documents;
+        let mut value_type = field.value_type.clone().unwrap_or(Type::Text.into());
+        if mongo.is_exact(&field.name) && (field.is_mixed || is_sparse || value_type.kind == Type::Json) {
+            value_type = exact_type();
         }
-        Ok(())
-    }
-
-    fn field(&mut self, name: &str) -> Result<&mut Field> {
-        if let Some(index) = self.indexes.get(name) {
-            return Ok(&mut self.fields[*index]);
-        }
-        let index = self.fields.len();
-        if index == MAX_FIELDS {
-            let remedy = "select some with a `$project` stage in `query`";
-            return Err(Error::invalid(format!(
-                "the documents have more than {MAX_FIELDS} fields; {remedy}"
-            )));
-        }
-        let name = name.to_owned();
-        self.indexes.insert(name.clone(), index);
-        self.fields.push(Field { name, shape: Shape::Null, is_mixed: false, documents: 0, last_document: 0 });
-        Ok(&mut self.fields[index])
-    }
-
-    /// Returns one column for each field. `has_key` says that `_id` is unique. Where `is_exact`, they also
-    /// keep number types apart, and missing fields from null.
-    pub(super) fn columns(&self, has_key: bool, is_exact: impl Fn(&str) -> bool) -> Vec<Column> {
-        let column = |field: &Field| {
-            let is_sparse = field.documents < self.documents;
-            let needs_json = field.is_mixed || is_sparse || field.shape == Shape::Plain(Type::Json);
-            let (kind, native_type) = match field.shape {
-                _ if needs_json && is_exact(&field.name) => (Type::Json, Some(CANONICAL)),
-                Shape::ObjectId => (Type::Text, Some(OBJECT_ID)),
-                Shape::Null => (Type::Text, None),
-                Shape::Plain(kind) => (kind, None),
-            };
-            let key = (has_key && field.name == ID && !is_sparse).then_some(0);
-            Column { native_type: native_type.map(str::to_owned), key, ..Column::new(&field.name, kind) }
-        };
-        if self.fields.is_empty() {
-            return vec![Column { key: Some(0), ..Column::new(ID, Type::Text) }];
-        }
-        self.fields.iter().map(column).collect()
-    }
+        let key = (field.name == ID && !is_sparse && mongo.has_unique_ids()).then_some(0);
+        Column { key, ..value_type.column(&field.name) }
+    };
+    Ok(fields.iter().map(column).collect())
 }
 
 /// Returns the column with the type that BSON has for its values.

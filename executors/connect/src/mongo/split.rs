@@ -6,11 +6,10 @@
 use berth_connector::{Error, ErrorKind};
 use bson::{Bson, Document, RawDocumentBuf, doc};
 use mongodb::options::{FindOptions, Hint};
-use mongodb::results::CollectionType;
 use mongodb::sync::{Collection, Cursor, Database};
 
+use super::catalog::{self, collection_uuid};
 use super::client::failure;
-use super::load::collection_uuid;
 use super::{ID, json};
 use crate::server::Result;
 
@@ -25,8 +24,10 @@ pub(super) fn plan(
     count: u32,
 ) -> Result<Vec<String>> {
     let uuid = collection_uuid(database, collection.name())?;
-    let ids =
-        if has_id_index(database, collection.name())? { sample(collection, count)? } else { Vec::new() };
+    // Views and time series are not ordered by `_id`.
+    let entry = catalog::entry(database, collection.name())?;
+    let is_ordered = entry.is_some_and(|entry| entry.get_str("type").ok() == Some("collection"));
+    let ids = if is_ordered { sample(collection, count)? } else { Vec::new() };
     let step = ids.len().div_ceil(usize::try_from(count).unwrap_or(usize::MAX).max(1)).max(1);
     let mut splits = Vec::new();
     let mut split = doc! { "uuid": &uuid };
@@ -36,13 +37,6 @@ pub(super) fn plan(
     }
     splits.push(split);
     Ok(splits.into_iter().map(|split| Bson::Document(split).into_canonical_extjson().to_string()).collect())
-}
-
-/// Views and time series have no such index.
-fn has_id_index(database: &Database, name: &str) -> Result<bool> {
-    let mut found = database.list_collections().filter(doc! { "name": name }).run().map_err(failure)?;
-    let found = found.next().transpose().map_err(failure)?;
-    Ok(found.is_some_and(|found| found.collection_type == CollectionType::Collection))
 }
 
 /// Returns random keys of the index, without repetitions and in its order.

@@ -1,5 +1,7 @@
 //! Converts between BSON values and the text forms of the protocol.
 
+use std::ops::Range;
+
 use berth_connector::{Column, Type};
 use bson::spec::BinarySubtype;
 use bson::{Binary, Bson, DateTime, RawBsonRef};
@@ -9,7 +11,9 @@ use super::schema::{CANONICAL, OBJECT_ID};
 use crate::text::{self, Unit};
 
 /// The unit of a BSON date.
-pub(super) const MILLIS: Unit = Unit::with_digits(3);
+const MILLIS: Unit = Unit::with_digits(3);
+/// The BSON dates of the years 1 to 9999.
+pub(super) const ISO_DATES: Range<i64> = -62_135_596_800_000..253_402_300_800_000;
 
 /// Returns the value of a column for a field, or `None` if the field has another type. Null is NULL, except in a
 /// JSON column, where NULL stands for a missing field.
@@ -21,13 +25,14 @@ pub(super) fn to_text(value: RawBsonRef<'_>, column: &Column) -> Option<Option<S
         (Type::Bool, Raw::Boolean(value)) => text::format_bool(value),
         (Type::Int32 | Type::Int64 | Type::Float64 | Type::Numeric, Raw::Int32(value)) => value.to_string(),
         (Type::Int64 | Type::Numeric, Raw::Int64(value)) => value.to_string(),
-        (Type::Float64 | Type::Numeric, Raw::Double(value)) => text::format_float(value),
+        (Type::Float64, Raw::Double(value)) => text::format_float(value),
+        (Type::Numeric, Raw::Double(value)) => text::format_numeric(value),
         (Type::Numeric, Raw::Decimal128(value)) => value.to_string(),
         (Type::Text, Raw::ObjectId(id)) if is_native(column, OBJECT_ID) => id.to_hex(),
         (Type::Text, Raw::String(value)) if !is_native(column, OBJECT_ID) => value.to_owned(),
         (Type::Date, Raw::DateTime(date)) => MILLIS.format_date(date.timestamp_millis())?,
         (Type::TimestampTz { .. }, Raw::DateTime(date)) => {
-            MILLIS.format_timestamp(date.timestamp_millis())? + text::UTC
+            MILLIS.format_timestamp(date.timestamp_millis(), text::UTC)
         }
         (Type::Bytes, Raw::Binary(binary)) if binary.subtype == BinarySubtype::Generic => {
             text::format_bytes(binary.bytes)
@@ -40,11 +45,7 @@ pub(super) fn to_text(value: RawBsonRef<'_>, column: &Column) -> Option<Option<S
 }
 
 pub(super) fn to_json(value: Bson, column: &Column) -> String {
-    let json = if is_native(column, CANONICAL) {
-        value.into_canonical_extjson()
-    } else {
-        value.into_relaxed_extjson()
-    };
+    let json = if is_native(column, CANONICAL) { json::to_escaped(value) } else { json::to_relaxed(value) };
     json.to_string()
 }
 
@@ -53,11 +54,11 @@ pub(super) fn to_json(value: Bson, column: &Column) -> String {
 /// # Errors
 /// Returns the reason if BSON cannot hold the value exactly.
 pub(super) fn from_text(value: &str, column: &Column) -> Result<Bson, String> {
-    let binary = |subtype, bytes| Bson::Binary(Binary { subtype, bytes });
     let parsed = match column.kind {
         Type::Json => {
             let unfit = |cause| text::unfit(&column.name, value, &format!("BSON ({cause})"));
-            return json::parse(value).map_err(unfit);
+            let parse = if is_native(column, CANONICAL) { json::parse_escaped } else { json::parse };
+            return parse(value).map_err(unfit);
         }
         Type::Bool => text::parse_bool(value).map(Bson::Boolean),
         Type::Int16 | Type::Int32 => value.parse().ok().map(Bson::Int32),
@@ -75,6 +76,35 @@ pub(super) fn from_text(value: &str, column: &Column) -> Result<Bson, String> {
     parsed.ok_or_else(|| text::unfit(&column.name, value, &format!("the BSON type for {}", column.kind)))
 }
 
+/// Returns the IDs of other types that look like this one in a text file.
+pub(super) fn lookalikes(id: &Bson) -> Vec<Bson> {
+    let text = match id {
+        Bson::String(text) => {
+            let is_id = |value: &Bson| match value {
+                Bson::Document(parts) => parts.keys().all(|key| !key.starts_with('$')),
+                other => !matches!(other, Bson::String(_) | Bson::RegularExpression(_) | Bson::Undefined),
+            };
+            let parsed = [
+                text.parse().ok().map(Bson::ObjectId),
+                text::parse_uuid(text).map(|bytes| binary(BinarySubtype::Uuid, bytes.to_vec())),
+                text::parse_bytes(text).map(|bytes| binary(BinarySubtype::Generic, bytes)),
+                DateTime::parse_rfc3339_str(text).ok().map(Bson::DateTime).or_else(|| floor_date(text)),
+                json::parse(text).ok().filter(is_id),
+            ];
+            return parsed.into_iter().flatten().collect();
+        }
+        Bson::ObjectId(id) => Some(id.to_hex()),
+        Bson::Int32(_) | Bson::Int64(_) | Bson::Double(_) | Bson::Decimal128(_) => Some(id.to_string()),
+        Bson::Binary(id) => id.to_uuid().ok().map(|id| id.to_string()),
+        _ => None,
+    };
+    text.into_iter().map(Bson::String).collect()
+}
+
+fn binary(subtype: BinarySubtype, bytes: Vec<u8>) -> Bson {
+    Bson::Binary(Binary { subtype, bytes })
+}
+
 /// Returns the latest date that is not after a timestamp.
 pub(super) fn floor_date(timestamp: &str) -> Option<Bson> {
     Unit::with_digits(6).parse_timestamp(timestamp).map(|micros| date(micros.div_euclid(1000)))
@@ -84,6 +114,6 @@ fn date(millis: i64) -> Bson {
     Bson::DateTime(DateTime::from_millis(millis))
 }
 
-fn is_native(column: &Column, native_type: &str) -> bool {
+pub(super) fn is_native(column: &Column, native_type: &str) -> bool {
     column.native_type.as_deref() == Some(native_type)
 }

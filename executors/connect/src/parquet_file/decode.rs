@@ -4,11 +4,11 @@ use std::fs::File;
 use std::ops::RangeInclusive;
 use std::path::Path;
 
+use arrow_array::Array;
 use arrow_array::cast::AsArray as _;
 use arrow_array::types::*;
-use arrow_array::{Array, RecordBatch};
 use arrow_schema::{DataType, Field, TimeUnit};
-use berth_connector::{Column, Row, Type};
+use berth_connector::{Column, Type};
 use jiff::SignedDuration;
 use parquet::basic::Type as PhysicalType;
 use parquet::column::reader::ColumnReader;
@@ -26,7 +26,8 @@ const INT96_DAYS: RangeInclusive<u32> = 2_333_938..=2_547_238;
 /// Returns the reason if the type is not supported.
 pub(super) fn column(field: &Field) -> Result<Column, String> {
     let unsupported = || {
-        let (name, kind) = (field.name(), field.data_type());
+        let name = field.name();
+        let kind = field.data_type();
         format!("column `{name}` has the unsupported type {kind}; write it as a number or a string")
     };
     let kind = type_of(field).ok_or_else(unsupported)?;
@@ -69,20 +70,29 @@ fn digits(unit: &TimeUnit) -> u8 {
     }
 }
 
+/// Formats a value for a column of the type `kind`, which may be wider than its own.
+///
 /// # Errors
 /// Returns the reason if a value has no text form.
-pub(super) fn row(batch: &RecordBatch, index: usize) -> Result<Row, String> {
-    let value = |(field, array): (&Field, &dyn Array)| {
-        if is_null(array, index) {
-            return Ok(None);
+pub(super) fn value(
+    field: &Field,
+    array: &dyn Array,
+    index: usize,
+    kind: Type,
+) -> Result<Option<String>, String> {
+    // The shortest text of a floating-point number denotes another number in a wider type.
+    let text = match (array.data_type(), kind) {
+        _ if is_null(array, index) => return Ok(None),
+        (DataType::Float32, Type::Float64 | Type::Numeric) => {
+            Some(text::format_numeric(at::<Float32Type>(array, index).into()))
         }
-        to_text(field, array, index).map(Some).ok_or_else(|| {
-            let cause = "a time outside the years 1 to 9999, malformed JSON or a repeated key";
-            format!("column `{}` has {cause}; correct the value", field.name())
-        })
+        (DataType::Float64, Type::Numeric) => Some(text::format_numeric(at::<Float64Type>(array, index))),
+        _ => to_text(field, array, index),
     };
-    let fields = batch.schema_ref().fields().iter().map(AsRef::as_ref);
-    fields.zip(batch.columns().iter().map(AsRef::as_ref)).map(value).collect()
+    text.map(Some).ok_or_else(|| {
+        let cause = "an invalid time of day, malformed JSON or a repeated key";
+        format!("column `{}` has {cause}; correct the value", field.name())
+    })
 }
 
 fn is_null(array: &dyn Array, index: usize) -> bool {
@@ -115,13 +125,20 @@ fn to_text(field: &Field, array: &dyn Array, index: usize) -> Option<String> {
             text::format_uuid(array.as_fixed_size_binary().value(index).try_into().ok()?)
         }
         DataType::FixedSizeBinary(_) => text::format_bytes(array.as_fixed_size_binary().value(index)),
-        DataType::Date32 => Unit::DAY.format_date(at::<Date32Type>(array, index).into())?,
+        DataType::Date32 => {
+            let days = at::<Date32Type>(array, index).into();
+            infinity(days, i32::MAX.into()).or_else(|| Unit::DAY.format_date(days))?
+        }
         DataType::Time32(unit) | DataType::Time64(unit) => {
             Unit::with_digits(digits(unit)).format_time(time_units(array, index)?)?
         }
         DataType::Timestamp(unit, zone) => {
-            let timestamp = Unit::with_digits(digits(unit)).format_timestamp(time_units(array, index)?)?;
-            timestamp + zone.as_ref().map_or("", |_| text::UTC)
+            let count = time_units(array, index)?;
+            let offset = zone.as_ref().map_or("", |_| text::UTC);
+            // In nanoseconds, the extremes are ordinary dates, which pandas uses.
+            infinity(count, i64::MAX)
+                .filter(|_| *unit != TimeUnit::Nanosecond)
+                .unwrap_or_else(|| Unit::with_digits(digits(unit)).format_timestamp(count, offset))
         }
         DataType::Duration(unit) => duration(array, index, unit).to_string(),
         DataType::List(_) | DataType::Map(..) | DataType::Struct(_) => {
@@ -129,6 +146,11 @@ fn to_text(field: &Field, array: &dyn Array, index: usize) -> Option<String> {
         }
         _ => return None,
     })
+}
+
+/// DuckDB and PostgreSQL represent the infinite dates by the extremes of an integer type.
+fn infinity(count: i64, max: i64) -> Option<String> {
+    (count.saturating_abs() >= max).then(|| if count < 0 { "-infinity" } else { "infinity" }.to_owned())
 }
 
 fn duration(array: &dyn Array, index: usize, unit: &TimeUnit) -> SignedDuration {
@@ -189,7 +211,7 @@ fn scalar_to_json(kind: Type, text: String) -> Option<Value> {
         Type::Bool => text::parse_bool(&text)?.into(),
         Type::Text | Type::Bytes | Type::Uuid | Type::Date | Type::Time { .. } => text.into(),
         Type::Timestamp { .. } => text.replacen(' ', "T", 1).into(),
-        Type::TimestampTz { .. } => (text.replacen(' ', "T", 1) + ":00").into(),
+        Type::TimestampTz { .. } => text.replacen(' ', "T", 1).replace(text::UTC, "+00:00").into(),
         // JSON has no NaN or infinity.
         _ => text.parse().map_or_else(|_| text.into(), Value::Number),
     })
@@ -220,7 +242,9 @@ fn is_int96_in_range(path: &Path, column: usize) -> parquet::errors::Result<bool
             continue;
         };
         loop {
-            let (mut definitions, mut repetitions, mut values) = (Vec::new(), Vec::new(), Vec::new());
+            let mut definitions = Vec::new();
+            let mut repetitions = Vec::new();
+            let mut values = Vec::new();
             let (_, _, levels) = reader.read_records(
                 BATCH_ROWS,
                 Some(&mut definitions),

@@ -16,8 +16,7 @@ use parquet::arrow::ArrowWriter;
 use parquet::basic::Compression;
 use parquet::file::properties::WriterProperties;
 
-use super::disk_error;
-use crate::server::{self, Load, Result};
+use crate::server::{self, Load, Result, disk_failure};
 use crate::text::{self, Unit};
 
 /// The Arrow extension types that stand for Parquet's logical types JSON and UUID.
@@ -52,7 +51,7 @@ impl Writer {
     pub(super) fn create(path: &Path, columns: Vec<Column>) -> Result<Writer> {
         let schema = encode(&columns, &[], &mut BTreeMap::new())?.schema();
         let properties = WriterProperties::builder().set_compression(Compression::SNAPPY).build();
-        let file = ArrowWriter::try_new(File::create(path).map_err(disk_error)?, schema, Some(properties));
+        let file = ArrowWriter::try_new(File::create(path).map_err(disk_failure)?, schema, Some(properties));
         Ok(Writer { file: file.map_err(Error::invalid)?, columns, rows: 0 })
     }
 }
@@ -66,23 +65,24 @@ impl Load for Writer {
             let kept: Vec<Row> = kept.map(|(_, row)| row.clone()).collect();
             batch = encode(&self.columns, &kept, &mut rejected)?;
         }
-        self.file.write(&batch).map_err(disk_error)?;
+        self.file.write(&batch).map_err(disk_failure)?;
         self.rows += batch.num_rows() as u64;
         if self.file.memory_size() >= ROW_GROUP_BYTES {
-            self.file.flush().map_err(disk_error)?;
+            self.file.flush().map_err(disk_failure)?;
         }
         Ok(rejected.into_iter().map(|(index, reason)| Rejection { index, reason }).collect())
     }
 
     fn commit(self: Box<Self>, commit: &Commit) -> Result<()> {
         server::ensure_complete(self.rows, commit.rows)?;
-        self.file.close().map(drop).map_err(disk_error)
+        self.file.close().map(drop).map_err(disk_failure)
     }
 }
 
 /// Converts rows. A value that does not fit becomes null, and the index of its row is added to `rejected`.
 fn encode(columns: &[Column], rows: &[Row], rejected: &mut BTreeMap<usize, String>) -> Result<RecordBatch> {
-    let (mut fields, mut arrays) = (Vec::new(), Vec::new());
+    let mut fields = Vec::new();
+    let mut arrays = Vec::new();
     for (index, column) in columns.iter().enumerate() {
         let array = Values { column, index, rows, rejected }.into_array()?;
         fields.push(
@@ -122,7 +122,8 @@ impl<'a> Values<'a> {
             Type::Float64 => Arc::new(self.primitive::<Float64Type>(|text| text.parse().ok())),
             Type::Decimal { precision, scale } => {
                 let array = self.primitive::<Decimal128Type>(|text| parse_decimal(text, precision, scale));
-                let (precision, scale) = (precision.try_into().unwrap_or(0), scale.try_into().unwrap_or(0));
+                let precision = precision.try_into().unwrap_or(0);
+                let scale = scale.try_into().unwrap_or(0);
                 Arc::new(array.with_precision_and_scale(precision, scale).map_err(Error::invalid)?)
             }
             Type::Text | Type::Numeric | Type::Json => Arc::new(self.parse(Some).collect::<StringArray>()),

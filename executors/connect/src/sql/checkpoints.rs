@@ -1,13 +1,13 @@
 //! The table `berth_checkpoints`, which has a row for each table of its schema that has checkpoints.
 
-use berth_connector::{CheckpointUpdate, Checkpoints, Column, Error, ErrorKind, Type};
+use berth_connector::{CheckpointUpdate, Checkpoints, Column, Error, Type};
 use serde_json::json;
 
 use super::catalog::{self, Field, Table, TableName};
 use super::dialect::Dialect;
 use super::value::Value;
 use super::{Database, join};
-use crate::server::Result;
+use crate::server::{Result, conflict};
 
 struct Layout {
     table: TableName,
@@ -69,8 +69,7 @@ pub(super) fn update<D: Dialect>(
     update: &CheckpointUpdate,
 ) -> Result<()> {
     if read(database, table)? != update.previous {
-        let message = "another transfer has written to the table; nothing was changed, so run it again";
-        return Err(Error::new(ErrorKind::Conflict, message));
+        return Err(conflict());
     }
     delete(database, table)?;
     let Layout { table: name, fields } = Layout::beside::<D>(&table.name);

@@ -57,6 +57,10 @@ pub(super) struct Catalog {
     pub(super) columns: &'static str,
     /// The names of the tables that change when a row of this table is deleted.
     pub(super) cascades: &'static str,
+    /// A description of each part of the table's data that `SELECT *` does not return.
+    pub(super) omissions: &'static str,
+    /// A description of each index and constraint that a new table with the same columns lacks.
+    pub(super) definitions: &'static str,
 }
 
 /// The SQL of a database. Identifiers are in double quotes. A statement uses each parameter once, in order.

@@ -55,6 +55,18 @@ impl Dialect for SqlServer {
         cascades: "SELECT COALESCE(OBJECT_NAME(f.parent_object_id), f.name) FROM sys.objects o \
             JOIN sys.foreign_keys f ON f.referenced_object_id = o.object_id \
             WHERE o.schema_id = SCHEMA_ID(@P1) AND o.name = @P2 AND f.delete_referential_action > 0 AND f.is_disabled = 0",
+        omissions: "SELECT x.subject FROM sys.objects o JOIN (\
+            SELECT object_id, CONCAT('the hidden column ', name) AS subject FROM sys.columns WHERE is_hidden = 1 \
+            UNION ALL SELECT object_id, 'the history of the temporal table' FROM sys.tables WHERE temporal_type = 2 \
+            UNION ALL SELECT object_id, CONCAT('the unmasked values of ', name) FROM sys.masked_columns \
+                WHERE HAS_PERMS_BY_NAME(QUOTENAME(DB_NAME()), 'DATABASE', 'UNMASK') = 0 \
+            UNION ALL SELECT p.target_object_id, 'any rows that a security policy hides' FROM sys.security_predicates p \
+                JOIN sys.security_policies s ON s.object_id = p.object_id WHERE p.predicate_type = 0 AND s.is_enabled = 1\
+            ) x ON x.object_id = o.object_id WHERE o.schema_id = SCHEMA_ID(@P1) AND o.name = @P2",
+        definitions: "SELECT x.subject FROM sys.objects o JOIN (\
+            SELECT object_id, CONCAT('the index ', name) AS subject FROM sys.indexes WHERE index_id > 0 AND is_primary_key = 0 \
+            UNION ALL SELECT parent_object_id, CONCAT('the constraint ', name) FROM sys.objects WHERE type IN ('C', 'F')\
+            ) x ON x.object_id = o.object_id WHERE o.schema_id = SCHEMA_ID(@P1) AND o.name = @P2",
     };
 
     fn kind(native: &TypeName) -> Option<Type> {
@@ -69,7 +81,8 @@ impl Dialect for SqlServer {
             "float" if native.argument(0, 53_u8)? <= 24 => Type::Float32,
             "float" => Type::Float64,
             "decimal" | "numeric" => {
-                let (precision, scale) = (native.argument(0, 18)?, native.argument(1, 0)?);
+                let precision = native.argument(0, 18)?;
+                let scale = native.argument(1, 0)?;
                 let is_valid = (1..=MAX_PRECISION).contains(&precision) && scale <= precision;
                 is_valid.then_some(Type::Decimal { precision, scale })?
             }

@@ -49,6 +49,17 @@ impl Dialect for Oracle {
         cascades: "SELECT f.table_name FROM all_constraints p \
             JOIN all_constraints f ON f.r_owner = p.owner AND f.r_constraint_name = p.constraint_name \
             WHERE p.owner = :1 AND p.table_name = :2 AND f.delete_rule <> 'NO ACTION' AND f.status = 'ENABLED'",
+        omissions: "SELECT subject FROM (\
+            SELECT owner, table_name, 'the invisible column ' || column_name AS subject FROM all_tab_cols \
+                WHERE hidden_column = 'YES' AND user_generated = 'YES' AND virtual_column = 'NO' \
+            UNION SELECT object_owner, object_name, 'any rows that a security policy hides' FROM all_policies \
+                WHERE sel = 'YES' AND enable = 'YES'\
+            ) WHERE owner = :1 AND table_name = :2",
+        definitions: "SELECT subject FROM (\
+            SELECT table_owner, table_name, 'the index ' || index_name AS subject FROM all_indexes WHERE index_type <> 'LOB' \
+            MINUS SELECT owner, table_name, 'the index ' || index_name FROM all_constraints WHERE constraint_type = 'P' \
+            UNION SELECT owner, table_name, 'the constraint ' || constraint_name FROM all_constraints WHERE constraint_type = 'R'\
+            ) WHERE table_owner = :1 AND table_name = :2",
     };
 
     fn kind(native: &TypeName) -> Option<Type> {

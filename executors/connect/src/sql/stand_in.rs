@@ -37,6 +37,10 @@ impl Dialect for Postgres {
             AND attnum > 0 AND NOT attisdropped ORDER BY attnum",
         cascades: "SELECT conrelid::regclass::text FROM pg_constraint \
             WHERE confrelid = to_regclass(format('%I.%I', $1::text, $2::text)) AND confdeltype IN ('c', 'n', 'd')",
+        omissions: "SELECT 'any rows that a security policy hides' FROM pg_class \
+            WHERE oid = to_regclass(format('%I.%I', $1::text, $2::text)) AND relrowsecurity",
+        definitions: "SELECT 'the index ' || indexrelid::regclass FROM pg_index \
+            WHERE indrelid = to_regclass(format('%I.%I', $1::text, $2::text)) AND NOT indisprimary",
     };
 
     fn kind(native: &TypeName) -> Option<Type> {

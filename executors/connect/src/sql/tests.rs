@@ -70,7 +70,8 @@ fn type_mappings<D: Dialect>(natives: &[&str]) -> String {
     for kind in KINDS {
         let [key, value] = [("k", Some(0)), ("v", None)]
             .map(|(name, key)| Field::for_column::<D>(&Column { key, ..Column::new(name, kind) }, None));
-        let (definitions, stored) = ([&key, &value].map(Field::definition::<D>), value.kind.unwrap());
+        let definitions = [&key, &value].map(Field::definition::<D>);
+        let stored = value.kind.unwrap();
         assert!(key.kind.is_some());
         writeln!(text, "\n-- {kind} becomes {stored}.\nCREATE TABLE t ({});", definitions.join(", "))
             .unwrap();
@@ -185,7 +186,14 @@ fn statements<D: Dialect>(existing: &[&str]) -> String {
     let recorder = Recorder::default();
     let catalog = D::CATALOG;
     recorder.section("The catalog.");
-    for sql in [catalog.default_schema, catalog.table, catalog.columns, catalog.cascades] {
+    for sql in [
+        catalog.default_schema,
+        catalog.table,
+        catalog.columns,
+        catalog.cascades,
+        catalog.omissions,
+        catalog.definitions,
+    ] {
         recorder.record(sql, &[]);
     }
     let hello = Hello { table: "sales.orders".to_owned(), ..Hello::default() };
@@ -207,7 +215,7 @@ fn statements<D: Dialect>(existing: &[&str]) -> String {
     load(&*table, Mode::Replace, None);
 
     recorder.section("Read the newer rows of each split.");
-    let columns = table.describe().unwrap().unwrap();
+    let columns = table.describe(None).unwrap().unwrap();
     for split in table.plan(3).unwrap() {
         let since = Some(Since { column: "at".to_owned(), value: "2026-01-31 02:00:00+00".to_owned() });
         let selection = Selection { columns: columns.clone(), since, split: Some(split), mapped: false };

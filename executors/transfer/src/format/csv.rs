@@ -246,11 +246,6 @@ impl<R: BufRead> Parser<R> {
         }
     }
 
-    /// Returns the underlying reader with the unread input.
-    pub(crate) fn into_inner(self) -> R {
-        self.from
-    }
-
     /// Returns the number of the line on which the record starts, from 1.
     pub(crate) fn line(&self) -> u64 {
         self.line

@@ -2,7 +2,7 @@
 //!
 //! JSON objects may omit fields, so JSON files are read twice: first for the columns, then for the rows.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::vec;
 
 use berth_transfer_spec::Store;
@@ -11,12 +11,14 @@ use super::csv::MAX_FIELDS;
 use super::edm::{self, EdmType};
 use super::infer::Inference;
 use super::json::{self, Object};
-use super::{Format, ReadOptions, Record, RecordReader, cqlsh, html};
+use super::{Format, ReadOptions, Record, RecordReader, cqlsh, hive, html};
 use crate::error::Error;
 use crate::spec::TransferSpec;
+use crate::spec::options::Options;
+use crate::store::search::ID_FIELD;
 use crate::store::{Entry, Source};
-use crate::table::column::{Column, Generated, Kind};
-use crate::table::rows::Row;
+use crate::table::column::{Column, Field, Kind};
+use crate::table::rows::{Origin, Row};
 use crate::task::shutdown;
 
 const EMPTY_AS_NULL: &str = "an empty string became NULL, because the column does not hold text";
@@ -25,7 +27,9 @@ const NESTED_AS_STRING: &str = "an object or array became a string, because the 
 /// The rows of several files, in the common row format.
 pub(crate) struct FileRows<'a> {
     source: &'a dyn Source,
-    entries: vec::IntoIter<Entry>,
+    entries: Vec<Entry>,
+    /// Number of entries that the current pass has started.
+    started: usize,
     options: ReadOptions,
     /// The column names for a CSV file without a header.
     default_names: Vec<String>,
@@ -49,10 +53,18 @@ impl<'a> FileRows<'a> {
         entries: Vec<Entry>,
         expected: &[Column],
     ) -> Result<FileRows<'a>, Error> {
-        let writable = expected.iter().filter(|column| column.generated != Some(Generated::Computed));
+        let transforms = &spec.options.transforms;
+        let keys = entries.iter().flat_map(|entry| hive::partitions(&entry.path)).map(|(name, _)| name);
+        let is_added = |name: &String| transforms.add.iter().any(|(added, _)| added == name);
+        let keys: BTreeSet<String> =
+            keys.filter(|name| spec.options.extract.is_none() && !is_added(name)).collect();
+        let writable = expected
+            .iter()
+            .filter(|column| !column.is_computed() && !keys.contains(&column.name) && !is_index(spec));
         let mut files = FileRows {
             source,
-            entries: Vec::new().into_iter(),
+            entries: Vec::new(),
+            started: 0,
             options: ReadOptions::new(spec),
             default_names: writable.map(|column| column.name.clone()).collect(),
             csv_names: Vec::new(),
@@ -63,15 +75,20 @@ impl<'a> FileRows<'a> {
         for entry in &entries {
             files.find_columns(entry)?;
         }
-        if files.layout.has_json && !files.csv_names.is_empty() && has_connector(spec) {
+        if files.layout.has_json && !files.csv_names.is_empty() && files.layout.keeps_json {
             let cause = "it has both CSV and JSON files; select one format with `include`";
             return Err(Error::invalid(format!("cannot read {}: {cause}", spec.from)));
         }
         if files.layout.slots.is_empty() {
             files.default_names.iter().for_each(|name| files.layout.add(name));
         }
+        if files.layout.slots.is_empty() && is_index(spec) {
+            named_fields(spec).iter().for_each(|name| files.layout.add(name));
+        }
+        files.layout.first_partition = files.layout.slots.len();
+        keys.iter().for_each(|name| files.layout.add(name));
         files.layout.resolve(spec, expected);
-        files.entries = entries.into_iter();
+        files.entries = entries;
         Ok(files)
     }
 
@@ -80,21 +97,53 @@ impl<'a> FileRows<'a> {
         self.layout.slots.iter().filter_map(|slot| slot.output.clone()).collect()
     }
 
-    /// Returns the columns. They are untyped text, except for the JSON fields that a connector receives.
+    /// Returns the columns. They are untyped text, except for the JSON fields that a store of documents receives.
     pub(crate) fn columns(&self) -> Vec<Column> {
+        let Layout { keeps_json, has_json, key, .. } = self.layout;
         let column = |slot: &Slot| {
-            let is_json = self.layout.keeps_json && self.layout.has_json && slot.column.kind == Kind::Json;
-            let kind = if is_json { Kind::Json } else { Kind::Text(None) };
-            Some(Column { kind, ..Column::text(slot.output.as_ref()?) })
+            let is_json = keeps_json && has_json && slot.column.kind == Kind::Json;
+            Some(Column {
+                kind: if is_json { Kind::Json } else { Kind::Text(None) },
+                key_position: (key == Some(&slot.column.name)).then_some(0),
+                field: has_json.then_some(Field::Present),
+                ..Column::text(slot.output.as_ref()?)
+            })
         };
         self.layout.slots.iter().filter_map(column).collect()
     }
 
-    /// Reads all files, and returns the columns with the narrowest types that hold their values.
-    pub(crate) fn infer_columns(mut self) -> Result<Vec<Column>, Error> {
-        let mut fields = vec![Inference::default(); self.layout.slots.len()];
-        while let Some(entry) = self.entries.next() {
-            self.start(&entry)?;
+    pub(crate) fn entries(&self) -> &[Entry] {
+        &self.entries
+    }
+
+    pub(crate) fn has_json(&self) -> bool {
+        self.layout.has_json
+    }
+
+    /// Starts another pass over the files.
+    pub(crate) fn rewind(&mut self) {
+        self.started = 0;
+        self.current = None;
+        self.layout.altered.clear();
+    }
+
+    /// Sets `origin` to the row that was read last.
+    pub(crate) fn locate(&self, origin: &Origin) {
+        if let Some(file) = &self.current {
+            origin.set(&self.entries[self.started - 1].path, file.line());
+        }
+    }
+
+    /// Reads all files, and gives each column that the destination does not define the narrowest type that holds its
+    /// values. Returns these types, by column.
+    pub(crate) fn infer(&mut self, spec: &TransferSpec) -> Result<Vec<Option<Kind>>, Error> {
+        let slots = &self.layout.slots;
+        if slots.iter().all(|slot| slot.is_typed) {
+            return Ok(Vec::new());
+        }
+        let mut fields = vec![Inference::new(slots.len()); slots.len()];
+        while self.start_next()? {
+            self.layout.partition.iter().for_each(|(index, text)| fields[*index].add_csv(text));
             while let Some(record) = self.current.as_mut().map(RecordReader::next).transpose()?.flatten() {
                 if shutdown::is_requested() {
                     return Err(Error::stopped());
@@ -118,12 +167,19 @@ impl<'a> FileRows<'a> {
                 }
             }
         }
-        let column = |(slot, field): (&Slot, Inference)| {
-            // An annotation says that the JSON type is not the value's type.
-            let kind = if slot.annotation.is_some() { Kind::Text(None) } else { field.kind() };
-            Some(Column { kind, ..Column::text(slot.output.as_ref()?) })
+        let columns = self.layout.slots.iter_mut().zip(fields).filter(|(slot, _)| slot.output.is_some());
+        let infer = |(slot, field): (&mut Slot, Inference)| {
+            slot.column.kind = match field.kind() {
+                _ if slot.is_typed => return None,
+                // An annotation says that the JSON type is not the value's type.
+                _ if slot.annotation.is_some() => Kind::Text(None),
+                // Later files may have more digits.
+                Kind::Decimal(_) if Store::of(&spec.to).is_some_and(Store::is_sql) => Kind::Decimal(None),
+                kind => kind,
+            };
+            Some(slot.column.kind)
         };
-        Ok(self.layout.slots.iter().zip(fields).filter_map(column).collect())
+        Ok(columns.map(infer).collect())
     }
 
     /// Reads the next row, or `None` at the end. A malformed record is passed to `reject`, as a row whose first
@@ -134,11 +190,10 @@ impl<'a> FileRows<'a> {
     ) -> Result<Option<Row>, Error> {
         loop {
             let Some(file) = &mut self.current else {
-                let Some(entry) = self.entries.next() else {
+                if !self.start_next()? {
                     self.layout.report(&self.options);
                     return Ok(None);
-                };
-                self.start(&entry)?;
+                }
                 continue;
             };
             let (text, error) = match file.next()? {
@@ -196,10 +251,17 @@ impl<'a> FileRows<'a> {
         Ok(())
     }
 
-    /// Makes a file the current one, unless it has no rows.
-    fn start(&mut self, entry: &Entry) -> Result<(), Error> {
+    /// Makes the next file the current one, unless it has no rows. Returns `false` after the last file.
+    fn start_next(&mut self) -> Result<bool, Error> {
+        let Some(entry) = self.entries.get(self.started) else { return Ok(false) };
+        self.started += 1;
         self.current = self.open_file(entry)?;
-        let Some(file) = self.current.as_ref().filter(|file| !file.is_json()) else { return Ok(()) };
+        let Layout { indexes, first_partition, partition, .. } = &mut self.layout;
+        let values =
+            hive::partitions(&entry.path).filter_map(|(name, value)| Some((*indexes.get(&name)?, value)));
+        *partition =
+            values.filter(|(index, value)| index >= first_partition && value != hive::NULL).collect();
+        let Some(file) = self.current.as_ref().filter(|file| !file.is_json()) else { return Ok(true) };
         let names = file.names();
         if names.len() != self.csv_names.len() || !names.iter().all(|name| self.csv_names.contains(name)) {
             let (own, others) = (names.join(", "), self.csv_names.join(", "));
@@ -208,7 +270,7 @@ impl<'a> FileRows<'a> {
             );
         }
         self.csv_indexes = names.iter().map(|name| self.layout.indexes[name]).collect();
-        Ok(())
+        Ok(true)
     }
 }
 
@@ -219,7 +281,13 @@ struct Layout {
     indexes: HashMap<String, usize>,
     /// The destination is Azure Table Storage, where each value has its own type.
     keeps_types: bool,
-    /// The destination has a connector, which receives JSON values as JSON.
+    /// The slots from this index on take their values from the names of directories.
+    first_partition: usize,
+    /// These values for the current file, by slot.
+    partition: Vec<(usize, String)>,
+    /// The field that identifies a row.
+    key: Option<&'static str>,
+    /// The destination is a search index or has a connector, and receives JSON values as JSON.
     keeps_json: bool,
     has_json: bool,
     /// The text for NULL, if the files are from `cqlsh`.
@@ -235,6 +303,8 @@ struct Slot {
     output: Option<String>,
     /// The index of the field's type annotation.
     annotation: Option<usize>,
+    /// The destination or a transformation decides the type.
+    is_typed: bool,
 }
 
 impl Layout {
@@ -242,7 +312,9 @@ impl Layout {
         let keeps_types = Store::of(&spec.to) == Some(Store::AzureTable);
         let csv = &spec.options.csv;
         let cqlsh_null = csv.is_cqlsh.then(|| csv.null.clone().unwrap_or_default());
-        Layout { keeps_types, keeps_json: has_connector(spec), cqlsh_null, ..Layout::default() }
+        let keeps_json = is_index(spec) || Store::of(&spec.to).is_some_and(Store::has_connector);
+        let key = spec.options.extract.filter(|_| is_index(spec)).map(|_| html::KEY);
+        Layout { keeps_types, keeps_json, key, cqlsh_null, ..Layout::default() }
     }
 
     fn add(&mut self, name: &str) {
@@ -252,6 +324,7 @@ impl Layout {
                 column: Column::text(name),
                 output: Some(name.to_owned()),
                 annotation: None,
+                is_typed: false,
             });
         }
     }
@@ -271,9 +344,13 @@ impl Layout {
         for index in 0..self.slots.len() {
             let name = self.slots[index].column.name.clone();
             let known = expected.iter().find(|column| column.name == name);
+            let is_rewritten = transforms.rewritten().any(|rewritten| rewritten == name);
+            // A search index has no columns that could decide.
+            let known = known.filter(|_| !is_index(spec));
+            self.slots[index].is_typed = known.is_some() || is_rewritten;
             if let Some(known) = known {
                 self.slots[index].column = known.clone();
-            } else if self.keeps_json && self.has_json && !transforms.mask.contains(&name) {
+            } else if self.keeps_json && self.has_json && !is_rewritten && index < self.first_partition {
                 self.slots[index].column.kind = Kind::Json;
             }
             let Some((field, &field_index)) =
@@ -282,7 +359,7 @@ impl Layout {
                 continue;
             };
             self.slots[field_index].annotation = Some(index);
-            if known.is_none() {
+            if known.is_none() && !is_index(spec) {
                 // An annotation follows its field through the transformations.
                 let is_kept =
                     self.keeps_types && !transforms.drop.contains(field) && !transforms.mask.contains(field);
@@ -333,8 +410,11 @@ impl Layout {
         Ok(self.finish(row))
     }
 
-    /// Decodes the values that are annotated as binary, and removes the annotations that are not needed.
+    /// Adds the partition's values, decodes those that are annotated as binary, and removes needless annotations.
     fn finish(&self, mut row: Row) -> Row {
+        for (index, value) in &self.partition {
+            row[*index] = Some(hive::unpadded(value, &self.slots[*index].column).to_owned());
+        }
         for (index, slot) in self.slots.iter().enumerate() {
             if slot
                 .annotation
@@ -356,8 +436,25 @@ impl Layout {
     }
 }
 
-fn has_connector(spec: &TransferSpec) -> bool {
-    Store::of(&spec.to).is_some_and(Store::has_connector)
+fn is_index(spec: &TransferSpec) -> bool {
+    Store::of(&spec.to).is_some_and(Store::is_index)
+}
+
+/// Returns the fields that the spec expects. They stand in for the columns of a source without any record.
+fn named_fields(spec: &TransferSpec) -> Vec<&str> {
+    let Options { transforms, types, casts, .. } = &spec.options;
+    let mut names = spec.options.id_fields().unwrap_or(vec![ID_FIELD]);
+    names.extend(
+        types.iter().map(|(name, _)| name).chain(casts.iter().map(|(name, _)| name)).map(String::as_str),
+    );
+    let others = transforms
+        .rename
+        .iter()
+        .map(|(old, _)| old)
+        .chain(transforms.lookups.iter().map(|lookup| &lookup.by));
+    names.extend(others.chain(&transforms.drop).map(String::as_str).chain(transforms.rewritten()));
+    names.retain(|name| !transforms.produces(name));
+    names
 }
 
 /// Returns `true` if the empty string can be a value of this kind.

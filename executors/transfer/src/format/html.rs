@@ -83,6 +83,10 @@ impl Page {
 
 /// Returns the content of a page, or the reason why it is invalid.
 fn extract(html: &str) -> Result<Page, String> {
+    // The parser accepts any input.
+    if !html.contains('<') || html.contains('\0') {
+        return Err("it is not HTML; select the pages with `include`".to_owned());
+    }
     let document = parse(html)?;
     let declared = document.select("html").attr("lang").and_then(|tag| primary_language(&tag));
     let config = Config { text_mode: TextMode::Formatted, ..Config::default() };
@@ -101,13 +105,38 @@ fn extract(html: &str) -> Result<Page, String> {
     Ok(Page { title, text, language })
 }
 
-/// Builds the tree of a page. The HTML parser accepts any input, so this rejects what is not a page.
-fn parse(html: &str) -> Result<Document, String> {
-    let tags = html.matches('<').count();
-    if tags == 0 || html.contains('\0') {
-        return Err("it is not HTML; select the pages with `include`".to_owned());
+/// Returns the text in a column's value: the main text of a whole page, or all visible text of a fragment.
+///
+/// # Errors
+/// Returns the reason if the value is too complex.
+pub(crate) fn to_text(html: &str) -> Result<String, String> {
+    if !html.contains(['<', '&']) {
+        return Ok(html.to_owned());
     }
-    if tags > MAX_TAGS {
+    let lowercase = html.to_ascii_lowercase();
+    if ["<html", "<body", "<!doctype html"].iter().any(|tag| lowercase.contains(tag))
+        && let Ok(Page { text: Some(text), .. }) = extract(html)
+    {
+        return Ok(text);
+    }
+    let document = parse(html)?;
+    document.select("script, style, template, noscript").remove();
+    Ok(document.formatted_text().trim().to_owned())
+}
+
+/// Decodes a page that a column stores as bytes.
+pub(crate) fn decode(bytes: &[u8]) -> Result<String, String> {
+    let decoded = charset::decode(bytes, None)?;
+    if decoded.is_guessed {
+        Err("it declares no encoding and is not UTF-8".to_owned())
+    } else {
+        Ok(decoded.text.into())
+    }
+}
+
+/// Builds a tree of bounded size and depth.
+fn parse(html: &str) -> Result<Document, String> {
+    if html.matches('<').count() > MAX_TAGS {
         return Err(format!("it has more than {MAX_TAGS} tags"));
     }
     let document = Document::from(html);

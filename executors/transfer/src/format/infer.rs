@@ -1,6 +1,8 @@
 //! Chooses column types for CSV and JSON values. A type is chosen only if it holds every value exactly, so `007`
 //! and `+49` stay text.
 
+use std::collections::HashMap;
+
 use serde_json::value::RawValue;
 
 use super::json::extended;
@@ -15,10 +17,12 @@ const PRECISION: u16 = 38;
 /// The fractional digits of a second that every supported database keeps.
 const TIME_DIGITS: u8 = 6;
 const DATE_LENGTH: usize = "2026-01-31".len();
+/// Number of different numbers that are remembered for all fields together.
+const MAX_SPELLINGS: usize = 200_000;
 const TEXT: Kind = Kind::Text(None);
 
 /// The narrowest type that holds the values of one field so far.
-#[derive(Debug, Default, Clone, Copy)]
+#[derive(Debug, Default, Clone)]
 pub(super) struct Inference {
     kind: Option<Kind>,
     /// A value was a JSON string, or came from a CSV file.
@@ -28,16 +32,40 @@ pub(super) struct Inference {
     /// The most digits that a number has before and after the point.
     integer_digits: usize,
     fraction_digits: usize,
+    /// The length with which each number was first written, by its shortest form.
+    spellings: HashMap<Box<str>, usize>,
+    /// Maximum number of `spellings`.
+    capacity: usize,
 }
 
 impl Inference {
+    /// Starts the inference for one of this many fields.
+    pub(super) fn new(fields: usize) -> Inference {
+        Inference { capacity: MAX_SPELLINGS / fields.max(1), ..Inference::default() }
+    }
+
     pub(super) fn add_csv(&mut self, text: &str) {
         self.has_strings = true;
         // Without a sign after the `e`, it is more likely a code, such as `12e4`.
         let has_exponent = ["e-", "e+", "E-", "E+"].iter().any(|mark| text.contains(mark));
         let expanded = expand(text).filter(|_| has_exponent);
         let text = expanded.as_deref().unwrap_or(text);
-        self.widen(literal(text).or_else(|| time(text)).unwrap_or(TEXT), text);
+        let kind = literal(text).filter(|kind| !kind.is_number() || self.stays_distinct(text));
+        self.widen(kind.or_else(|| time(text)).unwrap_or(TEXT), text);
+    }
+
+    /// Returns `false` if another text stood for the same number, as the codes `250.1` and `250.10` do.
+    fn stays_distinct(&mut self, text: &str) -> bool {
+        let shortest =
+            if text.contains('.') { text.trim_end_matches('0').trim_end_matches('.') } else { text };
+        if let Some(length) = self.spellings.get(shortest) {
+            // Many programs write zero without the digits that they give to other amounts.
+            return *length == text.len() || shortest == "0";
+        }
+        if self.spellings.len() < self.capacity {
+            self.spellings.insert(shortest.into(), text.len());
+        }
+        true
     }
 
     pub(super) fn add_json(&mut self, value: &RawValue) {
@@ -131,9 +159,11 @@ mod tests {
             (&["2026-01-31T02:00:00Z", "2026-01-31 02:00:00.5+01"], Kind::TimestampTz(6)),
             (&["2026-01-31 02:00:00", "2026-01-31 02:00:00Z"], TEXT),
             (&["1", "true"], TEXT),
+            (&["250.1", "250.10", "3"], TEXT),
+            (&["1.50", "2.5", "0", "0.00"], Kind::Decimal(Some((38, 2)))),
             (&[], TEXT),
         ] {
-            let mut inference = Inference::default();
+            let mut inference = Inference::new(1);
             values.iter().for_each(|value| inference.add_csv(value));
             assert_eq!(inference.kind(), expected, "{values:?}");
         }
@@ -153,7 +183,7 @@ mod tests {
             (r#"[1, "1"]"#, Kind::Json),
             (r#"[[1], 1]"#, Kind::Json),
         ] {
-            let mut inference = Inference::default();
+            let mut inference = Inference::new(1);
             serde_json::from_str::<Vec<&RawValue>>(values)
                 .unwrap()
                 .iter()

@@ -13,7 +13,7 @@ mod splitter;
 mod writer;
 
 pub(super) use splitter::Splitter;
-pub(crate) use writer::{ObjectWriter, write_value};
+pub(crate) use writer::{ObjectWriter, to_json};
 
 /// A JSON object whose members have distinct names.
 #[derive(Debug)]

@@ -7,7 +7,8 @@ use std::fs::{self, File};
 use std::io::{self, BufWriter, Write as _};
 use std::path::Path;
 
-use berth_transfer_spec::{Store, parquet};
+use berth_transfer_spec::Store;
+use berth_transfer_spec::plan::Work;
 
 use super::table_copy::source::list_files;
 use super::{Outcome, compression};
@@ -27,38 +28,34 @@ const DEFAULT_NAME: &str = "documents.ndjson";
 /// Number of documents between progress reports.
 const PROGRESS_INTERVAL: u64 = 1_000;
 
-/// Returns `true` if the source must be staged. Tables and indexes read pages themselves.
-pub(super) fn applies_to(spec: &TransferSpec) -> bool {
-    Store::of(&spec.from).is_some_and(Store::is_index)
-        || (spec.options.extract.is_some() && !loads_rows(spec))
-}
-
-fn loads_rows(spec: &TransferSpec) -> bool {
-    Store::of(&spec.to).is_some_and(|to| to.is_table() || to.is_index())
-        || parquet::converts(&spec.from, &spec.to, &spec.options)
-}
-
 /// Stages the documents, and calls `next` with a spec whose source is the staged file.
 pub(super) fn stage(
     spec: &TransferSpec,
+    work: Work,
     next: impl FnOnce(&TransferSpec) -> Result<Outcome, Error>,
 ) -> Result<Outcome, Error> {
-    let name = file_name(spec)?;
+    let name = file_name(spec, work)?;
     // The directory is private to this user.
     let dir = tempfile::Builder::new().prefix("berth-documents-").tempdir().map_err(failed)?;
     let mut path = dir.path().join(&name);
     let plain = compression::inner_name(&name).map_or_else(|| path.clone(), |inner| dir.path().join(inner));
-    let staged = Staging::create(spec, &plain)?.fill()?;
+    let staged = Staging::create(spec, &plain)?.fill(work)?;
     if plain != path {
         compress(&plain, &path)?;
-    } else if staged.documents == 0 && loads_rows(spec) {
+    } else if staged.documents == 0 && work.has_rows() {
         // A load would report an empty file as skipped.
         path.set_extension(Format::Json.extension());
         fs::write(&path, "[]").map_err(failed)?;
     }
     let from = path.display().to_string();
     let options = remaining_options(spec, staged.key.as_deref());
-    let outcome = next(&TransferSpec { from, options, is_staged: true, ..spec.clone() })?;
+    let outcome = next(&TransferSpec {
+        from,
+        options,
+        is_staged: true,
+        piped_from: Some(spec.from.clone()),
+        ..spec.clone()
+    })?;
     Ok(match outcome {
         Outcome::Copied(summary) if summary.rows.is_none() => Outcome::Copied(Summary {
             rows: Some(staged.documents),
@@ -70,8 +67,8 @@ pub(super) fn stage(
 }
 
 /// Returns the name of the staged file, which determines its compression.
-fn file_name(spec: &TransferSpec) -> Result<String, Error> {
-    let has_files = Store::of(&spec.to).is_some_and(Store::has_files) && !loads_rows(spec);
+fn file_name(spec: &TransferSpec, work: Work) -> Result<String, Error> {
+    let has_files = Store::of(&spec.to).is_some_and(Store::has_files) && !work.has_rows();
     match location::name_of(&spec.to).filter(|_| has_files) {
         None => Ok(DEFAULT_NAME.to_owned()),
         Some(name) if Format::of(&name) == Some(Format::Ndjson) => Ok(name),
@@ -125,7 +122,7 @@ impl<'a> Staging<'a> {
         Ok(Staging { spec, file, rate: RateLimiter::new(spec.options.rate), staged: Staged::default() })
     }
 
-    fn fill(mut self) -> Result<Staged, Error> {
+    fn fill(mut self, work: Work) -> Result<Staged, Error> {
         let spec = self.spec;
         match Store::of(&spec.from) {
             Some(Store::Search) => self.read_search()?,
@@ -133,7 +130,7 @@ impl<'a> Staging<'a> {
             _ => self.read_pages()?,
         }
         // Tables and indexes have their own rule for a source without rows.
-        if self.staged.documents == 0 && !spec.options.allow_empty && !loads_rows(spec) {
+        if self.staged.documents == 0 && !spec.options.allow_empty && !work.has_rows() {
             let cause = "it has no documents; set `allow_empty` if that is expected";
             return Err(Error::new(Kind::NotFound, format!("cannot export {}: {cause}", spec.from)));
         }

@@ -10,10 +10,12 @@ use std::io::{Read, Write};
 use std::process::{Child, ChildStdin, Stdio};
 use std::time::Duration;
 
+use berth_transfer_spec::plan::Work;
+
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::format::{Chunks, ReadOptions};
-use crate::modes::{search_index, table_copy};
+use crate::modes::table_copy;
 use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::location;
@@ -47,9 +49,10 @@ fn succeeds(child: &mut Child, command: &str) -> Result<bool, Error> {
 /// Saves a command's output to a temporary file, and calls `next` with a spec that copies that file.
 pub(crate) fn from<T>(
     spec: &TransferSpec,
-    command: &str,
+    work: Work,
     next: impl FnOnce(&TransferSpec) -> Result<T, Error>,
 ) -> Result<T, Error> {
+    let command = command(&spec.from).unwrap_or_default();
     let failed = |error| Error::from_disk("store the command's output", &error);
     let dir = tempfile::Builder::new().prefix("berth-pipe-").tempdir().map_err(failed)?;
     let path = dir.path().join("output");
@@ -61,13 +64,12 @@ pub(crate) fn from<T>(
         return Err(Error::new(Kind::Failed, format!("`{command}` failed; nothing was copied")));
     }
     // Loads into tables and indexes have their own rule for a source without rows.
-    let has_rows = location::is_table(&spec.to) || search_index::applies_to(spec);
-    if !has_rows && !spec.options.allow_empty && path.metadata().map_err(failed)?.len() == 0 {
+    if !work.has_rows() && !spec.options.allow_empty && path.metadata().map_err(failed)?.len() == 0 {
         let cause = "it printed nothing; set `allow_empty` (`--allow-empty`) if that is expected";
         return Err(Error::new(Kind::NotFound, format!("cannot copy the output of `{command}`: {cause}")));
     }
     // Without an extension, table and index transfers recognize the row format by the content.
-    let name = location::name_of(&spec.to).filter(|_| !location::is_table(&spec.to));
+    let name = location::name_of(&spec.to).filter(|_| !work.has_rows());
     let name = name.unwrap_or_else(|| "output".to_owned());
     let named = dir.path().join(name);
     std::fs::rename(&path, &named).map_err(failed)?;
@@ -79,7 +81,8 @@ pub(crate) fn from<T>(
 }
 
 /// Sends all selected data to a command.
-pub(crate) fn to(spec: &TransferSpec, command: &str) -> Result<Summary, Error> {
+pub(crate) fn to(spec: &TransferSpec) -> Result<Summary, Error> {
+    let command = command(&spec.to).unwrap_or_default();
     let mut chunks = ChunkSender { command, report: &spec.report, number: 0, bytes: 0 };
     let options = ReadOptions::new(spec);
     table_copy::each_file(spec, |source, entry| {

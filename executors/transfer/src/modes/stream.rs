@@ -9,27 +9,20 @@
 use std::sync::{Arc, Mutex};
 
 use berth_connector::Range;
-use berth_transfer_spec::{Store, rules};
+use berth_transfer_spec::Store;
 
-use super::table_copy::validity::POSITION_PREFIX;
-use super::{search_index, table_copy};
+use super::table_copy::{self, transform};
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
-use crate::spec::options::{Options, RowsMode};
-use crate::spec::{Connection, TransferSpec, location};
-use crate::store::connector::Connector;
-use crate::table::{Table, rejected};
-pub use batch::Batch;
+use crate::spec::options::{NewColumns, Options, RowsMode};
+use crate::spec::{Connection, TransferSpec};
+use crate::store::connector::{Batch, Connector};
+use crate::table::checkpoint::{self, Checkpoint, Position, Settings};
+use crate::table::{self, Table, rejected};
+
 use files::Directory;
 
-mod batch;
 mod files;
-pub(crate) mod table;
-
-/// Returns `true` if the source is read as a stream.
-pub(crate) fn applies_to(spec: &TransferSpec) -> bool {
-    Store::of(&spec.from).is_some_and(|from| rules::is_stream(from, &spec.options))
-}
 
 /// Copies what is new.
 ///
@@ -43,11 +36,11 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
     let mut total = Summary { files: 1, rows: Some(0), ..Summary::default() };
     for number in 1.. {
         let mut destination = Destination::open(spec)?;
-        let stored = destination.position(spec, &new_id)?;
+        let (id, stored) = destination.position(&new_id)?;
         if number == 1 {
-            destination.check_rows(spec, stored.as_ref())?;
+            destination.check(spec, stored.as_ref())?;
         }
-        let (id, from) = stored.map_or((new_id.clone(), None), |stored| (stored.id, Some(stored.value)));
+        let from = stored.map(|stored| stored.value);
         let unfinished = destination.unfinished_end();
         let to = unfinished.unwrap_or(&end).to_owned();
         let batch =
@@ -79,41 +72,87 @@ pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
     Ok(total)
 }
 
+/// Counts the rows that [`copy`] would write, and changes nothing.
+pub(crate) fn plan(spec: &TransferSpec) -> Result<u64, Error> {
+    let mut source = open(spec)?;
+    let (to, stream_id) = source.position()?;
+    let mut destination = Destination::open(spec)?;
+    let (_, stored) = destination.position(&position_id(spec, stream_id.as_deref()))?;
+    destination.check(spec, stored.as_ref())?;
+    let mut range =
+        Range { from: stored.map(|stored| stored.value), to, latest: spec.options.rows == RowsMode::Merge };
+    let mut rows = 0_u64;
+    loop {
+        let batch = source.batch(range.clone())?;
+        rows = rows.saturating_add(batch.rows);
+        if batch.last {
+            return Ok(rows);
+        }
+        range.from = Some(batch.end);
+    }
+}
+
+/// Moves the position in a load's checkpoint to the end of the spec's batch, if it has one.
+pub(super) fn advance(
+    spec: &TransferSpec,
+    destination: &mut dyn table::Destination,
+    checkpoint: &mut Checkpoint,
+) -> Result<(), Error> {
+    let Some(batch) = &spec.batch else { return Ok(()) };
+    if checkpoint.get::<Position>(&batch.id)?.map(|stored| stored.value) != batch.start {
+        let cause = "another transfer has loaded the same stream; run them one after the other";
+        return Err(Error::new(Kind::Conflict, format!("cannot write to {}: {cause}", spec.to)));
+    }
+    let position = Position {
+        source: spec.from.clone(),
+        value: batch.end().to_owned(),
+        settings: settings(spec, destination)?,
+        incarnation: checkpoint::incarnation(destination)?,
+    };
+    checkpoint.put(&batch.id, &position);
+    Ok(())
+}
+
+fn settings(spec: &TransferSpec, destination: &mut dyn table::Destination) -> Result<Settings, Error> {
+    let mut settings = transform::settings(spec)?;
+    if spec.options.new_columns == NewColumns::Ignore
+        && let table::Layout::Fixed(columns) = destination.layout()?
+    {
+        settings.losses.insert(format!("`new_columns: ignore` with {} columns", columns.len()));
+    }
+    Ok(settings)
+}
+
+/// Warns if the rows up to a position would be different under the `current` settings.
+fn check_settings(spec: &TransferSpec, earlier: &Settings, current: &Settings) {
+    let removed =
+        earlier.transforms.difference(&current.transforms).chain(earlier.losses.difference(&current.losses));
+    let added = current.transforms.difference(&earlier.transforms);
+    for (word, setting) in
+        removed.map(|setting| ("with", setting)).chain(added.map(|setting| ("without", setting)))
+    {
+        spec.report.warn(format_args!(
+            "the earlier rows of {} were written {word} {setting}, and stay as they are; drop the destination to start over",
+            spec.to
+        ));
+    }
+}
+
 fn open(spec: &TransferSpec) -> Result<Connector, Error> {
     let (connection, table) = Connection::of_location(&spec.dir, &spec.from)?;
     let (scheme, rest) = spec.from.split_once("://").unwrap_or_default();
     let name = rest.split('/').next().unwrap_or_default();
     let mut source = Connector::open(scheme, name, &connection, table, spec.options.query.as_deref())?;
-    table_copy::source::keep_native_types(spec, &mut source);
+    source.configure(table_copy::source::read_settings(spec))?;
     Ok(source)
 }
 
-/// Returns the name under which the destination stores a new position: `position-LOCATION-STREAM`. Either hash finds
+/// Returns the name under which the destination stores a new position: `LOCATION-STREAM`. Either hash finds
 /// it again, so that a renamed connection continues, and a recreated stream is noticed. Unlike a watermark's ID, it
 /// does not depend on transformations or columns, because reading a stream again would duplicate its records.
 fn position_id(spec: &TransferSpec, stream_id: Option<&str>) -> String {
-    let query = spec.options.query.as_deref().unwrap_or_default();
-    let hash = |name: &str| blake3::hash(format!("{name}\n{query}").as_bytes()).to_hex()[..24].to_owned();
-    format!("{POSITION_PREFIX}{}-{}", hash(&spec.from), hash(stream_id.unwrap_or(&spec.from)))
-}
-
-/// Returns the hashes of the location and the stream in a [`position_id`].
-fn hashes(id: &str) -> Option<(&str, &str)> {
-    id.strip_prefix(POSITION_PREFIX)?.split_once('-')
-}
-
-/// A position that a destination stores.
-struct Position {
-    id: String,
-    value: String,
-    /// The table was rewritten or created again since, and has rows.
-    predates_rewrite: bool,
-}
-
-impl From<(String, String)> for Position {
-    fn from((id, value): (String, String)) -> Position {
-        Position { id, value, predates_rewrite: false }
-    }
+    let hash = |name: &str| checkpoint::id(&(name, &spec.options.query));
+    format!("{}-{}", hash(&spec.from), hash(stream_id.unwrap_or(&spec.from)))
 }
 
 /// Reports the records that did not become rows, and returns their number. `earlier` were rejected before.
@@ -143,52 +182,60 @@ fn add(total: &Summary, summary: Summary, batch: &Batch) -> Summary {
 }
 
 /// A destination that can store a position. It is opened for one batch.
-enum Destination {
-    Table(Box<dyn Table>),
-    Index,
+enum Destination<'a> {
+    Rows(Box<dyn table::Destination + 'a>),
     Files(Directory),
 }
 
-impl Destination {
-    fn open(spec: &TransferSpec) -> Result<Destination, Error> {
-        Ok(match location::table(&spec.dir, &spec.to, None)? {
-            Some(mut table) => {
-                table.as_sql().map(table_copy::lock).transpose()?;
-                Destination::Table(table)
-            }
-            None if search_index::applies_to(spec) => Destination::Index,
-            None => Destination::Files(Directory::open(spec)?),
-        })
+impl<'a> Destination<'a> {
+    fn open(spec: &'a TransferSpec) -> Result<Destination<'a>, Error> {
+        if Store::of(&spec.to).is_some_and(Store::has_files) {
+            Directory::open(spec).map(Destination::Files)
+        } else {
+            table_copy::open_destination(spec).map(Destination::Rows)
+        }
     }
 
-    /// Returns the stored position of the stream in a [`position_id`], or else that of its location.
-    fn position(&mut self, spec: &TransferSpec, id: &str) -> Result<Option<Position>, Error> {
+    /// Returns the stored position of the stream in a [`position_id`], or else that of its location, with its ID.
+    fn position(&mut self, id: &str) -> Result<(String, Option<Position>), Error> {
         let mut all = match self {
-            Destination::Table(destination) => table::positions(&mut **destination)?,
-            Destination::Index => search_index::positions(spec)?.into_iter().map(Position::from).collect(),
-            Destination::Files(directory) => {
-                return Ok(directory.position().map(|value| (id.to_owned(), value).into()));
+            Destination::Rows(destination) => {
+                Checkpoint::read(&mut **destination, None)?.all::<Position>()?
             }
+            Destination::Files(directory) => return Ok((id.to_owned(), directory.position())),
         };
-        let (location, stream) = hashes(id).unwrap_or_default();
-        let of_stream = all.iter().position(|other| hashes(&other.id).is_some_and(|other| other.1 == stream));
-        let of_location =
-            || all.iter().position(|other| hashes(&other.id).is_some_and(|other| other.0 == location));
-        Ok(of_stream.or_else(of_location).map(|index| all.swap_remove(index)))
+        let (location, stream) = id.split_once('-').unwrap_or_default();
+        let of_stream = all.iter().position(|(other, _)| other.ends_with(stream));
+        let index = of_stream.or_else(|| all.iter().position(|(other, _)| other.starts_with(location)));
+        Ok(index
+            .map(|index| all.swap_remove(index))
+            .map_or((id.to_owned(), None), |(id, stored)| (id, Some(stored))))
     }
 
     /// Fails if the destination has lost the rows up to the `stored` position, and warns if it may have others.
-    fn check_rows(&mut self, spec: &TransferSpec, stored: Option<&Position>) -> Result<(), Error> {
+    fn check(&mut self, spec: &TransferSpec, stored: Option<&Position>) -> Result<(), Error> {
         let TransferSpec { from, to, report, options, .. } = spec;
+        let current = match self {
+            Destination::Rows(destination) => settings(spec, &mut **destination)?,
+            Destination::Files(_) => transform::settings(spec)?,
+        };
+        stored.iter().for_each(|stored| check_settings(spec, &stored.settings, &current));
+        let Destination::Rows(destination) = self else { return Ok(()) };
+        let incarnation = checkpoint::incarnation(&mut **destination)?;
+        // A destination that may only be written cannot tell.
+        let mut has_rows = || match destination.has_rows() {
+            Err(Error { kind: Kind::AccessDenied | Kind::Invalid, .. }) => Ok(None),
+            found => found.map(Some),
+        };
         match stored {
-            None if options.changes && self.has_rows(spec) == Ok(Some(true)) => report.warn(format_args!(
+            None if options.changes && has_rows() == Ok(Some(true)) => report.warn(format_args!(
                 "{to} already has rows; those that {from} has deleted before this first run will stay"
             )),
-            Some(stored) if stored.predates_rewrite => report.warn(format_args!(
+            Some(stored) if stored.incarnation != incarnation => report.warn(format_args!(
                 "{to} was rewritten or created again, but {from} continues at its stored position; drop the \
                  destination to start over"
             )),
-            Some(_) if !options.allow_empty && self.has_rows(spec)? == Some(false) => {
+            Some(_) if !options.allow_empty && has_rows()? == Some(false) => {
                 let message = format!(
                     "cannot continue {from}: {to} is empty, but has a stored position; drop it to start over, or set \
                      `allow_empty` to load only the new records"
@@ -200,32 +247,19 @@ impl Destination {
         Ok(())
     }
 
-    /// Returns `None` if the destination cannot tell, as when it may only be written.
-    fn has_rows(&mut self, spec: &TransferSpec) -> Result<Option<bool>, Error> {
-        let found = match self {
-            Destination::Table(table) => table.has_rows(),
-            Destination::Index => search_index::count(spec).map(|count| count > 0),
-            Destination::Files(_) => return Ok(None),
-        };
-        match found {
-            Err(Error { kind: Kind::AccessDenied | Kind::Invalid, .. }) => Ok(None),
-            found => found.map(Some),
-        }
-    }
-
     /// Returns the position at which the next batch must end, because an earlier attempt has announced it.
     fn unfinished_end(&self) -> Option<&str> {
         match self {
             Destination::Files(directory) => directory.unfinished_end(),
-            Destination::Table(_) | Destination::Index => None,
+            Destination::Rows(_) => None,
         }
     }
 
     /// Loads the `batch`, which is the source of `spec`.
     fn load(self, spec: &TransferSpec, batch: &Batch) -> Result<Summary, Error> {
         match self {
-            Destination::Table(mut table) => table_copy::load::run(spec, &mut *table),
-            Destination::Index => search_index::copy(spec),
+            Destination::Rows(mut table) => table_copy::load::run(spec, &mut *table),
+
             Destination::Files(directory) => directory.write(spec, batch),
         }
     }

@@ -1,77 +1,70 @@
-//! Table transfers: to another table, to a file, or from files (ADR 67).
+//! Transfers of rows (ADR 67, 144).
 //!
 //! ```text
-//! table ─┐                         ┌─> mapping ──> import ──> check ──> commit
+//! table ─┐                         ┌─> mapping ──> load ──> table, search index, Parquet
 //!        ├─> source ──> transform ─┤
-//! files ─┘                         └─> file, search index
+//! files ─┘                         └─> export ──> CSV, JSON
 //! ```
-//! Supporting a database only requires implementing [`Table`].
+//! A store is read through [`Table`], and loaded through [`Destination`].
 
-use berth_transfer_spec::rules;
+use berth_transfer_spec::Store;
 
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::format::Format;
-use crate::modes::compression;
+use crate::modes::{compression, search_index};
 use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
 use crate::spec::location;
-use crate::spec::options::Options;
+use crate::spec::options::Mode;
 use crate::store::{Entry, Source};
-use crate::table::Table;
 use crate::table::column::Column;
-use crate::task::progress::Counts;
-pub(crate) use deletions::ensure_source_key;
+use crate::table::{Destination, Layout, SqlTable, Table, WritableTable};
+
 pub(crate) use file::reader;
 use source::RowSource;
-pub(crate) use split::lock;
+pub(crate) use verify::verify;
 
 pub(crate) mod load;
 pub(crate) mod source;
-pub(crate) mod validity;
-mod checkpoints;
+
 mod deletions;
 mod export;
+mod fields;
 mod file;
 mod incremental;
 mod lookup;
 mod mapping;
 mod parquet;
-mod schema;
-mod split;
+pub(crate) mod schema;
+pub(crate) mod split;
 mod stream;
-mod transform;
+pub(crate) mod transform;
 mod verify;
-
-/// Returns `true` if the source or the destination is a table, or files are converted to or from Parquet.
-pub(crate) fn applies_to(spec: &TransferSpec) -> bool {
-    let converts = berth_transfer_spec::parquet::converts(&spec.from, &spec.to, &spec.options);
-    location::is_table(&spec.from) || location::is_table(&spec.to) || converts
-}
 
 /// Returns the columns of a table, failing if it does not exist.
 fn columns_of(table: &mut dyn Table, location: &str) -> Result<Vec<Column>, Error> {
     table.columns()?.ok_or_else(|| Error::new(Kind::NotFound, format!("{location} does not exist")))
 }
 
-/// Copies the rows.
-///
-/// # Errors
-/// If this fails, the rows of an SQL destination are unchanged.
-pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
-    let Some(mut table) = location::table(&spec.dir, &spec.to, None)? else {
-        return export(spec, |spec| super::files(spec, &Counts::default()));
-    };
-    let Options { shard, splits, .. } = spec.options;
-    match table.as_sql() {
-        Some(table) if rules::is_schema(&spec.to) => return schema::copy(spec, table),
-        Some(table) if shard.is_some() || splits.is_some() => return split::run(spec, table),
-        // Lock the destination before reading, so that a slow transfer cannot overwrite newer rows with older
-        // ones.
-        Some(table) => lock(table)?,
-        None => {}
+/// Opens the table or search index that receives the rows. A load locks an SQL table before it reads the source, so
+/// that a slow transfer cannot overwrite newer rows with older ones.
+pub(crate) fn open_destination(spec: &TransferSpec) -> Result<Box<dyn Destination + '_>, Error> {
+    if Store::of(&spec.to).is_some_and(Store::is_index) {
+        return search_index::open(spec);
     }
-    load::run(spec, &mut *table)
+    let mut table = destination_table(spec)?;
+    table.as_sql().filter(|_| spec.options.mode == Mode::Copy).map(split::lock).transpose()?;
+    Ok(table)
+}
+
+fn destination_table(spec: &TransferSpec) -> Result<Box<dyn WritableTable>, Error> {
+    location::table(&spec.dir, &spec.to, None)?
+        .ok_or_else(|| Error::invalid("the destination is not a table"))
+}
+
+fn sql(table: &mut dyn Table) -> Result<&mut dyn SqlTable, Error> {
+    table.as_sql().ok_or_else(|| Error::invalid("only PostgreSQL and MySQL can be loaded in this way"))
 }
 
 /// Writes the rows to a local file in the destination's format, and calls `publish` with the spec that copies it.
@@ -99,37 +92,27 @@ fn is_row_format(location: &str) -> bool {
     !name.contains('.') || Format::of(name).is_some()
 }
 
-/// Counts the rows of the source.
+/// Counts the rows of the source, and changes nothing.
 ///
 /// # Errors
 /// Returns an error if the source does not exist, or lacks a column that the spec names.
 pub(crate) fn plan(spec: &TransferSpec) -> Result<u64, Error> {
-    if rules::is_schema(&spec.from) { schema::sum(spec, count_rows) } else { count_rows(spec) }
-}
-
-/// Verifies an earlier transfer, and returns the number of matching rows.
-pub(crate) fn verify(spec: &TransferSpec) -> Result<u64, Error> {
-    if rules::is_schema(&spec.from) { schema::sum(spec, verify::verify) } else { verify::verify(spec) }
-}
-
-fn count_rows(spec: &TransferSpec) -> Result<u64, Error> {
     let files = source::file_source(spec)?;
-    let Some(mut table) = location::table(&spec.dir, &spec.to, None)? else {
-        return RowSource::open(spec, files.as_deref(), &[])?.count();
-    };
-    let existing = table.import_columns()?;
-    let (mut source, definitions) =
-        mapping::open_source(spec, files.as_deref(), &mut *table, existing.as_deref())?;
-    if existing.is_none() && table.has_schema() {
+    if Store::of(&spec.to).is_some_and(Store::has_files) {
+        return RowSource::new(spec, source::Input::open(spec, files.as_deref(), &[], None)?, &[])?.count();
+    }
+    let mut destination = open_destination(spec)?;
+    let mut draft = load::Draft::open(spec, files.as_deref(), &mut *destination, &mut None, None)?;
+    if draft.layout == Layout::Missing {
         let describe = |column: &Column| format!("{} {}", column.name, column.type_name());
-        let columns: Vec<String> = definitions.iter().map(describe).collect();
+        let columns: Vec<String> = draft.wanted.iter().map(describe).collect();
         spec.report.warn(format_args!(
             "{} does not exist, and would be created from: {}",
             spec.to,
             columns.join(", ")
         ));
     }
-    source.count()
+    draft.source.count()
 }
 
 /// Calls `visit` for each selected source file. A table is presented as one NDJSON file.

@@ -10,7 +10,7 @@ use crate::spec::{Connection, TransferSpec};
 use crate::store::files::Files;
 use crate::store::web::Web;
 use crate::store::{Entry, Prune, Sink, Source, web};
-use crate::table::Table;
+use crate::table::WritableTable;
 use kind::{KINDS, Kind, Open};
 
 mod kind;
@@ -181,7 +181,7 @@ pub(crate) fn table(
     dir: &Path,
     location: &str,
     query: Option<&str>,
-) -> Result<Option<Box<dyn Table>>, Error> {
+) -> Result<Option<Box<dyn WritableTable>>, Error> {
     let Some(address) = Address::parse(location) else { return Ok(None) };
     let Open::Table(open) = address.kind.open else { return Ok(None) };
     open(&address.connection, &address.connection(dir)?, &address.path, query).map(Some)

@@ -5,8 +5,9 @@
 //! next attempt writes the same entities again, so each row ends up present exactly once.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
+use std::io::Write;
 
+use berth_connector::CheckpointUpdate;
 use serde_json::value::RawValue;
 use ureq::http::Method;
 
@@ -17,9 +18,10 @@ use crate::spec::Connection;
 use crate::spec::options::Options;
 use crate::store::azure::account::{self, Account};
 use crate::store::objects::{ObjectClient, Protocol as _};
-use crate::table::column::Column;
-use crate::table::{BUFFER_SIZE, Export, Import, Table, rows};
-use entity::{Entity, PARTITION, Schema};
+use crate::table::column::{self, Column};
+use crate::table::rows::{self, Rows};
+use crate::table::{BUFFER_SIZE, Count, Destination, Export, Import, Layout, Omission, ReadBack, Table};
+use entity::{Entity, PARTITION, Schema, TIMESTAMP};
 
 mod entity;
 mod import;
@@ -34,6 +36,8 @@ pub(crate) struct AzTable {
     display_name: String,
     /// The properties of all entities, cached after a full scan.
     schema: Option<Schema>,
+    /// The columns that a load writes.
+    prepared: Vec<Column>,
 }
 
 impl AzTable {
@@ -53,7 +57,7 @@ impl AzTable {
         let account = Account::new(connection, account::Service::Tables)?;
         let api = ObjectClient::new(&display_name, account, &Options::default());
         let (table, filter) = (table.to_owned(), query.map(str::to_owned));
-        Ok(AzTable { api, table, filter, display_name, schema: None })
+        Ok(AzTable { api, table, filter, display_name, schema: None, prepared: Vec::new() })
     }
 
     /// Checks connectivity and credentials.
@@ -71,6 +75,18 @@ impl AzTable {
             Ok(())
         } else {
             Err(status_error(&display_name, "access", &response, &code))
+        }
+    }
+
+    fn create(&self) -> Result<(), Error> {
+        let body = format!("{{\"TableName\":\"{}\"}}", self.table);
+        let headers = headers(Some("application/json"));
+        let response = self.api.request(&Method::POST, "Tables", &[], &headers, body.as_bytes())?;
+        let error_code = error_code(&response);
+        if response.is_success() || error_code == "TableAlreadyExists" {
+            Ok(())
+        } else {
+            Err(status_error(&self.display_name, "create", &response, &error_code))
         }
     }
 
@@ -146,30 +162,9 @@ impl Table for AzTable {
         Ok(self.schema.as_ref().map(Schema::columns))
     }
 
-    /// Returns the columns for an import, based only on the first page of entities. Other columns take their
-    /// types from the imported rows, or default to text. Creates the table if necessary, since it needs no
-    /// schema.
-    fn import_columns(&mut self) -> Result<Option<Vec<Column>>, Error> {
-        let mut schema = Schema::default();
-        match self.page(None, "", &[])? {
-            Some(page) => self.entities(&page)?.iter().for_each(|entity| schema.add(entity)),
-            None => self.create(&[])?,
-        }
-        Ok(Some(
-            schema.columns().into_iter().filter(|column| edm::annotated(&column.name).is_none()).collect(),
-        ))
-    }
-
-    fn create(&mut self, _: &[Column]) -> Result<(), Error> {
-        let body = format!("{{\"TableName\":\"{}\"}}", self.table);
-        let headers = headers(Some("application/json"));
-        let response = self.api.request(&Method::POST, "Tables", &[], &headers, body.as_bytes())?;
-        let error_code = error_code(&response);
-        if response.is_success() || error_code == "TableAlreadyExists" {
-            Ok(())
-        } else {
-            Err(status_error(&self.display_name, "create", &response, &error_code))
-        }
+    /// An entity is nothing but its properties.
+    fn omissions(&mut self) -> Result<Vec<Omission>, Error> {
+        Ok(Vec::new())
     }
 
     fn export(&mut self, options: &Export<'_>, to: &mut dyn Write) -> Result<(), Error> {
@@ -202,11 +197,9 @@ impl Table for AzTable {
         })?;
         to.write_all(&text).map_err(failed)
     }
+}
 
-    fn import(&mut self, from: &mut dyn Read, how: &mut Import) -> Result<u64, Error> {
-        import::import(self, from, how)
-    }
-
+impl Count for AzTable {
     fn count(&mut self) -> Result<u64, Error> {
         let mut count = 0;
         let exists = self.for_each_page(self.filter.as_deref(), PARTITION, |entities| {
@@ -218,6 +211,54 @@ impl Table for AzTable {
         } else {
             Err(Error::new(Kind::NotFound, format!("{} does not exist", self.display_name)))
         }
+    }
+}
+
+impl Destination for AzTable {
+    /// Goes by the first page of entities, to avoid scanning them all.
+    fn layout(&mut self) -> Result<Layout, Error> {
+        let mut schema = Schema::default();
+        if let Some(page) = self.page(None, "", &[])? {
+            self.entities(&page)?.iter().for_each(|entity| schema.add(entity));
+        }
+        let properties = schema.columns().into_iter().filter(|column| edm::annotated(&column.name).is_none());
+        Ok(Layout::Schemaless(properties.collect()))
+    }
+
+    /// Values keep their types. Those without one, and those that are cast, get the type of the existing property.
+    fn prepare(&mut self, wanted: &[Column], options: &Options) -> Result<Vec<Column>, Error> {
+        let layout = self.layout()?;
+        let stored = |column: &Column| {
+            let is_annotated = column::find(wanted, &edm::annotation(&column.name), false).is_some();
+            let adapts = column.is_untyped() && !is_annotated || options.cast(&column.name).is_some();
+            let known = column::find(layout.columns(), &column.name, false)
+                .filter(|_| adapts && column.name != TIMESTAMP);
+            Column { generated: None, ..known.unwrap_or(column).clone() }
+        };
+        self.prepared = wanted.iter().map(stored).collect();
+        Ok(self.prepared.clone())
+    }
+
+    fn import(&mut self, rows: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {
+        if self.page(None, PARTITION, &[])?.is_none() {
+            self.create()?;
+        }
+        import::import(self, rows, options)
+    }
+
+    fn read_back(&mut self) -> ReadBack<'_> {
+        ReadBack::Scan(self)
+    }
+
+    fn stored_as(&mut self, column: &Column) -> Result<Option<Column>, Error> {
+        let is_kept = column.name != TIMESTAMP && edm::annotated(&column.name).is_none();
+        let existing = self.columns()?.unwrap_or_default();
+        Ok(is_kept.then(|| column::find(&existing, &column.name, false).unwrap_or(column).clone()))
+    }
+
+    /// Does nothing, because each batch is visible as soon as it is written.
+    fn commit(&mut self, _: Option<CheckpointUpdate>) -> Result<(), Error> {
+        Ok(())
     }
 }
 

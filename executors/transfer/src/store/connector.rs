@@ -1,7 +1,7 @@
 //! A table that another process reads and writes (ADR 89). `berth_connector` defines the protocol.
 
 use std::collections::{BTreeMap, HashSet};
-use std::io::{BufReader, Read, Write};
+use std::io::Write;
 use std::path::Path;
 
 use berth_connector::{
@@ -14,15 +14,17 @@ use tempfile::TempDir;
 
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
-use crate::spec::options::RowsMode;
-use crate::table::column::Column;
+use crate::spec::options::{Options, RowsMode};
+use crate::table::column::{Column, Field};
 use crate::table::rejected::RejectedRows;
-use crate::table::rows::{self, Reader, Row};
+use crate::table::rows::{self, Row, Rows};
 use crate::table::split::Splittable;
-use crate::table::{BUFFER_SIZE, Export, Import, Table};
+use crate::table::{Count, Destination, Export, Import, Layout, Omission, ReadBack, ReadSettings, Table};
+pub(crate) use batch::Batch;
 use process::{Process, Program};
 pub(crate) use session::Session;
 
+mod batch;
 mod columns;
 mod process;
 mod session;
@@ -50,9 +52,12 @@ pub(crate) struct Connector {
     is_new_file: bool,
     /// The store's own types that the spec declares, by column.
     types: BTreeMap<String, String>,
-    /// The checkpoints that were read last, and those that the next commit stores.
-    stored_checkpoints: Checkpoints,
-    next_checkpoints: Option<Checkpoints>,
+    /// The checkpoints that were read last.
+    stored_checkpoints: Option<Checkpoints>,
+    /// A load has begun, and is not committed yet.
+    is_loading: bool,
+    /// The rows that `describe` is limited to.
+    since: Option<Since>,
     /// The split that reads are limited to.
     split: Option<String>,
     /// Number of rows that the open load has accepted.
@@ -117,8 +122,9 @@ impl Connector {
             is_mapped: false,
             is_new_file: false,
             types: BTreeMap::new(),
-            stored_checkpoints: Checkpoints::new(),
-            next_checkpoints: None,
+            stored_checkpoints: None,
+            is_loading: false,
+            since: None,
             split: None,
             accepted: 0,
             _files: None,
@@ -205,7 +211,9 @@ impl Connector {
     }
 
     fn known_columns(&self) -> Option<Vec<Column>> {
-        self.columns.as_ref().map(|all| all.iter().map(columns::from_wire).collect())
+        let field = self.capabilities.contains(&Capability::Documents).then_some(Field::Present);
+        let convert = |column| Column { field, ..columns::from_wire(column) };
+        self.columns.as_ref().map(|all| all.iter().map(convert).collect())
     }
 
     fn request_count(&mut self, any: bool) -> Result<u64, Error> {
@@ -218,13 +226,8 @@ impl Connector {
 
     fn begin_load(&mut self, mode: Mode) -> Result<(), Error> {
         self.accepted = 0;
+        self.is_loading = true;
         self.run("write to", Request::Write { columns: self.columns.clone().unwrap_or_default(), mode })
-    }
-
-    fn commit(&mut self, next: Option<Checkpoints>) -> Result<(), Error> {
-        let checkpoints =
-            next.map(|next| CheckpointUpdate { previous: self.stored_checkpoints.clone(), next });
-        self.run("write to", Request::Commit(Commit { rows: self.accepted, checkpoints }))
     }
 
     /// Sends a frame of rows, and records those that the connector rejects.
@@ -251,70 +254,26 @@ impl Connector {
 
 impl Table for Connector {
     fn columns(&mut self) -> Result<Option<Vec<Column>>, Error> {
+        self.require_reading()?;
         if self.columns.is_none() {
-            self.require_reading()?;
-            self.request_columns("read", Request::Describe)?;
+            self.request_columns("read", Request::Describe { since: self.since.clone() })?;
         }
         Ok(self.known_columns())
     }
 
-    /// Returns no columns for a store without a schema: they follow from the source's, in [`Table::map_columns`].
-    fn import_columns(&mut self) -> Result<Option<Vec<Column>>, Error> {
-        if self.is_new_file {
-            return Ok(None);
-        }
-        if self.supports(Capability::Schema)? { self.columns() } else { Ok(Some(Vec::new())) }
+    fn configure(&mut self, settings: ReadSettings) -> Result<(), Error> {
+        self.hello.same_kind = settings.is_same_kind;
+        self.hello.interpreted = settings.interpreted;
+        self.since = settings.since;
+        Ok(())
     }
 
-    /// Stores differ in how they fold names, so the nearest existing column is used.
-    fn ignores_case(&self) -> bool {
-        self.capabilities.contains(&Capability::Schema)
-    }
-
-    fn has_schema(&mut self) -> bool {
-        self.is_new_file || self.capabilities.contains(&Capability::Schema)
-    }
-
-    /// A store with a schema has its own type names, and the others use those of the protocol.
-    fn column_of_type(&mut self, name: &str, type_name: &str) -> Result<Column, Error> {
-        if !self.supports(Capability::Schema)? {
-            let invalid = |cause| Error::invalid(format!("cannot apply `types` to `{name}`: {cause}"));
-            let column = berth_connector::Column::new(name, type_name.parse().map_err(invalid)?);
-            return Ok(columns::from_wire(&column));
-        }
-        let types = BTreeMap::from([(name.to_owned(), type_name.to_owned())]);
-        self.types.extend(types.clone());
-        Ok(self.map(&[Column::text(name)], types)?.swap_remove(0))
-    }
-
-    fn map_columns(&mut self, source: &[Column]) -> Result<Option<Vec<Column>>, Error> {
-        self.is_mapped = true;
-        if source.is_empty() { Ok(Some(Vec::new())) } else { self.map(source, self.types.clone()).map(Some) }
-    }
-
-    fn normalize(&mut self, rows: Vec<Row>) -> Result<Vec<Row>, Error> {
-        let columns = self.columns.clone().unwrap_or_default();
-        if columns.iter().all(|column| column.kind != Type::Json) || !self.supports(Capability::Normalize)? {
-            return Ok(rows);
-        }
-        let (count, width) = (rows.len(), columns.len());
-        self.exchange("verify", |process| match process.call(Request::Normalize { columns, rows })? {
-            Reply::Normalized { rows }
-                if rows.len() == count && rows.iter().all(|row| row.len() == width) =>
-            {
-                Ok(rows)
-            }
+    fn omissions(&mut self) -> Result<Vec<Omission>, Error> {
+        self.require_reading()?;
+        self.exchange("read", |process| match process.call(Request::Omissions)? {
+            Reply::Omissions { omissions } => Ok(omissions),
             _ => Err(process.unexpected()),
         })
-    }
-
-    fn keep_native_types(&mut self, interpreted: Vec<String>) {
-        (self.hello.same_kind, self.hello.interpreted) = (true, interpreted);
-    }
-
-    /// Does nothing, because a load creates the table.
-    fn create(&mut self, _: &[Column]) -> Result<(), Error> {
-        Ok(())
     }
 
     fn export(&mut self, options: &Export<'_>, to: &mut dyn Write) -> Result<(), Error> {
@@ -347,7 +306,72 @@ impl Table for Connector {
         })
     }
 
-    fn import(&mut self, from: &mut dyn Read, options: &mut Import) -> Result<u64, Error> {
+    fn as_splittable(&mut self) -> Option<&mut dyn Splittable> {
+        Some(self)
+    }
+}
+
+impl Count for Connector {
+    fn count(&mut self) -> Result<u64, Error> {
+        self.request_count(false)
+    }
+
+    fn has_rows(&mut self) -> Result<bool, Error> {
+        Ok(self.request_count(true)? > 0)
+    }
+}
+
+impl Destination for Connector {
+    fn layout(&mut self) -> Result<Layout, Error> {
+        if self.is_new_file {
+            return Ok(Layout::Missing);
+        }
+        if !self.supports(Capability::Schema)? {
+            return Ok(Layout::Schemaless(Vec::new()));
+        }
+        // A load that is under way keeps its mapped columns.
+        let mapped = self.columns.take();
+        let described = self.columns();
+        self.columns = mapped;
+        Ok(described?.map_or(Layout::Missing, Layout::Fixed))
+    }
+
+    /// Stores differ in how they fold names, so the nearest existing column is used.
+    fn ignores_case(&self) -> bool {
+        self.capabilities.contains(&Capability::Schema)
+    }
+
+    /// A store with a schema has its own type names, and the others use those of the protocol.
+    fn column_of_type(&mut self, name: &str, type_name: &str) -> Result<Option<Column>, Error> {
+        if !self.supports(Capability::Schema)? {
+            let invalid = |cause| Error::invalid(format!("cannot apply `types` to `{name}`: {cause}"));
+            let column = berth_connector::Column::new(name, type_name.parse().map_err(invalid)?);
+            return Ok(Some(columns::from_wire(&column)));
+        }
+        let types = BTreeMap::from([(name.to_owned(), type_name.to_owned())]);
+        self.types.extend(types.clone());
+        Ok(self.map(&[Column::text(name)], types)?.pop())
+    }
+
+    fn require_checkpoints(&mut self) -> Result<(), Error> {
+        self.require(Capability::Checkpoints, "incremental loads or `rows: append`")
+    }
+
+    fn checkpoints(&mut self, _: Option<&str>) -> Result<Checkpoints, Error> {
+        self.require_checkpoints()?;
+        let stored = self.exchange("read", |process| match process.call(Request::Checkpoints)? {
+            Reply::Checkpoints { checkpoints } => Ok(checkpoints),
+            _ => Err(process.unexpected()),
+        })?;
+        Ok(self.stored_checkpoints.insert(stored).clone())
+    }
+
+    fn prepare(&mut self, wanted: &[Column], _: &Options) -> Result<Vec<Column>, Error> {
+        self.is_mapped = true;
+        self.map(wanted, self.types.clone())
+    }
+
+    fn import(&mut self, next: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {
         let mode = match options.rows {
             RowsMode::Replace => self.require(Capability::Replace, "`rows: replace`").map(|()| Mode::Replace),
             RowsMode::Merge => self.require(Capability::Merge, "`rows: merge`").map(|()| Mode::Merge),
@@ -355,10 +379,8 @@ impl Table for Connector {
         }?;
         self.begin_load(mode)?;
         self.delete(&options.deletions)?;
-        let mut from = Reader::new(BufReader::with_capacity(BUFFER_SIZE, from));
-        from.read_header().map_err(Error::from_read)?;
         loop {
-            let rows = from.next_batch(FRAME_ROWS, FRAME_BYTES).map_err(Error::from_read)?;
+            let rows = rows::next_batch(next, FRAME_ROWS, FRAME_BYTES)?;
             if rows.is_empty() {
                 return Ok(self.accepted);
             }
@@ -366,49 +388,45 @@ impl Table for Connector {
         }
     }
 
-    fn checkpoints(&mut self) -> Result<Checkpoints, Error> {
-        self.require(Capability::Checkpoints, "incremental loads or `rows: append`")?;
-        self.stored_checkpoints =
-            self.exchange("read", |process| match process.call(Request::Checkpoints)? {
-                Reply::Checkpoints { checkpoints } => Ok(checkpoints),
-                _ => Err(process.unexpected()),
-            })?;
-        Ok(self.stored_checkpoints.clone())
-    }
-
-    fn set_checkpoints(&mut self, next: Checkpoints) {
-        self.next_checkpoints = Some(next);
-    }
-
-    fn publish(&mut self) -> Result<(), Error> {
-        let next = self.next_checkpoints.take();
-        self.commit(next)
-    }
-
-    /// Stores the old checkpoints again, so that another transfer's commit is noticed before the rows are written.
-    fn publish_rows(&mut self) -> Result<(), Error> {
-        self.commit(self.next_checkpoints.as_ref().map(|_| self.stored_checkpoints.clone()))
-    }
-
-    /// Commits them with a merge of no rows.
-    fn publish_checkpoints(&mut self) -> Result<(), Error> {
-        if self.next_checkpoints.is_none() {
-            return Ok(());
+    fn expose(&mut self, mode: RowsMode) -> Result<bool, Error> {
+        if mode == RowsMode::Merge && self.is_loading {
+            // Storing the old checkpoints again reveals another transfer's commit before the rows are written.
+            let unchanged = |previous: Checkpoints| CheckpointUpdate { next: previous.clone(), previous };
+            self.commit(self.stored_checkpoints.clone().map(unchanged))?;
         }
-        self.begin_load(Mode::Merge)?;
-        self.publish()
+        Ok(mode == RowsMode::Merge)
     }
 
-    fn as_splittable(&mut self) -> Option<&mut dyn Splittable> {
-        Some(self)
+    fn read_back(&mut self) -> ReadBack<'_> {
+        ReadBack::Scan(self)
     }
 
-    fn count(&mut self) -> Result<u64, Error> {
-        self.request_count(false)
+    fn normalize(&mut self, rows: Vec<Row>) -> Result<Vec<Row>, Error> {
+        let columns = self.columns.clone().unwrap_or_default();
+        if columns.iter().all(|column| column.kind != Type::Json) || !self.supports(Capability::Normalize)? {
+            return Ok(rows);
+        }
+        let (count, width) = (rows.len(), columns.len());
+        self.exchange("verify", |process| match process.call(Request::Normalize { columns, rows })? {
+            Reply::Normalized { rows }
+                if rows.len() == count && rows.iter().all(|row| row.len() == width) =>
+            {
+                Ok(rows)
+            }
+            _ => Err(process.unexpected()),
+        })
     }
 
-    fn has_rows(&mut self) -> Result<bool, Error> {
-        Ok(self.request_count(true)? > 0)
+    fn commit(&mut self, checkpoints: Option<CheckpointUpdate>) -> Result<(), Error> {
+        if !self.is_loading {
+            if checkpoints.is_none() {
+                return Ok(());
+            }
+            // The rows were exposed, so a merge of no rows carries the checkpoints.
+            self.begin_load(Mode::Merge)?;
+        }
+        self.is_loading = false;
+        self.run("write to", Request::Commit(Commit { rows: self.accepted, checkpoints }))
     }
 }
 

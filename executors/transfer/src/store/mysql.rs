@@ -10,8 +10,9 @@ use nix::sys::socket::{Shutdown, shutdown};
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
 use crate::table::column::{self, Column, Generated};
+use crate::table::rows::Rows;
 use crate::table::split::Splittable;
-use crate::table::{BUFFER_SIZE, Clock, Export, Import, SqlTable, Table, WATERMARKS_TABLE, Watermark, rows};
+use crate::table::{BUFFER_SIZE, Clock, Count, Export, Import, Omission, SqlTable, Table, rows, sql};
 pub(crate) use connect::connect;
 pub(crate) use session::Session;
 use values::convert_row;
@@ -47,6 +48,10 @@ const INCOMPLETE_WARNINGS: [u16; 3] = [1260, 1301, 1931];
 /// constraint.
 const IS_JSON: &str = "EXISTS (SELECT 1 FROM information_schema.CHECK_CONSTRAINTS j WHERE j.CONSTRAINT_SCHEMA = ? AND j.TABLE_NAME = ? \
                        AND j.CHECK_CLAUSE = concat('json_valid(`', c.COLUMN_NAME, '`)'))";
+
+/// A query that finds the table if MariaDB keeps the history of its rows.
+const SYSTEM_VERSIONED: &str = "SELECT TABLE_NAME FROM information_schema.TABLES \
+    WHERE TABLE_SCHEMA = ? AND TABLE_NAME = ? AND TABLE_TYPE = 'SYSTEM VERSIONED'";
 
 /// Column metadata: name, type, collation, NOT NULL, position in the primary key (from 1), and whether the
 /// column is generated.
@@ -108,11 +113,12 @@ impl Mysql {
         let mut numbers = version.split('.').map(|number| number.parse::<u32>().unwrap_or_default());
         let number = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
         let is_mariadb = version.contains("MariaDB");
+        let query = query.map(|query| keep_order(&mut conn, query.trim().trim_end_matches(';')));
         Ok(Mysql {
             conn,
             schema: schema.map_or(database, str::to_owned),
             table: table.to_owned(),
-            query: query.map(|query| query.trim().trim_end_matches(';').to_owned()),
+            query,
             split: None,
             is_reloading: false,
             display_name,
@@ -238,11 +244,19 @@ impl Mysql {
     }
 }
 
-impl Table for Mysql {
-    fn ignores_case(&self) -> bool {
-        true
+impl Count for Mysql {
+    fn count(&mut self) -> Result<u64, Error> {
+        let found = self.conn.query_first(format!("SELECT count(*) FROM {}", self.rows()));
+        found.map(Option::unwrap_or_default).map_err(|error| self.failed(&error))
     }
 
+    fn has_rows(&mut self) -> Result<bool, Error> {
+        let query = format!("SELECT 1 FROM {} LIMIT 1", self.rows());
+        self.conn.query_first::<u8, _>(query).map(|row| row.is_some()).map_err(|error| self.failed(&error))
+    }
+}
+
+impl Table for Mysql {
     fn columns(&mut self) -> Result<Option<Vec<Column>>, Error> {
         if self.query.is_some() {
             let query = format!("SELECT * FROM {}", self.relation());
@@ -274,13 +288,23 @@ impl Table for Mysql {
         Ok((!columns.is_empty()).then_some(columns))
     }
 
-    fn column_of_type(&mut self, name: &str, sql_type: &str) -> Result<Column, Error> {
-        Ok(types::column(name, &sql_type.to_ascii_lowercase()))
-    }
-
-    fn create(&mut self, columns: &[Column]) -> Result<(), Error> {
-        let declared = column::table_definition(columns, quoted, |column| self.column_definition(column));
-        self.execute(&format!("CREATE TABLE {} ({declared}) {}", self.name(), self.table_options()))
+    fn omissions(&mut self) -> Result<Vec<Omission>, Error> {
+        if self.query.is_some() {
+            return Ok(Vec::new());
+        }
+        self.ensure_readable()?;
+        let mut omissions = sql::constraints(self)?;
+        omissions.extend(import::find_in_catalog(self, SYSTEM_VERSIONED)?.map(|_| {
+            Omission {
+                subject: "the history of the system-versioned table".to_owned(),
+                reason:
+                    "only current rows are read; select what you need in a `query`, with `FOR SYSTEM_TIME`"
+                        .to_owned(),
+                is_definition: false,
+                column: None,
+            }
+        }));
+        Ok(omissions)
     }
 
     fn export(&mut self, options: &Export<'_>, to: &mut dyn Write) -> Result<(), Error> {
@@ -318,21 +342,8 @@ impl Table for Mysql {
         written.and_then(|()| self.ensure_complete())
     }
 
-    fn import(&mut self, from: &mut dyn std::io::Read, how: &mut Import) -> Result<u64, Error> {
-        import::import(self, from, how)
-    }
-
     fn as_splittable(&mut self) -> Option<&mut dyn Splittable> {
         Some(self)
-    }
-
-    fn count(&mut self) -> Result<u64, Error> {
-        self.count_exported(&Export::default())
-    }
-
-    fn has_rows(&mut self) -> Result<bool, Error> {
-        let query = format!("SELECT 1 FROM {} LIMIT 1", self.selection(&Export::default()));
-        self.conn.query_first::<u8, _>(query).map(|row| row.is_some()).map_err(|error| self.failed(&error))
     }
 
     fn begin_snapshot(&mut self) -> Result<Clock, Error> {
@@ -351,9 +362,17 @@ impl Table for Mysql {
 }
 
 impl SqlTable for Mysql {
-    fn count_exported(&mut self, options: &Export<'_>) -> Result<u64, Error> {
-        let found = self.conn.query_first(format!("SELECT count(*) FROM {}", self.selection(options)));
-        found.map(Option::unwrap_or_default).map_err(|error| self.failed(&error))
+    fn folds_names(&self) -> bool {
+        true
+    }
+
+    fn describe_type(&mut self, name: &str, sql_type: &str) -> Result<Column, Error> {
+        Ok(types::column(name, &sql_type.to_ascii_lowercase()))
+    }
+
+    fn create(&mut self, columns: &[Column]) -> Result<(), Error> {
+        let declared = column::table_definition(columns, quoted, |column| self.column_definition(column));
+        self.execute(&format!("CREATE TABLE {} ({declared}) {}", self.name(), self.table_options()))
     }
 
     fn add_column(&mut self, column: &Column) -> Result<(), Error> {
@@ -372,61 +391,28 @@ impl SqlTable for Mysql {
         created.map(Option::unwrap_or_default).map_err(|error| self.failed(&error))
     }
 
-    fn watermarks(&mut self) -> Result<Vec<Watermark>, Error> {
-        let table = self.qualified(WATERMARKS_TABLE);
-        self.ensure_table(
-            &table,
-            "destination varchar(64), load_id varchar(64), source text NOT NULL, watermark text NOT NULL, \
-             incarnation text NOT NULL, source_rows bigint NOT NULL, destination_rows bigint NOT NULL, \
-             PRIMARY KEY (destination, load_id)",
-        )?;
-        let query = format!("SELECT {} FROM {table} WHERE destination = ?", Watermark::COLUMNS);
-        let watermark = |(load_id, source, value, incarnation, source_rows, destination_rows)| Watermark {
-            load_id,
-            source,
-            value,
-            incarnation,
-            source_rows,
-            destination_rows,
-        };
-        self.conn.exec_map(query, (&self.table,), watermark).map_err(|error| self.failed(&error))
+    fn write(&mut self, rows: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {
+        import::import(self, rows, options)
     }
 
-    fn save_watermark(&mut self, watermark: &Watermark) -> Result<(), Error> {
-        let Watermark { load_id, source, value, incarnation, source_rows, destination_rows } = watermark;
-        let (table, columns) = (self.qualified(WATERMARKS_TABLE), Watermark::COLUMNS);
-        let statement = format!("REPLACE INTO {table} (destination, {columns}) VALUES (?, ?, ?, ?, ?, ?, ?)");
-        let values = (&self.table, load_id, source, value, incarnation, source_rows, destination_rows);
-        self.conn.exec_drop(statement, values).map_err(|error| self.failed(&error))
-    }
-
-    fn forget_watermark(&mut self, load_id: &str) -> Result<(), Error> {
-        let table = self.qualified(WATERMARKS_TABLE);
-        let statement = format!("DELETE FROM {table} WHERE destination = ? AND load_id = ?");
-        self.conn.exec_drop(statement, (&self.table, load_id)).map_err(|error| self.failed(&error))
-    }
-
-    fn forget_watermarks(&mut self) -> Result<(), Error> {
-        let table = self.qualified(WATERMARKS_TABLE);
-        // A plain read takes no gap lock, which would block the loads of other tables until the commit.
-        let query = format!("SELECT load_id FROM {table} WHERE destination = ?");
-        let found =
-            self.conn.exec::<String, _, _>(query, (&self.table,)).map_err(|error| self.failed(&error));
-        let load_ids = match found {
-            // An account that never loads incrementally may have no access to the table.
-            Err(error) if matches!(error.kind, Kind::NotFound | Kind::AccessDenied) => return Ok(()),
-            found => found?,
-        };
-        load_ids.iter().try_for_each(|load_id| self.forget_watermark(load_id))
-    }
-
-    fn commit(&mut self) -> Result<(), Error> {
+    fn commit_transaction(&mut self) -> Result<(), Error> {
         self.execute("COMMIT")
     }
 
-    fn rollback(&mut self) -> Result<(), Error> {
+    fn rollback_transaction(&mut self) -> Result<(), Error> {
         self.execute("ROLLBACK")
     }
+}
+
+/// Adds a limit to a query that may sort its rows, because a derived table ignores `ORDER BY` without one.
+fn keep_order(conn: &mut Conn, query: &str) -> String {
+    let limited = format!("{query}\nLIMIT {}", i64::MAX);
+    let may_sort = query
+        .split(|c: char| !c.is_alphanumeric() && c != '_')
+        .any(|word| word.eq_ignore_ascii_case("order"));
+    // A second limit is a syntax error, except after parentheses, where old servers let it replace the first.
+    let is_enclosed = query.starts_with('(') && query.ends_with(')');
+    if may_sort && !is_enclosed && conn.prep(&limited).is_ok() { limited } else { format!("{query}\n") }
 }
 
 /// Classifies a database error.

@@ -7,10 +7,11 @@ use postgres::Client;
 use crate::error::{Error, Kind};
 use crate::spec::Connection;
 use crate::table::column::{self, Column};
+use crate::table::rows::Rows;
 use crate::table::schema::Schema;
 use crate::table::split::Splittable;
 use crate::table::{
-    BUFFER_SIZE, BinaryTable, Clock, Export, Import, SqlTable, Table, WATERMARKS_TABLE, Watermark,
+    BUFFER_SIZE, BinaryTable, Clock, Count, Export, Import, Omission, ReadSettings, SqlTable, Table, sql,
 };
 pub(crate) use connect::connect;
 pub(crate) use session::Session;
@@ -44,6 +45,8 @@ pub(crate) struct Postgres {
     name: String,
     /// The name for statements that would otherwise include the tables that inherit from this one.
     own_rows: String,
+    /// Reads include the tables that inherit from this one, as a plain `SELECT` does.
+    reads_children: bool,
     /// The binary form of each column's values is the same in every database.
     is_portable: bool,
     /// A query to read instead of the table.
@@ -104,6 +107,7 @@ impl Postgres {
             table: table.to_owned(),
             name: String::new(),
             own_rows: String::new(),
+            reads_children: false,
             is_portable: false,
             query,
             split: None,
@@ -121,7 +125,11 @@ impl Postgres {
 
     /// Returns the relation for the `FROM` clause.
     fn relation(&self) -> String {
-        self.query.as_ref().map_or_else(|| self.own_rows.clone(), |query| format!("({query}) AS query"))
+        match &self.query {
+            Some(query) => format!("({query}) AS query"),
+            None if self.reads_children => self.name.clone(),
+            None => self.own_rows.clone(),
+        }
     }
 
     /// Returns the relation, followed by the `WHERE` clause of the selected split.
@@ -205,6 +213,17 @@ impl Postgres {
     }
 }
 
+impl Count for Postgres {
+    fn count(&mut self) -> Result<u64, Error> {
+        self.query_count(&format!("SELECT count(*) FROM {}", self.rows()))
+    }
+
+    fn has_rows(&mut self) -> Result<bool, Error> {
+        let rows = self.rows();
+        Ok(self.query_count(&format!("SELECT count(*) FROM (SELECT 1 FROM {rows} LIMIT 1) one"))? > 0)
+    }
+}
+
 impl Table for Postgres {
     fn columns(&mut self) -> Result<Option<Vec<Column>>, Error> {
         let description = match &self.query {
@@ -216,29 +235,10 @@ impl Table for Postgres {
         Ok(description.map(|description| description.columns))
     }
 
-    fn column_of_type(&mut self, name: &str, sql_type: &str) -> Result<Column, Error> {
-        let described = catalog::describe_query(&mut self.client, &format!("SELECT NULL::{sql_type}"));
-        let column = described.map_err(|error| self.failed(&error))?.columns.pop();
-        let native_type = Some((SCHEME, sql_type.to_owned()));
-        Ok(Column { name: name.to_owned(), native_type, ..column.unwrap_or_else(|| Column::text(name)) })
-    }
-
-    fn create(&mut self, columns: &[Column]) -> Result<(), Error> {
-        columns.iter().try_for_each(|column| check_name(&column.name))?;
-        let declared = column::table_definition(columns, quoted, |column| {
-            types::to_sql(column) + if column.is_required { " NOT NULL" } else { "" }
-        });
-        self.execute(&format!("CREATE TABLE {} ({declared})", self.name))
-    }
-
     fn export(&mut self, options: &Export<'_>, to: &mut dyn Write) -> Result<(), Error> {
         let (list, selection) = (self.select_list()?, self.selection(options));
         let statement = format!("COPY (SELECT {list} FROM {selection}) TO STDOUT (FORMAT csv, HEADER)");
         self.copy_out(&statement, to).map(drop)
-    }
-
-    fn import(&mut self, from: &mut dyn Read, how: &mut Import) -> Result<u64, Error> {
-        import::import(self, from, how)
     }
 
     fn as_binary(&mut self) -> Option<&mut dyn BinaryTable> {
@@ -249,17 +249,45 @@ impl Table for Postgres {
         Some(self)
     }
 
-    fn count(&mut self) -> Result<u64, Error> {
-        self.count_exported(&Export::default())
+    fn configure(&mut self, settings: ReadSettings) -> Result<(), Error> {
+        self.reads_children = !settings.excludes_children;
+        if settings.accepts_row_security { self.execute("SET row_security = on") } else { Ok(()) }
     }
 
-    fn has_rows(&mut self) -> Result<bool, Error> {
-        let rows = self.selection(&Export::default());
-        Ok(self.query_count(&format!("SELECT count(*) FROM (SELECT 1 FROM {rows} LIMIT 1) one"))? > 0)
-    }
-
-    fn accept_row_security(&mut self) -> Result<(), Error> {
-        self.execute("SET row_security = on")
+    fn omissions(&mut self) -> Result<Vec<Omission>, Error> {
+        let mut omissions = Vec::new();
+        for column in self.columns()?.unwrap_or_default() {
+            let name = quoted(&column.name);
+            let references = match column.native_type_in(SCHEME) {
+                Some("oid") => name,
+                Some("oid[]") => format!("unnest({name})"),
+                _ => continue,
+            };
+            let references = format!("SELECT {references} FROM {}", self.relation());
+            if self.query_count(&format!(
+                "SELECT count(*) FROM pg_largeobject_metadata WHERE oid IN ({references})"
+            ))? > 0
+            {
+                let reason = "only their OIDs are copied; read them with `lo_get` in a `query`";
+                omissions.push(Omission::of_column(&column.name, "the large objects", reason));
+            }
+        }
+        if self.query.is_some() {
+            return Ok(omissions);
+        }
+        for child in catalog::children(&mut self.client, &self.name).map_err(|error| self.failed(&error))? {
+            if self.reads_children && !child.own_columns.is_empty() {
+                let subject =
+                    format!("`{}` of the child table {}", child.own_columns.join("`, `"), child.name);
+                omissions
+                    .push(Omission::data(subject, "the parent lacks these columns; copy the whole schema"));
+            } else if !self.reads_children && child.is_in_other_schema {
+                let reason = "it is in another schema; copy the parent on its own to include these rows";
+                omissions.push(Omission::data(format!("the child table {}", child.name), reason));
+            }
+        }
+        omissions.extend(sql::constraints(self)?);
+        Ok(omissions)
     }
 
     fn begin_snapshot(&mut self) -> Result<Clock, Error> {
@@ -290,11 +318,30 @@ impl BinaryTable for Postgres {
         let (names, relation) = (name_list(columns), self.rows());
         self.copy_out(&format!("COPY (SELECT {names} FROM {relation}) TO STDOUT (FORMAT binary)"), to)
     }
+
+    fn import_binary(&mut self, from: &mut dyn Read, options: &Import) -> Result<u64, Error> {
+        import::Writer::begin(self, options, "binary")?.write(from)
+    }
 }
 
 impl SqlTable for Postgres {
-    fn count_exported(&mut self, options: &Export<'_>) -> Result<u64, Error> {
-        self.query_count(&format!("SELECT count(*) FROM {}", self.selection(options)))
+    fn folds_names(&self) -> bool {
+        false
+    }
+
+    fn describe_type(&mut self, name: &str, sql_type: &str) -> Result<Column, Error> {
+        let described = catalog::describe_query(&mut self.client, &format!("SELECT NULL::{sql_type}"));
+        let column = described.map_err(|error| self.failed(&error))?.columns.pop();
+        let native_type = Some((SCHEME, sql_type.to_owned()));
+        Ok(Column { name: name.to_owned(), native_type, ..column.unwrap_or_else(|| Column::text(name)) })
+    }
+
+    fn create(&mut self, columns: &[Column]) -> Result<(), Error> {
+        columns.iter().try_for_each(|column| check_name(&column.name))?;
+        let declared = column::table_definition(columns, quoted, |column| {
+            types::to_sql(column) + if column.is_required { " NOT NULL" } else { "" }
+        });
+        self.execute(&format!("CREATE TABLE {} ({declared})", self.name))
     }
 
     fn add_column(&mut self, column: &Column) -> Result<(), Error> {
@@ -312,63 +359,16 @@ impl SqlTable for Postgres {
         self.client.query_one(query, &[&self.name]).map(|row| row.get(0)).map_err(|error| self.failed(&error))
     }
 
-    fn watermarks(&mut self) -> Result<Vec<Watermark>, Error> {
-        let table = self.qualified(WATERMARKS_TABLE);
-        self.ensure_table(
-            &table,
-            "destination text, load_id text, source text NOT NULL, watermark text NOT NULL, incarnation text NOT NULL, \
-             source_rows bigint NOT NULL, destination_rows bigint NOT NULL, PRIMARY KEY (destination, load_id)",
-        )?;
-        let query = format!("SELECT {} FROM {table} WHERE destination = $1", Watermark::COLUMNS);
-        let watermark = |row: &postgres::Row| {
-            Ok(Watermark {
-                load_id: row.try_get(0)?,
-                source: row.try_get(1)?,
-                value: row.try_get(2)?,
-                incarnation: row.try_get(3)?,
-                source_rows: row.try_get::<_, i64>(4)?.unsigned_abs(),
-                destination_rows: row.try_get::<_, i64>(5)?.unsigned_abs(),
-            })
-        };
-        let rows = self.client.query(&query, &[&self.name]);
-        rows.and_then(|rows| rows.iter().map(watermark).collect()).map_err(|error| self.failed(&error))
+    fn write(&mut self, rows: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {
+        import::import(self, rows, options)
     }
 
-    fn save_watermark(&mut self, watermark: &Watermark) -> Result<(), Error> {
-        let Watermark { load_id, source, value, incarnation, source_rows, destination_rows } = watermark;
-        let [destination, load_id, source, value, incarnation] =
-            [&self.name, load_id, source, value, incarnation].map(|text| literal(text));
-        let (table, columns) = (self.qualified(WATERMARKS_TABLE), Watermark::COLUMNS);
-        self.execute(&format!(
-            "DELETE FROM {table} WHERE destination = {destination} AND load_id = {load_id}; \
-             INSERT INTO {table} (destination, {columns}) \
-             VALUES ({destination}, {load_id}, {source}, {value}, {incarnation}, {source_rows}, {destination_rows})"
-        ))
-    }
-
-    fn forget_watermark(&mut self, load_id: &str) -> Result<(), Error> {
-        let (table, destination, load_id) =
-            (self.qualified(WATERMARKS_TABLE), literal(&self.name), literal(load_id));
-        self.execute(&format!(
-            "DELETE FROM {table} WHERE destination = {destination} AND load_id = {load_id}"
-        ))
-    }
-
-    fn forget_watermarks(&mut self) -> Result<(), Error> {
-        // An account that never loads incrementally may have no access to the table.
-        let table = self.qualified(WATERMARKS_TABLE);
-        if !self.can_maintain(&table)? {
-            return Ok(());
-        }
-        self.execute(&format!("DELETE FROM {table} WHERE destination = {}", literal(&self.name)))
-    }
-
-    fn commit(&mut self) -> Result<(), Error> {
+    fn commit_transaction(&mut self) -> Result<(), Error> {
         import::advance_sequences(self)?;
         self.execute("COMMIT")
     }
 
-    fn rollback(&mut self) -> Result<(), Error> {
+    fn rollback_transaction(&mut self) -> Result<(), Error> {
         self.execute("ROLLBACK")
     }
 }

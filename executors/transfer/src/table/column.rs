@@ -20,6 +20,16 @@ pub(crate) struct Column {
     pub(crate) element: Option<Kind>,
     pub(crate) generated: Option<Generated>,
     pub(crate) restriction: Option<Restriction>,
+    /// Set if the column is a field of documents, so that its existence and its type follow from their values.
+    pub(crate) field: Option<Field>,
+}
+
+/// Whether a field occurs in the documents that are being read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Field {
+    Present,
+    /// The spec declares it, or an earlier load had it. All its values are NULL.
+    Absent,
 }
 
 /// How the database generates the values of a column.
@@ -71,12 +81,13 @@ impl Column {
             element: None,
             generated: None,
             restriction: None,
+            field: None,
         }
     }
 
     /// Returns `true` if both columns have the same type in the same kind of database.
     pub(crate) fn has_type_of(&self, other: &Column) -> bool {
-        self.native_type.is_some()
+        self.kind == other.kind
             && self.native_type == other.native_type
             && self.restriction == other.restriction
     }
@@ -106,9 +117,21 @@ impl Column {
         self.native_type_in("pg").is_none()
     }
 
-    /// Returns `true` for a connector's JSON column, which is how it presents a field with values of several types.
+    /// Returns `true` for a JSON column that may stand for a field with values of several types.
     pub(crate) fn has_mixed_types(&self) -> bool {
-        self.kind == Kind::Json && self.native_type_in("connector").is_some()
+        self.kind == Kind::Json && (self.field.is_some() || self.native_type_in("connector").is_some())
+    }
+
+    /// Returns `true` for text from a file or a spec, which may stand for a value of any type.
+    pub(crate) fn is_untyped(&self) -> bool {
+        self.native_type.is_none() && self.kind == Kind::Text(None)
+    }
+
+    /// Returns `true` if a JSON column parses the values. Any other value becomes a JSON string, number or Boolean.
+    pub(crate) fn holds_json_text(&self) -> bool {
+        // A document store would have kept JSON as a nested document, so its strings are only strings.
+        let is_string = self.field.is_some() && self.native_type_in("connector").is_some();
+        self.kind == Kind::Json || (self.kind.is_text() || self.kind == Kind::Bytes) && !is_string
     }
 
     pub(crate) fn is_computed(&self) -> bool {
@@ -123,6 +146,12 @@ impl Column {
 
 pub(crate) fn names(columns: &[Column]) -> Vec<String> {
     columns.iter().map(|column| column.name.clone()).collect()
+}
+
+/// Returns the column with this name, preferring the exact spelling.
+pub(crate) fn find<'c>(columns: &'c [Column], name: &str, ignores_case: bool) -> Option<&'c Column> {
+    let is_similar = |column: &&Column| ignores_case && column.name.to_lowercase() == name.to_lowercase();
+    columns.iter().find(|column| column.name == name).or_else(|| columns.iter().find(is_similar))
 }
 
 /// Returns the primary key's column names in order.

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::rows::{self, Row};
 use crate::error::{Error, Kind};
+use crate::report::Report;
 
 /// The file that receives the rejected rows.
 const FILE: &str = "bad-rows.csv";
@@ -28,14 +29,30 @@ pub(crate) struct RejectedRows {
 struct Log {
     total: u64,
     names: Vec<String>,
-    path: PathBuf,
+    /// `None` if the rows are only counted.
+    path: Option<PathBuf>,
+    first_reason: Option<String>,
     file: Option<File>,
 }
 
 impl RejectedRows {
     pub(crate) fn new(limit: u64, dir: &Path) -> RejectedRows {
-        let log = Log { path: dir.join(FILE), ..Log::default() };
+        let log = Log { path: Some(dir.join(FILE)), ..Log::default() };
         RejectedRows { limit, log: Arc::new(Mutex::new(log)), ..RejectedRows::default() }
+    }
+
+    /// Counts any number of rows without writing them down, as a comparison needs.
+    pub(crate) fn unlimited() -> RejectedRows {
+        RejectedRows { limit: u64::MAX, ..RejectedRows::default() }
+    }
+
+    pub(crate) fn first_reason(&self) -> Option<String> {
+        self.log().first_reason.clone()
+    }
+
+    pub(crate) fn report(&self, report: &Report) {
+        let count = self.total();
+        report.skipped_many(count, format_args!("{count} rows"), format_args!("see {FILE}"));
     }
 
     /// Sets the column names of the incoming rows.
@@ -54,7 +71,7 @@ impl RejectedRows {
     /// Returns an error if the limit is exceeded.
     pub(crate) fn skip(&mut self, row: &Row, reason: &str) -> Result<(), Error> {
         self.count += 1;
-        let Log { total, names, path, file } = &mut *self.log();
+        let Log { total, names, path, first_reason, file } = &mut *self.log();
         *total += 1;
         if self.limit == 0 {
             let others = if self.is_non_atomic { " (other rows may have been written)" } else { "" };
@@ -66,6 +83,8 @@ impl RejectedRows {
             let text = format!("more than {} rows were rejected ({others}): {reason}", self.limit);
             return Err(Error::new(Kind::Rejected, text));
         }
+        first_reason.get_or_insert_with(|| reason.to_owned());
+        let Some(path) = path else { return Ok(()) };
         let failed = |error| Error::from_disk(format!("write {FILE}"), &error);
         let mut text = Vec::new();
         let file = match file {

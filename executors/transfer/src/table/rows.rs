@@ -1,4 +1,4 @@
-//! The common row format: CSV with a header. Every database backend exports and imports it.
+//! The common row format: CSV with a header. Every table exports it.
 //!
 //! ```text
 //! id,name,born              the header
@@ -7,7 +7,10 @@
 //! ```
 //! Values use PostgreSQL's text format: `t` and `f`, `2026-01-31 02:00:00+00`, and `\x00ff` for bytes.
 
+use std::cell::RefCell;
+use std::fmt;
 use std::io::{self, BufRead, Read};
+use std::rc::Rc;
 
 use crate::error::Error;
 use crate::format::csv::{Dialect, Parser};
@@ -54,35 +57,6 @@ impl<R: BufRead> Reader<R> {
         }
     }
 
-    /// Returns the underlying reader with the unread input.
-    pub(crate) fn into_inner(self) -> R {
-        self.parser.into_inner()
-    }
-
-    /// Reads rows until either limit is reached. Returns an empty batch at EOF.
-    pub(crate) fn next_batch(&mut self, max_rows: usize, bytes: usize) -> io::Result<Vec<Row>> {
-        let (mut rows, mut length) = (Vec::new(), 0);
-        while rows.len() < max_rows && length < bytes {
-            let Some(row) = self.next()? else { break };
-            length += row.iter().flatten().map(String::len).sum::<usize>();
-            rows.push(row);
-        }
-        Ok(rows)
-    }
-
-    /// Calls `put` with each batch of rows and the running total of the counts that it has returned so far.
-    /// Returns the final total.
-    pub(crate) fn in_batches(
-        mut self,
-        mut put: impl FnMut(&[Row], u64) -> Result<u64, Error>,
-    ) -> Result<u64, Error> {
-        let mut count = 0;
-        while let rows @ [_, ..] = &self.next_batch(BATCH_ROWS, BATCH_BYTES).map_err(Error::from_read)?[..] {
-            count += put(rows, count)?;
-        }
-        Ok(count)
-    }
-
     /// Reads the next row, or `None` at EOF.
     pub(crate) fn next(&mut self) -> io::Result<Option<Row>> {
         if !self.parser.advance()? {
@@ -106,21 +80,77 @@ pub(crate) fn write<'a>(into: &mut Vec<u8>, values: impl IntoIterator<Item = Opt
 /// A function that returns the next row, or `None` at the end.
 pub(crate) type Rows<'a> = dyn FnMut() -> Result<Option<Row>, Error> + 'a;
 
+/// Reads rows until either limit is reached. Returns an empty batch at the end.
+pub(crate) fn next_batch(next: &mut Rows<'_>, max_rows: usize, max_bytes: usize) -> Result<Vec<Row>, Error> {
+    let mut rows = Vec::new();
+    let mut bytes = 0;
+    while rows.len() < max_rows && bytes < max_bytes {
+        let Some(row) = next()? else { break };
+        bytes += size_of_val(&row[..]) + row.iter().flatten().map(String::len).sum::<usize>();
+        rows.push(row);
+    }
+    Ok(rows)
+}
+
+/// Calls `put` with each batch of rows, and returns the sum of its results.
+pub(crate) fn in_batches(
+    next: &mut Rows<'_>,
+    mut put: impl FnMut(&[Row]) -> Result<u64, Error>,
+) -> Result<u64, Error> {
+    let mut count = 0;
+    while let rows @ [_, ..] = &next_batch(next, BATCH_ROWS, BATCH_BYTES)?[..] {
+        count += put(rows)?;
+    }
+    Ok(count)
+}
+
+/// Where the row that was read last is in the source, for messages. Clones follow the same reader.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Origin(Rc<RefCell<Place>>);
+
+#[derive(Debug, Default)]
+struct Place {
+    /// Empty for a table.
+    file: String,
+    /// The line in the file, or the number of the table's row.
+    number: u64,
+}
+
+impl Origin {
+    pub(crate) fn set(&self, file: &str, number: u64) {
+        let mut place = self.0.borrow_mut();
+        file.clone_into(&mut place.file);
+        place.number = number;
+    }
+}
+
+impl fmt::Display for Origin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Place { file, number } = &*self.0.borrow();
+        if file.is_empty() { write!(f, "row {number}") } else { write!(f, "{file}, line {number}") }
+    }
+}
+
 /// Returns the common row format of the rows that `next` returns.
 pub(crate) fn encode<'a>(
     names: &[String],
-    mut next: impl FnMut() -> Result<Option<Row>, Error> + 'a,
+    next: impl FnMut() -> Result<Option<Row>, Error> + 'a,
 ) -> impl Read + 'a {
     let mut header = Vec::new();
     write(&mut header, names.iter().map(|name| Some(name.as_str())));
-    io::Cursor::new(header).chain(GeneratedReader::new(move |text: &mut Vec<u8>| {
+    io::Cursor::new(header).chain(encode_records(next))
+}
+
+/// Like [`encode`], without the header.
+pub(crate) fn encode_records(mut next: impl FnMut() -> Result<Option<Row>, Error>) -> impl Read {
+    GeneratedReader::new(move |text: &mut Vec<u8>| {
         while text.len() < super::BUFFER_SIZE
             && let Some(row) = next().map_err(io::Error::other)?
         {
             write(text, row.iter().map(Option::as_deref));
         }
         Ok(!text.is_empty())
-    }))
+    })
 }
 
 /// Encodes bytes in the `\x00ff` format.

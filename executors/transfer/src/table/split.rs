@@ -5,11 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::column::Column;
-use super::{Import, SqlTable};
+use super::{CHECKPOINTS_TABLE, Import, SqlTable};
 use crate::error::Error;
 
-/// The table that records the plans of split loads, their finished splits, and the runs that have published.
-pub(crate) const SPLITS_TABLE: &str = "berth_splits";
 /// The start of the names of staging tables.
 pub(crate) const STAGING_PREFIX: &str = "berth_split_";
 
@@ -51,12 +49,16 @@ pub(crate) trait Staging {
     fn disconnect_holder(&mut self, name: &str) -> Result<(), Error>;
 
     /// Returns the records of a table whose names start with `prefix`. There are none for an account that cannot
-    /// read [`SPLITS_TABLE`].
+    /// read [`CHECKPOINTS_TABLE`].
     fn records(&mut self, table: &str, prefix: &str) -> Result<BTreeMap<String, String>, Error>;
 
-    /// Adds or replaces a record. The first call may create [`SPLITS_TABLE`], and must be outside a transaction.
+    /// Creates [`CHECKPOINTS_TABLE`] unless it exists, and checks the privileges. Must be outside a transaction.
+    fn create_records(&mut self) -> Result<(), Error>;
+
+    /// Adds or replaces a record.
     fn put_record(&mut self, table: &str, name: &str, value: &str) -> Result<(), Error>;
 
+    /// Deletes what [`Staging::records`] returns, all at once.
     fn delete_records(&mut self, table: &str, prefix: &str) -> Result<(), Error>;
 
     /// Creates a table with these columns of this one, unless it exists.
@@ -65,7 +67,7 @@ pub(crate) trait Staging {
     /// Drops a table if it exists.
     fn drop_staging(&mut self, name: &str) -> Result<(), Error>;
 
-    /// Like [`super::Table::import`], but the database reads the rows from staging tables.
+    /// Like [`super::Destination::import`], but the database reads the rows from staging tables.
     fn import_staged(&mut self, names: &[String], options: &mut Import) -> Result<u64, Error>;
 }
 
@@ -90,7 +92,7 @@ enum Rows {
 impl Range {
     pub(crate) fn parse(split: &str) -> Result<Range, Error> {
         serde_json::from_str(split)
-            .map_err(|error| Error::invalid(format!("cannot read a split in {SPLITS_TABLE}: {error}")))
+            .map_err(|error| Error::invalid(format!("cannot read a split in {CHECKPOINTS_TABLE}: {error}")))
     }
 
     /// Returns the SQL condition for the rows. `name` is the quoted column.

@@ -13,7 +13,8 @@ pub(crate) mod number;
 pub(crate) mod time;
 mod array;
 mod convert;
-mod json;
+pub(crate) mod json;
+mod meaning;
 
 /// Returns a text that is the same for all spellings of a value, in any database or file. A value that is
 /// invalid for the column is returned unchanged.
@@ -63,7 +64,7 @@ fn canonical_part(part: &str) -> Cow<'_, str> {
     utc.map_or(part.into(), |utc| format!("{utc}+00{}", &part[text.len()..]).into())
 }
 
-fn parse_bool(value: &str) -> Option<bool> {
+pub(crate) fn parse_bool(value: &str) -> Option<bool> {
     match value.trim_ascii().to_ascii_lowercase().as_str() {
         "t" | "true" | "y" | "yes" | "on" | "1" => Some(true),
         "f" | "false" | "n" | "no" | "off" | "0" => Some(false),

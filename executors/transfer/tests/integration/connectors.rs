@@ -3,14 +3,17 @@
 //! These tests need `berth-connect` next to `berth-transfer`, and `BERTH_TEST_MONGODB`, `BERTH_TEST_POSTGRES` and
 //! `BERTH_TEST_CLIENTS`, a Python interpreter with both libraries. `cargo xtask test mongodb connectors` provides them.
 
-mod cassandra;
-mod changes;
+mod absent_fields;
+pub(crate) mod cassandra;
+pub(crate) mod changes;
 mod conformance;
-mod kafka;
+mod extract;
+pub(crate) mod kafka;
 mod mongodb;
 mod mssql;
 mod oracle;
 mod parquet;
+mod preservation;
 mod protocol;
 mod splits;
 mod sql;
@@ -40,7 +43,7 @@ fn kill_with_connectors(mut transfer: Child) -> Result<()> {
 }
 
 /// Starts a transfer, and kills it as soon as a condition holds. It may also succeed before that.
-fn kill_when(command: &mut Command, mut condition: impl FnMut() -> bool) -> Result<()> {
+pub(crate) fn kill_when(command: &mut Command, mut condition: impl FnMut() -> bool) -> Result<()> {
     let (mut child, started) = (command.stderr(Stdio::null()).spawn()?, Instant::now());
     // The moments of interest are shorter than the interval of `wait_for`.
     while child.try_wait()?.is_none() && !condition() && started.elapsed() < Duration::from_secs(180) {
@@ -52,12 +55,12 @@ fn kill_when(command: &mut Command, mut condition: impl FnMut() -> bool) -> Resu
 }
 
 /// A workspace with the connection `crm` to PostgreSQL, and optionally `docs` to MongoDB.
-struct Fixture {
+pub(crate) struct Fixture {
     postgres: Server,
-    mongod: Option<Server>,
-    python: PathBuf,
+    pub(crate) mongod: Option<Server>,
+    pub(crate) python: PathBuf,
     /// Last, so that the servers stop before their files are deleted.
-    workspace: Workspace,
+    pub(crate) workspace: Workspace,
 }
 
 impl Fixture {

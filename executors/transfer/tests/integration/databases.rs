@@ -126,7 +126,7 @@ fn imports_are_atomic() -> Result<()> {
 
     fs::write(&file, "id,name\n9,i\n")?;
     let spec = format!("from {}\nto mysql://shop/orders\nrows append\n", file.display());
-    for expected in ["complete: 1 rows", "this run already appended its rows (berth_receipts)"] {
+    for expected in ["complete: 1 rows", "this run already appended its rows"] {
         let output = databases.command(&spec)?.env("BERTH_RUN_ID", "run-1").output()?;
         ensure!(
             output.status.success() && String::from_utf8_lossy(&output.stderr).contains(expected),

@@ -11,6 +11,7 @@ mod file_formats;
 mod files;
 mod final_status;
 mod http_sources;
+mod matrix;
 mod objects;
 mod pages;
 mod queues;

@@ -16,7 +16,7 @@ mod exports;
 mod faults;
 mod files;
 pub(crate) mod server;
-mod solr;
+pub(crate) mod solr;
 mod tables;
 
 type Case<S> = fn(&S) -> Result<()>;

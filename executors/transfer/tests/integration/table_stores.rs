@@ -8,14 +8,14 @@ use serde_json::Value;
 use crate::databases::servers::Databases;
 use crate::support::{Azurite, ObjectStore as _, Run, Workspace, stdout_of};
 
-const ODATA_JSON: [&str; 2] =
+pub(crate) const ODATA_JSON: [&str; 2] =
     ["Accept: application/json;odata=minimalmetadata", "Content-Type: application/json"];
 
 /// The connection `crm` is PostgreSQL, `shop` is MariaDB, and `lake` is Azure Table Storage.
 pub(crate) struct TableStores {
     pub(crate) workspace: Workspace,
     databases: Databases,
-    azurite: Azurite,
+    pub(crate) azurite: Azurite,
 }
 
 impl TableStores {

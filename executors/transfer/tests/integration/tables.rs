@@ -12,9 +12,13 @@ use berth_test_support::require_variable;
 use crate::databases::servers::Databases;
 use crate::support::{Run, stdout_of};
 
+mod absent_fields;
 mod conversions;
 mod exports;
 mod incremental;
+mod omissions;
+mod partitions;
+mod preservation;
 mod rows;
 mod schemas;
 mod settings;

@@ -503,7 +503,7 @@ fn array_loads_a_table_in_splits_and_a_rerun_loads_it_again() {
             .replace(" }\n", ", rows: { splits: 6 } }\n    count: 3\n");
         fs::write(secure.dir.join("split.yaml"), text)?;
         check_output(&secure.local(&["job", "run", "split.yaml", "--wait"])?, 0, &["succeeded"])?;
-        ensure!(sql("SELECT count(*), (SELECT count(*) FROM berth_splits) FROM copy")? == "20000|1");
+        ensure!(sql("SELECT count(*), (SELECT count(*) FROM berth_checkpoints) FROM copy")? == "20000|1");
 
         sql("DELETE FROM orders WHERE id > 100")?;
         check_output(&secure.local(&["run", "retry", "split", "--from", "copy", "--wait"])?, 0, &[])?;

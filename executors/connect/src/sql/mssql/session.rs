@@ -207,7 +207,7 @@ fn format_timestamp(moment: DateTime2) -> Option<String> {
 }
 
 fn format_since_1900(days: i64, millis: i64) -> Option<String> {
-    Unit::with_digits(3).format_timestamp((days - DAYS_FROM_1900_TO_1970) * 86_400_000 + millis)
+    Some(Unit::with_digits(3).format_timestamp((days - DAYS_FROM_1900_TO_1970) * 86_400_000 + millis, ""))
 }
 
 impl ToSql for Value {
@@ -288,7 +288,7 @@ fn failure(error: DriverError) -> Error {
             message.split(". To connect anyway").next().unwrap_or_default().to_owned()
         }
         DriverError::Io { message, .. } => message,
-        DriverError::Protocol(message) if message.contains("invalid UTF-16") => {
+        DriverError::Utf16 => {
             return Error::new(
                 ErrorKind::Rejected,
                 "a string is not valid Unicode; correct it in the source",

@@ -10,7 +10,7 @@ use rustls::pki_types::ServerName;
 use tempfile::TempDir;
 
 use super::Oracle;
-use crate::server::{Emit, Result};
+use crate::server::{Emit, Result, disk_failure};
 use crate::sql::catalog;
 use crate::sql::dialect::Session;
 use crate::sql::endpoint::{Endpoint, LOGIN_TIMEOUT};
@@ -81,8 +81,8 @@ fn wallet(Connection { settings, client_key, .. }: &Connection) -> Result<Option
             return Err(Error::invalid("Oracle's driver cannot use both `ca` and `client_cert`; remove one"));
         }
     };
-    let dir = TempDir::new().map_err(pem::unwritable)?;
-    file.persist(dir.path().join("ewallet.pem")).map_err(|error| pem::unwritable(error.error))?;
+    let dir = TempDir::new().map_err(disk_failure)?;
+    file.persist(dir.path().join("ewallet.pem")).map_err(|error| disk_failure(error.error))?;
     Ok(Some(dir))
 }
 

@@ -59,9 +59,16 @@ impl ObjectWriter {
 }
 
 /// Appends a value of the common row format as JSON.
-pub(crate) fn write_value(column: &Column, value: &str, into: &mut Vec<u8>) {
+fn write_value(column: &Column, value: &str, into: &mut Vec<u8>) {
     match column.element.and_then(|element| array_to_json(value, element)) {
         Some(json) => into.extend_from_slice(json.as_bytes()),
         None => column.kind.to_json(value, into),
     }
+}
+
+/// Returns a value of the common row format as JSON.
+pub(crate) fn to_json(column: &Column, value: &str) -> String {
+    let mut json = Vec::new();
+    write_value(column, value, &mut json);
+    String::from_utf8_lossy(&json).into_owned()
 }

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, HashSet};
 use std::thread;
 
 use super::json::Json;
-use super::rejects::Rejects;
-use super::spool::{Record, Spool};
-use crate::copy::{RateLimiter, Summary};
-use crate::error::{Error, Kind};
-use crate::spec::TransferSpec;
-use crate::spec::options::Verify;
-use crate::store::search::Outcome;
+use crate::report::Report;
+use crate::table::{Difference, Import};
+
+use super::spool::{Header, Record, Spool};
+use crate::copy::RateLimiter;
+use crate::error::Error;
+use crate::spec::options::Options;
+use crate::store::search::{ID_FIELD, Outcome};
 use crate::task::{progress, shutdown};
 
 pub(super) const MAX_BATCH_DOCUMENTS: usize = 2_000;
@@ -52,10 +53,10 @@ impl Losses {
         self.0.keys().any(|loss| loss.path == path)
     }
 
-    pub(super) fn report(&self, spec: &TransferSpec) {
+    pub(super) fn report(&self, report: &Report) {
         for (Loss { path, reason }, count) in &self.0 {
             let values = if *count == 1 { "value" } else { "values" };
-            spec.report.altered_many(*count, format!("{count} {values} of `{path}`"), reason);
+            report.altered_many(*count, format!("{count} {values} of `{path}`"), reason);
         }
     }
 }
@@ -70,119 +71,119 @@ pub(super) struct Checked {
     pub(super) source: String,
 }
 
-impl Checked {
-    /// Returns the error for a document that was read back, and either differs or was not found.
-    pub(super) fn mismatch(&self, spec: &TransferSpec, was_found: bool) -> Error {
-        let problem = if was_found { "differs from" } else { "is missing for" };
-        let cause = format!("the document `{}` {problem} {}", self.id, self.origin);
-        Error::new(Kind::Rejected, format!("cannot verify {}: {cause}", spec.to))
-    }
+/// The spooled documents of one load.
+pub(super) struct Documents {
+    spool: Spool,
+    /// Becomes part of the ID of each row without a key.
+    id_scope: String,
+    /// The documents that the server has rejected. `bad_rows` bounds their number.
+    refused_ids: HashSet<String>,
 }
 
-/// The spooled rows, and what has become of them.
-pub(super) struct Documents<'a> {
-    spec: &'a TransferSpec,
-    rows: Rows,
-    pub(super) rejects: Rejects<'a>,
-    written: u64,
-}
-
-impl<'a> Documents<'a> {
-    /// `id_scope` becomes part of the ID of each row without a key.
-    pub(super) fn new(spec: &'a TransferSpec, spool: Spool, rejects: Rejects<'a>, id_scope: String) -> Self {
-        Documents { spec, rows: Rows { spool, id_scope, refused_ids: HashSet::new() }, rejects, written: 0 }
+impl Documents {
+    pub(super) fn new(spool: Spool, id_scope: String) -> Documents {
+        Documents { spool, id_scope, refused_ids: HashSet::new() }
     }
 
-    /// Rejects the documents that do not fit, and reports what is lost of the others.
-    pub(super) fn check(&mut self, fields: &impl Fit) -> Result<Losses, Error> {
+    pub(super) fn is_empty(&self) -> bool {
+        self.spool.count == 0
+    }
+
+    pub(super) fn spool(&mut self) -> &mut Spool {
+        &mut self.spool
+    }
+
+    /// Rejects the documents that do not fit, and returns what is lost of the others.
+    pub(super) fn check(&mut self, fields: &impl Fit, import: &mut Import) -> Result<Losses, Error> {
         let mut losses = Losses::default();
-        let Rows { spool, id_scope, .. } = &mut self.rows;
-        spool.for_each(|mut record, occurrence| {
+        self.spool.for_each(|mut record, occurrence| {
             if shutdown::is_requested() {
                 return Err(Error::stopped());
             }
-            match check(fields, &id(id_scope, &record, occurrence), &mut record, occurrence) {
+            match check(fields, &id(&self.id_scope, &record, occurrence), &mut record, occurrence) {
                 Ok(found) => found.into_iter().for_each(|loss| losses.add(loss)),
-                Err(reason) => self.rejects.document(&record.header.origin, &record.document, &reason)?,
+                Err(reason) => reject(import, &record, &reason)?,
             }
             Ok(())
         })?;
-        losses.report(self.spec);
         Ok(losses)
     }
 
-    /// Passes the documents that fit to `write`, several batches at a time. It returns an outcome for each.
-    ///
-    /// # Errors
-    /// Returns an error unless each of the `rows` that were read has been written or rejected afterwards.
+    /// Passes the documents that fit to `write`, several batches at a time. It returns an outcome for each. Returns
+    /// the number of documents that were written.
     pub(super) fn write(
         &mut self,
         fields: &impl Fit,
-        rows: u64,
+        options: &Options,
+        import: &mut Import,
         write: impl Fn(&[Checked]) -> Result<Vec<Outcome>, Error> + Sync,
-    ) -> Result<(), Error> {
-        let options = &self.spec.options;
-        let (rate, mut refused_ids) = (RateLimiter::new(options.rate), HashSet::new());
-        self.rows.in_batches(fields, options.concurrency.min(MAX_CONCURRENCY), |batches| {
+    ) -> Result<u64, Error> {
+        let rate = RateLimiter::new(options.rate);
+        let mut refused_ids = HashSet::new();
+        let mut written = 0;
+        self.in_batches(fields, options.concurrency.min(MAX_CONCURRENCY), |batches| {
             let documents = || batches.iter().flatten();
             rate.acquire(documents().map(|document| document.source.len() as u64).sum())?;
             for (Checked { origin, id, source, .. }, outcome) in documents().zip(write_all(batches, &write)?)
             {
                 let reason = match outcome {
                     Outcome::Written => {
-                        self.written += 1;
+                        written += 1;
                         continue;
                     }
                     Outcome::Exists => format!("a different document with the ID `{id}` exists"),
                     Outcome::Rejected(reason) => reason,
                 };
-                self.rejects.document(origin, &Json::parse(source).unwrap_or(Json::Null), &reason)?;
+                let header = Header { origin: origin.clone(), id: Some(id.clone()) };
+                reject(
+                    import,
+                    &Record { header, document: Json::parse(source).unwrap_or(Json::Null) },
+                    &reason,
+                )?;
                 refused_ids.insert(id.clone());
             }
-            progress::documents(self.written);
+            progress::documents(written);
             Ok(())
         })?;
-        self.rows.refused_ids = refused_ids;
-        let (written, rejected) = (self.written, self.rejects.count());
-        if written + rejected != rows {
-            let cause = format!("{rows} rows were read, but {written} were written and {rejected} rejected");
-            return Err(Error::new(Kind::Failed, format!("cannot write to {}: {cause}", self.spec.to)));
-        }
-        Ok(())
+        self.refused_ids = refused_ids;
+        Ok(written)
     }
 
-    /// Calls `visit` with the documents that were written, one batch at a time.
-    pub(super) fn for_each_written(
+    /// Compares the documents with an index that has `count` of them. For each one in a batch, `find` returns whether
+    /// the stored one is equal, if there is one.
+    pub(super) fn compare(
+        &mut self,
+        fields: &impl Fit,
+        count: u64,
+        import: &mut Import,
+        find: impl Fn(&[Checked]) -> Result<Vec<Option<bool>>, Error>,
+    ) -> Result<Difference, Error> {
+        let mut difference = Difference::default();
+        self.check(fields, import)?;
+        self.for_each_accepted(fields, |batch| {
+            for (Checked { id, origin, .. }, is_equal) in batch.iter().zip(find(batch)?) {
+                if is_equal == Some(true) {
+                    difference.matching += 1;
+                    continue;
+                }
+                let problem = if is_equal.is_some() { "differs from" } else { "is missing for" };
+                difference.example.get_or_insert_with(|| format!("the document `{id}` {problem} {origin}"));
+                difference.missing += 1;
+            }
+            Ok(())
+        })?;
+        Ok(Difference { surplus: count.saturating_sub(difference.matching), ..difference })
+    }
+
+    /// Calls `visit` with the documents that have not been rejected, one batch at a time.
+    pub(super) fn for_each_accepted(
         &mut self,
         fields: &impl Fit,
         mut visit: impl FnMut(&[Checked]) -> Result<(), Error>,
     ) -> Result<(), Error> {
-        self.rows.in_batches(fields, 1, |batches| batches.iter().try_for_each(|batch| visit(batch)))
+        self.in_batches(fields, 1, |batches| batches.iter().try_for_each(|batch| visit(batch)))
     }
 
-    pub(super) fn written(&self) -> u64 {
-        self.written
-    }
-
-    pub(super) fn summary(&self) -> Summary {
-        Summary {
-            copied: u64::from(self.written > 0),
-            rows: Some(self.written),
-            rejected_rows: self.rejects.count(),
-            is_verified: self.spec.options.verify == Verify::ReadBack,
-            ..Summary::default()
-        }
-    }
-}
-
-struct Rows {
-    spool: Spool,
-    id_scope: String,
-    /// The documents that the server has rejected. `bad_rows` bounds their number.
-    refused_ids: HashSet<String>,
-}
-
-impl Rows {
     /// Passes on the documents that have not been rejected, in groups of up to `batches` batches.
     fn in_batches(
         &mut self,
@@ -211,6 +212,13 @@ impl Rows {
         group.extend((!batch.is_empty()).then_some(batch));
         consume(&group)
     }
+}
+
+/// Records a document as a bad row.
+fn reject(import: &mut Import, Record { header, document }: &Record, reason: &str) -> Result<(), Error> {
+    let cell = |name: &str| if name == ID_FIELD { header.id.clone() } else { document.get(name)?.to_cell() };
+    let row = import.columns.iter().map(|column| cell(&column.name)).collect();
+    import.rejected.skip(&row, &format!("cannot index {}: {reason}", header.origin))
 }
 
 /// Returns the ID of a record. Without a key, it does not depend on the order of the rows, which may differ in the

@@ -4,16 +4,20 @@
 //! document back therefore cannot show that `10.5` is searched and summed as `10`. A value that would change
 //! its meaning rejects its row. One that would be rounded or left out of the index is counted.
 
+use std::collections::HashSet;
 use std::ops::RangeInclusive;
 
 use serde_json::Value;
 
 use super::documents::{Fit, Loss};
-use super::json::{Decimal, Json};
+use super::json::Json;
 use super::mapping::{Dynamic, has_properties, type_of};
 use super::shape::IsoDate;
 use super::spool::Record;
 use crate::store::search::Index;
+use crate::table::column::{Column, Kind};
+use crate::table::value::number::Decimal;
+use crate::table::value::parse_bool;
 
 /// Digits with which a time since 1970 in milliseconds cannot be mistaken for `20260131`.
 const EPOCH_DIGITS: RangeInclusive<usize> = 12..=13;
@@ -21,13 +25,46 @@ const EPOCH_DIGITS: RangeInclusive<usize> = 12..=13;
 /// The result of checking one value: what is lost, or why the value is rejected.
 type Verdict = Result<Option<&'static str>, &'static str>;
 
-impl Fit for Index {
+/// The fields of an index, and the columns whose text may stand for numbers, Booleans or dates.
+pub(super) struct Fields<'a> {
+    mappings: &'a Value,
+    untyped: HashSet<&'a str>,
+}
+
+impl<'a> Fields<'a> {
+    pub(super) fn new(index: &'a Index, columns: &'a [Column]) -> Fields<'a> {
+        let untyped = columns.iter().filter(|column| column.is_untyped()).map(|column| column.name.as_str());
+        Fields { mappings: &index.mappings, untyped: untyped.collect() }
+    }
+}
+
+impl Fit for Fields<'_> {
     /// Checks a document, and gives untyped text the types of its fields.
     fn fit(&self, _id: &str, record: &mut Record) -> Result<Vec<Loss>, String> {
-        let mut walk = Walk { is_untyped: record.header.is_untyped, path: Vec::new(), losses: Vec::new() };
-        walk.value(&self.mappings, Dynamic::Add, &mut record.document)?;
+        let mut walk = Walk { is_untyped: false, path: Vec::new(), losses: Vec::new() };
+        match &mut record.document {
+            Json::Object(members) if has_properties(self.mappings) => {
+                for (name, value) in members {
+                    walk.is_untyped = self.untyped.contains(name.as_str());
+                    walk.member(self.mappings, Dynamic::Add, name, value)?;
+                }
+            }
+            _ => walk.lose("stored, but not searchable, because the mapping is disabled"),
+        }
         Ok(walk.losses)
     }
+}
+
+/// Returns the type that a cast converts to for a field.
+pub(super) fn kind(field: &Value) -> Option<Kind> {
+    Some(match Class::of(field) {
+        Class::Integer(_) => Kind::Decimal(Some((20, 0))),
+        Class::Float => Kind::Float(if type_of(field) == "float" { 4 } else { 8 }),
+        Class::Boolean => Kind::Bool,
+        Class::Date => Kind::DateTime(if type_of(field) == "date" { 3 } else { 9 }),
+        Class::Text => Kind::Text(field["ignore_above"].as_u64().and_then(|limit| limit.try_into().ok())),
+        Class::Object | Class::Other => return None,
+    })
 }
 
 struct Walk<'a> {
@@ -159,13 +196,15 @@ fn apply_type(field: &Value, value: &mut Json) {
         (Class::Text | Class::Object | Class::Other, _) => return,
         // Some programs quote every cell, including those without a value.
         (_, "") => Json::Null,
-        (Class::Boolean, "t" | "f") => Json::Bool(text == "t"),
-        (Class::Date, _) if IsoDate::parse(text, true).is_some() => Json::String(text.replacen(' ', "T", 1)),
-        (Class::Date, _) => return,
-        (Class::Integer(_) | Class::Float | Class::Boolean, _) => match Json::from_untyped(text) {
-            Some(typed) => typed,
+        (Class::Boolean, _) => match parse_bool(text) {
+            Some(value) => Json::Bool(value),
             None => return,
         },
+        (Class::Date, _) if IsoDate::parse(text, true).is_some() => Json::String(text.replacen(' ', "T", 1)),
+        (Class::Integer(_) | Class::Float, _) if Decimal::parse_json(text).is_some() => {
+            Json::Number(text.clone())
+        }
+        _ => return,
     };
 }
 
@@ -175,7 +214,7 @@ fn check(field: &Value, value: &Json) -> Verdict {
         return Ok(None);
     }
     let text = value.scalar().ok_or("it is an object")?;
-    let number = || Decimal::parse(text).ok_or("it is not a number");
+    let number = || Decimal::parse_json(text).ok_or("it is not a number");
     match class {
         Class::Integer(range) if number()?.to_integer().is_some_and(|integer| range.contains(&integer)) => {
             Ok(None)
@@ -202,7 +241,7 @@ fn check_float(field: &Value, exact: &Decimal, double: f64) -> Verdict {
     #[expect(clippy::cast_possible_truncation, reason = "this is the rounding that the server applies")]
     let single = double as f32;
     let (is_in_range, is_exact) = match type_of(field) {
-        "float" => (single.is_finite(), exact.equals_float(single) || exact.equals_float(f64::from(single))),
+        "float" => (single.is_finite(), exact.is_kept_by(single) || exact.is_kept_by(f64::from(single))),
         // It has 11 significant bits, of the 24 that a `float` has.
         "half_float" => {
             (double.abs() <= 65504.0, f64::from(single) == double && single.to_bits().trailing_zeros() >= 13)
@@ -210,9 +249,9 @@ fn check_float(field: &Value, exact: &Decimal, double: f64) -> Verdict {
         "scaled_float" => {
             let factor = field["scaling_factor"].as_f64().unwrap_or(1.0);
             let scaled = (double * factor).round();
-            (scaled.abs() < i64::MAX as f64, exact.equals_float(scaled / factor))
+            (scaled.abs() < i64::MAX as f64, exact.is_kept_by(scaled / factor))
         }
-        _ => (double.is_finite(), exact.equals_float(double)),
+        _ => (double.is_finite(), exact.is_kept_by(double)),
     };
     if !is_in_range {
         return Err("it is out of range");

@@ -43,7 +43,11 @@ pub(super) enum Type {
 impl Type {
     fn of_column(column: &Column) -> Option<Type> {
         let kind = if column.kind == Kind::Array { column.element? } else { column.kind };
+        let is_inferred = column.native_type.is_none();
         Some(match kind {
+            _ if column.is_untyped() => return None,
+            Kind::Decimal(Some((_, 0))) if is_inferred => Type::BigInteger,
+            Kind::DateTime(_) | Kind::TimestampTz(_) if is_inferred => Type::Date,
             Kind::Bool => Type::Boolean,
             Kind::Int(_) => Type::Long,
             Kind::Decimal(_) | Kind::Float(_) => Type::Double,
@@ -122,6 +126,7 @@ impl IsoDate {
 pub(super) struct Shape {
     declared: Option<Type>,
     observed: Option<Type>,
+    has_numbers: bool,
     has_long_text: bool,
     has_date_beyond_nanos: bool,
     fields: BTreeMap<String, Shape>,
@@ -131,7 +136,7 @@ pub(super) struct Shape {
 
 impl Shape {
     /// Creates the shape of a table's rows.
-    pub(super) fn of_table<'a>(columns: impl Iterator<Item = &'a Column>) -> Shape {
+    pub(super) fn of_table(columns: &[Column]) -> Shape {
         let mut root = Shape::default();
         for column in columns {
             let mut shape = &mut root;
@@ -148,10 +153,10 @@ impl Shape {
     ///
     /// # Errors
     /// Returns an error if the documents have too many different fields.
-    pub(super) fn add_document(&mut self, document: &Json, is_untyped: bool) -> Result<(), String> {
+    pub(super) fn add_document(&mut self, document: &Json) -> Result<(), String> {
         let Json::Object(members) = document else { return Ok(()) };
         for (name, value) in members {
-            self.add_member(name, value, is_untyped, 0);
+            self.add_member(name, value, 0);
         }
         if self.fields.len() > MAX_FIELDS {
             return Err(format!("the documents have more than {MAX_FIELDS} different fields"));
@@ -160,11 +165,11 @@ impl Shape {
     }
 
     /// Takes one string, number or Boolean of a field into account.
-    pub(super) fn add_scalar(&mut self, value: &Json, is_untyped: bool) {
-        self.add_value(value, is_untyped, 0);
+    pub(super) fn add_scalar(&mut self, value: &Json) {
+        self.add_value(value, 0);
     }
 
-    fn add_member(&mut self, path: &str, value: &Json, is_untyped: bool, depth: usize) {
+    fn add_member(&mut self, path: &str, value: &Json, depth: usize) {
         // To the server, `a.b` is the field `b` of the object `a`.
         let (name, rest) = path.split_once('.').map_or((path, None), |(name, rest)| (name, Some(rest)));
         if !self.fields.contains_key(name) {
@@ -173,18 +178,13 @@ impl Shape {
         let field = self.fields.entry(name.to_owned()).or_default();
         let size_before = field.size;
         match rest {
-            Some(rest) => field.add_members([(rest, value)], is_untyped, depth + 1),
-            None => field.add_value(value, is_untyped, depth + 1),
+            Some(rest) => field.add_members([(rest, value)], depth + 1),
+            None => field.add_value(value, depth + 1),
         }
         self.size += field.size - size_before;
     }
 
-    fn add_members<'a>(
-        &mut self,
-        members: impl IntoIterator<Item = (&'a str, &'a Json)>,
-        is_untyped: bool,
-        depth: usize,
-    ) {
+    fn add_members<'a>(&mut self, members: impl IntoIterator<Item = (&'a str, &'a Json)>, depth: usize) {
         self.observe(Type::Object);
         for (name, value) in members {
             if depth >= MAX_DEPTH || name.split('.').any(|part| part.trim().is_empty()) {
@@ -193,37 +193,32 @@ impl Shape {
             if self.observed == Some(Type::Opaque) {
                 return;
             }
-            self.add_member(name, value, is_untyped, depth);
+            self.add_member(name, value, depth);
             if self.size > MAX_NESTED_FIELDS {
                 self.observe(Type::Opaque);
             }
         }
     }
 
-    fn add_value(&mut self, value: &Json, is_untyped: bool, depth: usize) {
+    fn add_value(&mut self, value: &Json, depth: usize) {
+        self.has_numbers |= matches!(value, Json::Number(_));
         self.has_long_text |= value.scalar().is_some_and(exceeds_keyword);
         match value {
             Json::Null => {}
             Json::Bool(_) => self.observe(Type::Boolean),
             Json::Number(text) => self.observe(Type::of_number(text)),
-            Json::String(text) if is_untyped && text.is_empty() => {}
-            Json::String(text) => match is_untyped.then(|| Json::from_untyped(text)).flatten() {
-                Some(typed) => self.add_value(&typed, false, depth),
-                None => self.add_text(text, is_untyped),
-            },
-            Json::Array(items) => items.iter().for_each(|item| self.add_value(item, is_untyped, depth)),
+            Json::String(text) => self.add_text(text),
+            Json::Array(items) => items.iter().for_each(|item| self.add_value(item, depth)),
             Json::Object(members) => {
-                self.add_members(
-                    members.iter().map(|(name, value)| (name.as_str(), value)),
-                    is_untyped,
-                    depth,
-                );
+                self.add_members(members.iter().map(|(name, value)| (name.as_str(), value)), depth);
             }
         }
     }
 
-    fn add_text(&mut self, text: &str, is_untyped: bool) {
-        let Some(date) = IsoDate::parse(text, is_untyped) else { return self.observe(Type::Text) };
+    fn add_text(&mut self, text: &str) {
+        let Some(date) = IsoDate::parse(text, self.declared == Some(Type::Date)) else {
+            return self.observe(Type::Text);
+        };
         self.has_date_beyond_nanos |= !date.fits_nanos;
         self.observe(if date.has_nanos { Type::DateNanos } else { Type::Date });
     }
@@ -245,7 +240,8 @@ impl Shape {
     pub(super) fn resolve(&self, declared: Option<Type>) -> Option<Type> {
         match (declared, self.observed) {
             // A Boolean of MySQL can hold any small integer.
-            (Some(Type::Boolean), Some(observed)) => Some(observed),
+            (Some(Type::Boolean), Some(_)) if self.has_numbers => self.observed,
+            (Some(Type::Date), Some(Type::DateNanos)) => self.observed,
             (declared, observed) => declared.or(observed),
         }
     }
@@ -283,37 +279,34 @@ fn exceeds_keyword(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn definition(values: &[&str], is_untyped: bool) -> Value {
+    fn definition(values: &[&str]) -> Value {
         let mut shape = Shape::default();
         for value in values {
-            shape.add_document(&Json::parse(&format!("{{\"v\":{value}}}")).unwrap(), is_untyped).unwrap();
+            shape.add_document(&Json::parse(&format!("{{\"v\":{value}}}")).unwrap()).unwrap();
         }
         shape.fields["v"].definition().unwrap_or_default()
     }
 
     #[test]
     fn chooses_a_type_that_holds_all_values() {
-        for (values, is_untyped, expected) in [
-            (&["10", "null", "10.5"][..], false, "double"),
-            (&["1", "[2, 3]"], false, "long"),
-            (&["1", "123456789012345678901"], false, "keyword"),
-            (&["\"1\"", "\"2\""], false, "text"),
-            (&["\"1\"", "\"\"", "\"2.5\""], true, "double"),
-            (&["\"1\"", "\"007\""], true, "text"),
-            (&["\"2026-01-31\"", "\"2026-01-31 02:00:00.000001+00\""], true, "date_nanos"),
-            (&["\"1969-01-31\"", "\"2026-01-31T02:00:00.000001Z\""], false, "date"),
-            (&["\"2026-01-31\"", "\"2026-02-31\""], false, "text"),
+        for (values, expected) in [
+            (&["10", "null", "10.5"][..], "double"),
+            (&["1", "[2, 3]"], "long"),
+            (&["1", "123456789012345678901"], "keyword"),
+            (&["\"1\"", "\"2\""], "text"),
+            (&["\"1969-01-31\"", "\"2026-01-31T02:00:00.000001Z\""], "date"),
+            (&["\"2026-01-31\"", "\"2026-02-31\""], "text"),
         ] {
-            assert_eq!(definition(values, is_untyped)["type"], expected, "{values:?}");
+            assert_eq!(definition(values)["type"], expected, "{values:?}");
         }
     }
 
     #[test]
     fn does_not_index_objects_without_a_common_structure() {
-        let dotted = definition(&["{\"a.b\":1}", "{\"a\":{\"b\":1.5}}"], false);
+        let dotted = definition(&["{\"a.b\":1}", "{\"a\":{\"b\":1.5}}"]);
         assert_eq!(dotted["properties"]["a"]["properties"]["b"]["type"], "double");
-        assert_eq!(definition(&["{\"a\":1}", "2"], false)["enabled"], false);
+        assert_eq!(definition(&["{\"a\":1}", "2"])["enabled"], false);
         let keys: Vec<String> = (0..=MAX_NESTED_FIELDS).map(|n| format!("{{\"k{n}\":1}}")).collect();
-        assert_eq!(definition(&keys.iter().map(String::as_str).collect::<Vec<_>>(), false)["enabled"], false);
+        assert_eq!(definition(&keys.iter().map(String::as_str).collect::<Vec<_>>())["enabled"], false);
     }
 }

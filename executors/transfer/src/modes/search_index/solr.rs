@@ -1,82 +1,124 @@
 //! Loads documents into a Solr collection (ADR 90).
 //!
 //! ```text
-//! source ──> spool ──> schema ──> check ──> write ──> delete stale ──> commit ──> verify
+//! spool ──> schema ──> check ──> write ──> delete stale ──> commit
 //! ```
 //! Documents are overwritten in place by ID, so an attempt can always be repeated.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
+
+use berth_connector::CheckpointUpdate;
 
 use super::documents::{Checked, Documents, MAX_BATCH_DOCUMENTS};
 use super::json::Json;
-use super::rejects::Rejects;
+use crate::table::column::{self, Column};
+use crate::table::rows::Rows;
+use crate::table::{Count, Destination, Difference, Import, Layout, Lookup, ReadBack};
+
+use super::source::Builder;
 use super::spool::{Header, Record, SpoolWriter};
-use super::{refuse_empty, source};
-use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;
-use crate::spec::options::{RowsMode, Verify};
-use crate::store::solr::{Schema, Solr};
+use crate::spec::options::{Options, RowsMode, Verify};
+use crate::store::solr::{Class, Schema, Solr};
 
 mod fields;
 mod fit;
 mod flatten;
 
-/// Indexes the rows.
-///
-/// # Errors
-/// If this fails after the check, the collection may have some of the rows. Nothing is deleted before all rows
-/// have been written.
-pub(super) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
-    let solr = Solr::open(spec, &spec.to)?;
-    let schema = solr.schema()?;
-    let mut rejects = Rejects::new(spec);
-    let (contents, mut spool) = source::read(spec, &BTreeMap::new(), Some(&schema.unique_key), &mut rejects)?;
-    let schema = fields::extend(&solr, schema, &spec.options.types, &contents.shape, &mut spool)?;
-    let documents = Documents::new(spec, spool, rejects, String::new());
-    let mut load = Load { spec, solr: &solr, schema: &schema, documents };
-    load.run(contents.rows)?;
-    Ok(Summary { files: contents.files, bytes: contents.bytes, ..load.documents.summary() })
-}
-
-struct Load<'a> {
+pub(super) struct Collection<'a> {
     spec: &'a TransferSpec,
-    solr: &'a Solr,
-    schema: &'a Schema,
-    documents: Documents<'a>,
+    solr: Solr,
+    schema: Schema,
+    builder: Builder<'a>,
 }
 
-impl Load<'_> {
-    /// `rows` is the number of rows that were read.
-    fn run(&mut self, rows: u64) -> Result<(), Error> {
-        let Load { spec, solr, schema, .. } = *self;
-        self.documents.check(schema)?;
-        self.documents.rejects.ensure_exact()?;
-        self.documents.rejects.start_visible_writes();
-        self.documents.write(schema, rows, |batch| {
+impl Count for Collection<'_> {
+    fn count(&mut self) -> Result<u64, Error> {
+        self.solr.count()
+    }
+}
+
+impl Destination for Collection<'_> {
+    fn layout(&mut self) -> Result<Layout, Error> {
+        Ok(Layout::Dynamic)
+    }
+
+    fn prepare(&mut self, wanted: &[Column], _: &Options) -> Result<Vec<Column>, Error> {
+        self.builder.prepare(wanted, Some(&self.schema.unique_key), |name| {
+            Some(match self.schema.field(name)?.class {
+                Class::Boolean => column::Kind::Bool,
+                Class::Int => column::Kind::Int(4),
+                Class::Long => column::Kind::Int(8),
+                Class::Float => column::Kind::Float(4),
+                Class::Double => column::Kind::Float(8),
+                Class::Date => column::Kind::DateTime(3),
+                Class::String | Class::Text | Class::Other => column::Kind::Text(None),
+            })
+        })
+    }
+
+    /// If this fails after the check, the collection may have some of the rows. Nothing is deleted before all rows
+    /// have been written.
+    fn import(&mut self, rows: &mut Rows<'_>, import: &mut Import) -> Result<u64, Error> {
+        let Collection { spec, solr, schema, builder } = self;
+        let (shape, mut documents) = builder.spool(rows, import)?;
+        fields::extend(solr, schema, &spec.options.types, &shape, documents.spool())?;
+        documents.check(schema, import)?.report(&import.report);
+        import.ensure_exact()?;
+        import.rejected.is_non_atomic = true;
+        let written = documents.write(schema, &spec.options, import, |batch| {
             solr.write(&batch.iter().map(|document| document.source.as_str()).collect::<Vec<_>>())
         })?;
-        self.documents.rejects.report();
-        spec.report.ensure_exact()?;
-        if spec.options.rows == RowsMode::Replace {
-            self.commit_replacement()?;
+        import.ensure_exact()?;
+        if import.rows == RowsMode::Replace {
+            self.commit_replacement(&mut documents, written)?;
         } else {
             solr.commit()?;
         }
-        if spec.options.verify == Verify::ReadBack {
-            self.read_back()?;
-        }
+        Ok(written)
+    }
+
+    fn read_back(&mut self) -> ReadBack<'_> {
+        ReadBack::Lookup(self)
+    }
+
+    /// Does nothing. Any client's commit publishes the documents, so the import does not withhold them.
+    fn commit(&mut self, _: Option<CheckpointUpdate>) -> Result<(), Error> {
         Ok(())
+    }
+}
+
+impl Lookup for Collection<'_> {
+    fn compare(&mut self, rows: &mut Rows<'_>, import: &mut Import) -> Result<Difference, Error> {
+        let (_, mut documents) = self.builder.spool(rows, import)?;
+        documents.compare(&self.schema, self.solr.count()?, import, |batch| {
+            let found = find(&self.solr, &self.schema, batch)?;
+            let is_equal = |document: &Checked| {
+                Some(fit::is_stored(
+                    &self.schema,
+                    &Json::parse(&document.source).ok()?,
+                    found.get(&document.id)?,
+                ))
+            };
+            Ok(batch.iter().map(is_equal).collect())
+        })
+    }
+}
+
+impl<'a> Collection<'a> {
+    pub(super) fn open(spec: &'a TransferSpec) -> Result<Collection<'a>, Error> {
+        let solr = Solr::open(spec, &spec.to)?;
+        Ok(Collection { spec, schema: solr.schema()?, solr, builder: Builder::new(spec) })
     }
 
     /// Deletes the documents that are not in the source, commits, and checks the number of documents.
-    fn commit_replacement(&mut self) -> Result<(), Error> {
-        let written = self.documents.written();
-        refuse_empty(self.spec, written)?;
-        let mut count = self.delete_stale_and_commit()?;
+    fn commit_replacement(&self, documents: &mut Documents, written: u64) -> Result<(), Error> {
+        self.spec.refuse_empty(written)?;
+        let mut count = self.delete_stale_and_commit(documents)?;
         if count > written {
             // The commit has revealed documents that an interrupted transfer left behind.
-            count = self.delete_stale_and_commit()?;
+            count = self.delete_stale_and_commit(documents)?;
         }
         if count != written && self.spec.options.verify != Verify::None {
             let cause = format!(
@@ -89,17 +131,17 @@ impl Load<'_> {
     }
 
     /// Returns the number of documents afterwards.
-    fn delete_stale_and_commit(&mut self) -> Result<u64, Error> {
+    fn delete_stale_and_commit(&self, documents: &mut Documents) -> Result<u64, Error> {
         // The spool finds repeated IDs in bounded memory. An ID is stale if the collection is the first to have it.
         let mut ids = SpoolWriter::new()?;
         let mut push = |id: String, is_stored: bool| {
-            let header = Header { origin: String::new(), id: Some(id), is_untyped: false };
+            let header = Header { origin: String::new(), id: Some(id) };
             ids.push(&Record { header, document: Json::Bool(is_stored) })
         };
-        self.documents.for_each_written(self.schema, |batch| {
+        documents.for_each_accepted(&self.schema, |batch| {
             batch.iter().try_for_each(|document| push(document.id.clone(), false))
         })?;
-        self.solr.scan_ids(self.schema, |id| push(id, true))?;
+        self.solr.scan_ids(&self.schema, |id| push(id, true))?;
         let mut stale = Vec::new();
         ids.finish()?.for_each(|Record { header, document }, occurrence| {
             stale.extend(header.id.filter(|_| occurrence == 0 && document == Json::Bool(true)));
@@ -112,20 +154,6 @@ impl Load<'_> {
         self.solr.delete(&stale)?;
         self.solr.commit()?;
         self.solr.count()
-    }
-
-    /// Fetches each document and compares its stored fields.
-    fn read_back(&mut self) -> Result<(), Error> {
-        let Load { spec, solr, schema, .. } = *self;
-        self.documents.for_each_written(schema, |batch| {
-            let found = find(solr, schema, batch)?;
-            batch.iter().try_for_each(|document| {
-                match (found.get(&document.id), Json::parse(&document.source)) {
-                    (Some(stored), Ok(sent)) if fit::is_stored(schema, &sent, stored) => Ok(()),
-                    (stored, _) => Err(document.mismatch(spec, stored.is_some())),
-                }
-            })
-        })
     }
 }
 

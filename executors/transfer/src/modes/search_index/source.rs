@@ -1,206 +1,175 @@
-//! Reads a table or files into the spool, as documents with IDs.
-
-use std::collections::BTreeMap;
+//! Turns rows into documents with IDs.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use jiff::Timestamp;
 use serde_json::json;
 
+use super::documents::Documents;
 use super::json::Json;
-use super::rejects::Rejects;
 use super::shape::Shape;
-use super::spool::{Header, Record, Spool, SpoolWriter};
-use super::transform::FieldTransformer;
+use super::spool::{Header, Record, SpoolWriter};
 use crate::error::Error;
-use crate::format::{self, ObjectWriter, ReadOptions, RecordReader, html};
-use crate::modes::table_copy::ensure_source_key;
-use crate::modes::table_copy::source::{self, TableSource};
+use crate::format::ObjectWriter;
 use crate::spec::TransferSpec;
-use crate::spec::location;
-use crate::spec::options::{Options, RowsMode};
+use crate::spec::options::{Mode, RowsMode};
 use crate::store::search::ID_FIELD;
 use crate::table::column::{self, Column, Kind};
-use crate::table::rows::{self, Row};
-use crate::task::shutdown;
+use crate::table::rows::{self, Row, Rows};
+use crate::table::{Deletions, Import};
 
 /// The server's limit for a document ID.
 const MAX_ID_BYTES: usize = 512;
+const NO_KEY: &str = "the source has no primary key; set `id` to the fields that identify a row";
 
-/// What the source contained.
-#[derive(Debug, Default)]
-pub(super) struct Contents {
-    pub(super) files: u64,
-    pub(super) bytes: u64,
-    /// Number of rows that were read, including rejected ones.
-    pub(super) rows: u64,
+/// Builds the documents of one load.
+pub(super) struct Builder<'a> {
+    spec: &'a TransferSpec,
+    /// The columns with the types that new fields get.
+    declared: Vec<Column>,
+    /// The columns with the types that their values arrive in.
+    pub(super) columns: Vec<Column>,
     /// The fields that identify a row. Empty if there are none.
     pub(super) key: Vec<String>,
-    pub(super) shape: Shape,
-    /// For an incremental load, its ID and the watermark for the next load.
-    pub(super) watermark: Option<(String, String)>,
-    /// The documents that a stream has deleted.
-    pub(super) deleted_ids: Vec<String>,
+    /// The field of the destination whose value is the ID of a row without a key.
+    unique_key: Option<String>,
+    /// See [`Import::stream`].
+    pub(super) stream: Option<String>,
+    /// Keeps the IDs of appended rows without a key apart from those of other runs.
+    id_scope: String,
 }
 
-/// Reads the whole source or, with `newer_by`, what is new since its entry in `watermarks`. If the rows have no
-/// key, those with a value for the destination's `unique_key` field use that as their ID.
-pub(super) fn read(
-    spec: &TransferSpec,
-    watermarks: &BTreeMap<String, String>,
-    unique_key: Option<&str>,
-    rejects: &mut Rejects<'_>,
-) -> Result<(Contents, Spool), Error> {
-    let mut collector =
-        Collector { spec, unique_key, rejects, spool: SpoolWriter::new()?, contents: Contents::default() };
-    match TableSource::open(spec)? {
-        Some(table) => collector.read_table(table, watermarks)?,
-        None => collector.read_files()?,
+impl<'a> Builder<'a> {
+    pub(super) fn new(spec: &'a TransferSpec) -> Builder<'a> {
+        let unique = || format!("{}/{}", Timestamp::now(), std::process::id());
+        let id_scope = spec
+            .receipt()
+            .or_else(|| (spec.options.rows == RowsMode::Append).then(unique))
+            .unwrap_or_default();
+        Builder {
+            spec,
+            declared: Vec::new(),
+            columns: Vec::new(),
+            key: Vec::new(),
+            unique_key: None,
+            stream: None,
+            id_scope,
+        }
     }
-    Ok((collector.contents, collector.spool.finish()?))
-}
 
-struct Collector<'a, 'r> {
-    spec: &'a TransferSpec,
-    unique_key: Option<&'a str>,
-    rejects: &'a mut Rejects<'r>,
-    spool: SpoolWriter,
-    contents: Contents,
-}
-
-impl Collector<'_, '_> {
-    /// Chooses the key: the fields in `id`, or else the table's primary key.
-    fn set_key(&mut self, primary_key: &[&str]) -> Result<(), Error> {
+    /// Chooses the key, and returns the columns in which values must arrive. Only a cast converts them beforehand, to
+    /// the type that `field_kind` returns for their field.
+    pub(super) fn prepare(
+        &mut self,
+        wanted: &[Column],
+        unique_key: Option<&str>,
+        field_kind: impl Fn(&str) -> Option<Kind>,
+    ) -> Result<Vec<Column>, Error> {
         let TransferSpec { to, options, .. } = self.spec;
-        let mut key = options.id_fields().unwrap_or_else(|| primary_key.to_vec());
-        // A stream's records are written again if their position was not stored.
-        if key.is_empty() && (options.rows == RowsMode::Merge || self.spec.batch.is_some()) {
-            let cause = "the source has no primary key; set `id` to the fields that identify a row";
-            key.push(
-                self.unique_key.ok_or_else(|| Error::invalid(format!("cannot merge into {to}: {cause}")))?,
-            );
-        }
-        self.contents.key = key.into_iter().map(str::to_owned).collect();
-        Ok(())
-    }
+        let mut key = column::primary_key(wanted);
 
-    fn read_table(
-        &mut self,
-        table: TableSource<'_>,
-        watermarks: &BTreeMap<String, String>,
-    ) -> Result<(), Error> {
-        let columns = table.columns().to_vec();
-        let names: Vec<String> = column::names(&columns);
-        self.set_key(&column::primary_key(&columns))?;
-        if let Some(missing) = self.contents.key.iter().find(|name| !names.contains(name)) {
-            let cause = format!("there is no such column; the columns are {}", names.join(", "));
-            return Err(Error::invalid(format!("cannot use `{missing}` as the document ID: {cause}")));
+        if key.is_empty() && options.rows == RowsMode::Merge {
+            key.push(unique_key.ok_or_else(|| Error::invalid(format!("cannot merge into {to}: {NO_KEY}")))?);
         }
-        ensure_source_key(self.spec, &columns, &self.contents.key)?;
-        self.rejects.set_columns(&names);
-        self.contents.shape = Shape::of_table(columns.iter().filter(|column| column.name != ID_FIELD));
-        let mut writer = ObjectWriter::new(&columns);
-        let mut to_document = |row: &Row| {
-            let mut text = Vec::new();
-            writer.write(row, &mut text);
-            let text = String::from_utf8_lossy(&text);
-            let mut document = Json::parse(&text).map_err(|reason| (text.into_owned(), reason))?;
-            encode_bytes(&mut document, &columns);
-            document.unwrap_extended();
-            Ok::<_, (String, String)>(document)
-        };
-        for row in table.deleted_rows() {
-            let id = to_document(&row)
-                .ok()
-                .and_then(|mut key| take_id(None, &self.contents.key, &mut key).ok()?);
-            self.contents.deleted_ids.push(id.ok_or_else(|| {
-                let cause = "a deleted key is not a string or number, so it cannot be a document ID";
-                Error::invalid(format!("cannot delete documents from {}: {cause}", self.spec.to))
-            })?);
+        if key.is_empty() && options.rows == RowsMode::Append && options.mode == Mode::Verify {
+            return Err(Error::invalid(format!("cannot find the rows that were appended to {to}: {NO_KEY}")));
         }
-        let read = table.read(watermarks, |row| {
-            let origin = format!("row {}", self.contents.rows + 1);
-            match to_document(&row) {
-                Ok(document) => self.add(origin, document, false),
-                Err((text, reason)) => self.add_malformed(text, &format!("cannot index {origin}: {reason}")),
-            }
-        })?;
-        (self.contents.files, self.contents.bytes, self.contents.watermark) = (1, read.bytes, read.watermark);
-        Ok(())
-    }
-
-    fn read_files(&mut self) -> Result<(), Error> {
-        let Options { extract, transforms, .. } = &self.spec.options;
-        self.set_key(extract.and_then(|_| transforms.name_after(html::KEY)).as_slice())?;
-        let mut transformer = FieldTransformer::new(self.spec)?;
-        let (source, options) = (location::source(self.spec)?, ReadOptions::new(self.spec));
-        for entry in source::list_files(self.spec, &*source)? {
-            self.contents.files += 1;
-            self.contents.bytes += entry.size;
-            if let Some(mut file) = RecordReader::open_entry(&*source, &entry, &options)? {
-                self.read_file(&entry.path, &mut file, &mut transformer)?;
-            }
-        }
-        transformer.report(&self.spec.report);
-        if self.contents.rows == 0 { Ok(()) } else { transformer.ensure_all_seen() }
-    }
-
-    fn read_file(
-        &mut self,
-        path: &str,
-        file: &mut RecordReader<'_>,
-        transformer: &mut FieldTransformer<'_>,
-    ) -> Result<(), Error> {
-        if !file.names().is_empty() {
-            self.rejects.set_columns(&transformer.names(file.names())?);
-        }
-        while let Some(record) = file.next()? {
-            let members = match record {
-                format::Record::Values(values) => {
-                    let values = values.into_iter().map(|value| value.map_or(Json::Null, Json::String));
-                    Ok(file.names().iter().cloned().zip(values).collect())
-                }
-                format::Record::Object(object) => {
-                    let members = object.members.iter().map(|(name, value)| (name.clone(), &**value));
-                    Json::parse_members(members).map_err(|reason| (object.to_string(), file.error(reason)))
-                }
-                format::Record::Malformed { text, error } => Err((text, error)),
+        self.key = key.into_iter().map(str::to_owned).collect();
+        self.unique_key = unique_key.map(str::to_owned);
+        let arriving = |column: &Column| {
+            let column = Column { generated: None, ..column.clone() };
+            let Some(cast) = options.cast(&column.name) else {
+                // An inferred type only defines a new field. An existing one may want the cell's text.
+                let is_inferred = column.native_type.is_none() && column.field.is_none();
+                return if is_inferred { Column { kind: Kind::Text(None), ..column } } else { column };
             };
-            match members {
-                Ok(mut members) => {
-                    // The documents of another index are copied as they are.
-                    if !self.spec.is_staged {
-                        members.iter_mut().for_each(|(_, value)| value.unwrap_extended());
-                    }
-                    let document = Json::Object(transformer.apply(members)?);
-                    self.add(format!("{path}, line {}", file.line()), document, !file.is_json())?;
+            let has_zone = cast.zone.is_some()
+                || matches!(column.kind, Kind::TimestampTz(_))
+                || cast
+                    .format
+                    .as_ref()
+                    .is_some_and(|format| ["%z", "%:z", "%s"].iter().any(|part| format.contains(part)));
+            let kind = match field_kind(&column.name).unwrap_or(column.kind) {
+                Kind::DateTime(digits) if has_zone => Kind::TimestampTz(digits),
+                kind => kind,
+            };
+            let element = column.element.map(|element| if kind == Kind::Array { element } else { kind });
+            let kind = if element.is_some() { Kind::Array } else { kind };
+            Column { kind, element, native_type: None, restriction: None, ..column }
+        };
+        self.declared = wanted.iter().filter(|column| column.name != ID_FIELD).cloned().collect();
+        self.columns = wanted.iter().map(arriving).collect();
+        Ok(self.columns.clone())
+    }
+
+    /// Reads all rows, and returns their documents with what is known about their fields.
+    pub(super) fn spool(
+        &mut self,
+        next: &mut Rows<'_>,
+        import: &mut Import,
+    ) -> Result<(Shape, Documents), Error> {
+        self.stream.clone_from(&import.stream);
+        // A stream's records are written again if their position was not stored.
+        if self.stream.is_some() && self.key.is_empty() {
+            return Err(Error::invalid(format!("cannot append a stream to {}: {NO_KEY}", self.spec.to)));
+        }
+        let mut shape = Shape::of_table(&self.declared);
+        let mut spool = SpoolWriter::new()?;
+        let mut writer = ObjectWriter::new(&self.columns);
+        // An appended record's key is its place in its own stream, and another stream has the same places.
+        let scope = self
+            .stream
+            .as_deref()
+            .filter(|_| import.rows == RowsMode::Append && self.spec.options.id.is_none());
+        while let Some(row) = next()? {
+            let origin = import.origin.to_string();
+            let built = self.document(&mut writer, &self.columns, &row);
+            match built.and_then(|mut document| Ok((take_id(scope, &self.key, &mut document)?, document))) {
+                Ok((id, document)) => {
+                    let id =
+                        id.or_else(|| Some(document.get(self.unique_key.as_ref()?)?.scalar()?.to_owned()));
+                    shape
+                        .add_document(&document)
+                        .map_err(|cause| Error::invalid(format!("cannot index {origin}: {cause}")))?;
+                    spool.push(&Record { header: Header { origin, id }, document })?;
                 }
-                Err((text, error)) => self.add_malformed(text, &error.message)?,
+                Err(reason) => import.rejected.skip(&row, &format!("cannot index {origin}: {reason}"))?,
             }
         }
-        Ok(())
+        Ok((shape, Documents::new(spool.finish()?, self.id_scope.clone())))
     }
 
-    fn add(&mut self, origin: String, mut document: Json, is_untyped: bool) -> Result<(), Error> {
-        if shutdown::is_requested() {
-            return Err(Error::stopped());
+    /// Returns the IDs of the documents that a stream has deleted.
+    pub(super) fn deleted_ids(&self, Deletions { columns, keys }: &Deletions) -> Result<Vec<String>, Error> {
+        let mut writer = ObjectWriter::new(columns);
+        let ids = keys
+            .iter()
+            .map(|key| take_id(None, &self.key, &mut self.document(&mut writer, columns, key).ok()?).ok()?);
+        ids.collect::<Option<_>>().ok_or_else(|| {
+            let cause = "a deleted key is not a string or number, so it cannot be a document ID";
+            Error::invalid(format!("cannot delete documents from {}: {cause}", self.spec.to))
+        })
+    }
+
+    fn document(&self, writer: &mut ObjectWriter, columns: &[Column], row: &Row) -> Result<Json, String> {
+        let mut text = Vec::new();
+        writer.write(row, &mut text);
+        let mut document = Json::parse(&String::from_utf8_lossy(&text))?;
+        // A document must not depend on which fields the other documents of its load have.
+        if let Json::Object(members) = &mut document {
+            let mut in_order = columns.iter();
+            members.retain(|(name, value)| {
+                let column = in_order.find(|column| column.name == *name);
+                *value != Json::Null
+                    || column.is_some_and(|column| column.field.is_none() || column.kind == Kind::Json)
+            });
         }
-        self.contents.rows += 1;
-        // An appended record's key is its place in its own stream, and another stream has the same places.
-        let TransferSpec { batch, options, .. } = self.spec;
-        let stream = batch.as_ref().filter(|_| options.rows == RowsMode::Append && options.id.is_none());
-        let id = match take_id(stream.map(|batch| batch.id.as_str()), &self.contents.key, &mut document) {
-            Ok(id) => id.or_else(|| Some(document.get(self.unique_key?)?.scalar()?.to_owned())),
-            Err(reason) => return self.rejects.document(&origin, &document, &reason),
-        };
-        let added = self.contents.shape.add_document(&document, is_untyped);
-        added.map_err(|cause| Error::invalid(format!("cannot index {origin}: {cause}")))?;
-        self.spool.push(&Record { header: Header { origin, id, is_untyped }, document })
-    }
-
-    /// Rejects a record that cannot be made into a document.
-    fn add_malformed(&mut self, text: String, reason: &str) -> Result<(), Error> {
-        self.contents.rows += 1;
-        self.rejects.text(text, reason)
+        encode_bytes(&mut document, columns);
+        // The documents of another index are copied as they are.
+        if !self.spec.is_staged {
+            document.unwrap_extended();
+        }
+        Ok(document)
     }
 }
 

@@ -32,8 +32,6 @@ pub(super) struct Header {
     pub(super) origin: String,
     /// The document ID, if the rows have a key.
     pub(super) id: Option<String>,
-    /// The strings are cells of a CSV file, which may stand for numbers or Booleans.
-    pub(super) is_untyped: bool,
 }
 
 pub(super) struct SpoolWriter {
@@ -74,7 +72,7 @@ impl SpoolWriter {
             for partition in self.partitions {
                 number_occurrences(partition.into_inner()?, &occurrences)?;
             }
-            Ok(Spool { records, occurrences })
+            Ok(Spool { records, occurrences, count: self.count })
         };
         finish().map_err(failed)
     }
@@ -104,6 +102,7 @@ fn read_array<const N: usize>(from: &mut impl Read) -> io::Result<[u8; N]> {
 pub(super) struct Spool {
     records: File,
     occurrences: File,
+    pub(super) count: u64,
 }
 
 impl Spool {
@@ -142,7 +141,7 @@ mod tests {
     fn numbers_the_records_that_share_an_identity() {
         let mut writer = SpoolWriter::new().unwrap();
         for n in 0..1000 {
-            let header = Header { origin: format!("row\t{n}"), id: None, is_untyped: false };
+            let header = Header { origin: format!("row\t{n}"), id: None };
             writer.push(&Record { header, document: Json::Number((n % 300).to_string()) }).unwrap();
         }
         let mut spool = writer.finish().unwrap();

@@ -13,13 +13,14 @@ use berth_transfer_spec::parquet;
 use serde::{Deserialize, Serialize};
 
 use super::Batch;
-use crate::copy::Summary;
+use crate::copy::{self, Summary};
 use crate::error::{Error, Kind};
-use crate::modes::{self, compression, table_copy};
+use crate::modes::{compression, table_copy};
 use crate::report::Report;
 use crate::spec::options::Options;
 use crate::spec::{TransferSpec, location};
 use crate::store::{Entry, Prune, Source, empty_if_missing};
+use crate::table::checkpoint::{Position, Settings};
 use crate::task::progress::Counts;
 
 /// The content of a position file.
@@ -30,6 +31,7 @@ struct Claim {
     end: String,
     /// A batch without rows has no data file.
     has_rows: bool,
+    settings: Settings,
 }
 
 pub(super) struct Directory {
@@ -83,9 +85,15 @@ impl Directory {
     }
 
     /// Returns the position up to which the data files are complete.
-    pub(super) fn position(&self) -> Option<String> {
+    pub(super) fn position(&self) -> Option<Position> {
         let (_, claim) = self.newest.as_ref()?;
-        if self.is_unfinished { claim.start.clone() } else { Some(claim.end.clone()) }
+        let value = if self.is_unfinished { claim.start.clone()? } else { claim.end.clone() };
+        Some(Position {
+            source: claim.source.clone(),
+            value,
+            settings: claim.settings.clone(),
+            incarnation: None,
+        })
     }
 
     pub(super) fn unfinished_end(&self) -> Option<&str> {
@@ -110,7 +118,7 @@ impl Directory {
             claim()?;
             // If another transfer was faster, its file has the same records, perhaps in another order.
             let options = Options { replace: false, ..local.options.clone() };
-            modes::files(
+            copy::files(
                 &TransferSpec { options, report: Report::default(), ..local.clone() },
                 &Counts::default(),
             )
@@ -120,7 +128,13 @@ impl Directory {
     /// Creates a position file, unless another transfer has created it for other records.
     fn claim(&self, spec: &TransferSpec, number: u64, batch: &Batch) -> Result<(), Error> {
         let (source, start, end) = (spec.from.clone(), batch.start.clone(), batch.end().to_owned());
-        let claim = Claim { source, start, end, has_rows: batch.has_rows() };
+        let claim = Claim {
+            source,
+            start,
+            end,
+            has_rows: batch.has_rows(),
+            settings: table_copy::transform::settings(spec)?,
+        };
         let text = serde_json::to_vec(&claim).map_err(|error| Error::invalid(error.to_string()))?;
         let entry = Entry { size: text.len() as u64, ..Entry::at(position_name(number).into_bytes()) };
         location::directory_sink(spec, &self.positions())?.put(&entry, &text, None)?;

@@ -1,10 +1,11 @@
 //! Translates the keys that a stream has deleted into those of the destination.
 
-use super::mapping::Mapping;
-use super::source::TableSource;
+use super::load::Load;
+use super::mapping::Purpose;
 use crate::error::Error;
 use crate::spec::TransferSpec;
 use crate::spec::options::RowsMode;
+use crate::store::connector::Batch;
 use crate::table::Deletions;
 use crate::table::column::{self, Column};
 use crate::table::rejected::RejectedRows;
@@ -12,17 +13,13 @@ use crate::table::rows::Row;
 
 /// Fails if a stream is merged by another `key` than its own, apart from constants. An update that changes such a
 /// key would leave the old row, and a deletion would not find its row. `columns` are the transformed ones.
-pub(crate) fn ensure_source_key(
-    spec: &TransferSpec,
-    columns: &[Column],
-    key: &[String],
-) -> Result<(), Error> {
+fn ensure_source_key(spec: &TransferSpec, columns: &[Column], key: &[String]) -> Result<(), Error> {
     let own = column::primary_key(columns);
     let is_constant = |name: &String| spec.options.transforms.add.iter().any(|(added, _)| added == name);
     let is_same = !own.is_empty()
         && own.iter().all(|name| key.iter().any(|part| part == name))
         && key.iter().all(|part| own.contains(&part.as_str()) || is_constant(part));
-    if is_same || !merges_stream(spec) {
+    if is_same {
         return Ok(());
     }
     let remedy = if spec.options.id.is_some() {
@@ -36,35 +33,28 @@ pub(crate) fn ensure_source_key(
     )))
 }
 
-fn merges_stream(spec: &TransferSpec) -> bool {
-    spec.batch.is_some() && spec.options.rows == RowsMode::Merge
-}
-
 /// Puts each deleted key through the same transformations and conversions as a row.
 ///
 /// # Errors
 /// Returns an error if the destination's primary key is not the source's.
-pub(super) fn collect(
-    spec: &TransferSpec,
-    source: &TableSource<'_>,
-    mapping: &mut Mapping,
-    mut rejected: RejectedRows,
-) -> Result<Deletions, Error> {
-    if !merges_stream(spec) {
+pub(super) fn collect(load: &mut Load<'_>, mut rejected: RejectedRows) -> Result<Deletions, Error> {
+    let Load { spec, source, mapping } = load;
+    if spec.batch.is_none() || spec.options.rows != RowsMode::Merge {
         return Ok(Deletions::default());
     }
     ensure_source_key(spec, source.columns(), &mapping.key_sources())?;
     let (indexes, columns): (Vec<usize>, Vec<_>) =
         mapping.columns().into_iter().enumerate().filter(|(_, column)| column.key_position.is_some()).unzip();
     let mut keys = Vec::new();
-    for row in source.deleted_rows() {
-        let key: Row = match mapping.convert(row) {
-            Ok(mut row) => indexes.iter().map(|index| row[*index].take()).collect(),
-            Err(failure) => {
-                rejected.skip(&failure.row, &format!("{} (a deletion)", failure.reason))?;
-                continue;
-            }
-        };
+    for row in spec.batch.iter().flat_map(Batch::deleted_rows) {
+        let key: Row =
+            match source.transformer.apply(row).and_then(|row| mapping.convert(row, Purpose::Write)) {
+                Ok(mut row) => indexes.iter().map(|index| row.get_mut(*index)?.take()).collect(),
+                Err(failure) => {
+                    rejected.skip(&failure.row, &format!("{} (a deletion)", failure.reason))?;
+                    continue;
+                }
+            };
         if key.contains(&None) {
             rejected.skip(&key, "the key is NULL (a deletion)")?;
         } else {

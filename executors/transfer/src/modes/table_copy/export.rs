@@ -6,7 +6,7 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-use super::source::TableSource;
+use super::source::{Input, RowSource};
 use super::{parquet, verify};
 use crate::copy::Summary;
 use crate::error::Error;
@@ -14,7 +14,7 @@ use crate::format::{self, ExportedRows, Format};
 use crate::modes::compression;
 use crate::spec::options::{Limits, Options, Transforms, Verify};
 use crate::spec::{TransferSpec, location};
-use crate::table::BUFFER_SIZE;
+use crate::table::{BUFFER_SIZE, Layout};
 
 /// Exports all rows to a temporary file, and calls `next` with a spec whose source is that file. The extension
 /// of `name` selects the format.
@@ -26,7 +26,9 @@ pub(super) fn to_file(
     name: &str,
     next: impl FnOnce(&TransferSpec) -> Result<Summary, Error>,
 ) -> Result<Summary, Error> {
-    let mut source = TableSource::require(spec)?;
+    let mut source = RowSource::new(spec, Input::open(spec, None, &[], None)?, &[])?;
+    source.report_omissions(None, &Layout::Missing)?;
+    let expected = source.expected_rows()?;
     let format = Format::of(name).unwrap_or(Format::Csv);
     let dir = temp_dir()?;
     let path = dir.path().join(file_name(spec, format.extension()));
@@ -38,17 +40,21 @@ pub(super) fn to_file(
         copy_stream(compression::compress(name, text).map_err(Error::from_read)?, &mut file)
     })?;
     file.flush().map_err(temp_error)?;
+    // The first record is the header.
+    let rows = records.saturating_sub(1);
+    source.check_rows(expected, rows)?;
     if spec.options.verify == Verify::ReadBack {
         // `next` compares the destination with this file, byte for byte.
         let written = BufReader::with_capacity(BUFFER_SIZE, File::open(&path).map_err(temp_error)?);
         let written = ExportedRows::open(spec, format, &columns, written)?;
-        verify::compare_export(&mut source, written)?.ensure_match(spec, 0)?;
+        verify::ensure_match(spec, &verify::compare_export(&mut source, written)?, 0)?;
     }
-    source.finish();
+    source.transformer.report();
+    // This releases the snapshot.
+    drop(source);
     spec.report.ensure_exact()?;
     let summary = next(&with_source(spec, &path))?;
-    // The first record is the header.
-    Ok(Summary { rows: Some(records.saturating_sub(1)), ..summary })
+    Ok(Summary { rows: Some(rows), ..summary })
 }
 
 /// Like [`to_file`], for Parquet.

@@ -3,12 +3,21 @@
 //! The watermark is the newest value that a load has read and that was not in the future on the source's clock.
 //! The next load reads from there, minus the lookback. A load that rejects rows does not advance the watermark, so
 //! every later load tries them again, and reports those that are still rejected.
+//!
+//! One rule finds late rows for every store. Each row of the source must be accounted for: if the load has passed over
+//! more rows than the previous one has left behind, or the source has grown by more than the destination, all rows are
+//! merged again. Updates can hide a late row from the first count, and other writers from the second.
+
+use std::collections::BTreeMap;
 
 use berth_transfer_spec::cast::Excess;
 
-use super::source::TableSource;
+use super::load::Load;
+use super::source::RowSource;
 use super::transform::Mask;
-use super::validity;
+use crate::copy::Summary;
+use crate::table::checkpoint::{self, Checkpoint, Watermark};
+
 use crate::error::Error;
 use crate::spec::options::{Lookback, Options, Verify};
 use crate::spec::{Connection, TransferSpec};
@@ -16,12 +25,14 @@ use crate::table::column::{Column, Kind};
 use crate::table::rows::Row;
 use crate::table::value::number::Decimal;
 use crate::table::value::time::{self, Moment};
-use crate::table::{Clock, SqlTable, Watermark};
+use crate::table::{Clock, Destination, Since};
 
 /// The default lookbacks, for transactions that commit some time after they chose their values.
 const TIMESTAMP_LOOKBACK: i128 = 600 * time::SECOND;
 const DATE_LOOKBACK: i128 = time::DAY;
 const NUMBER_LOOKBACK: i128 = 10_000;
+/// Number of different positions within the lookback that are counted. The rows at lower ones count as old.
+const MAX_RECENT: usize = 100_000;
 
 /// The range of the `newer_by` column that a load reads. A position is a number, or nanoseconds since 1970.
 #[derive(Debug)]
@@ -37,6 +48,8 @@ pub(super) struct Window {
     newest: Option<i128>,
     /// The highest position below `newest`.
     second: Option<i128>,
+    /// Number of rows at each of the highest positions. Those that every load reads are at the maximum.
+    recent: BTreeMap<i128, u64>,
 }
 
 impl Window {
@@ -75,6 +88,7 @@ impl Window {
             limit: i128::MAX,
             newest: None,
             second: None,
+            recent: BTreeMap::new(),
         }))
     }
 
@@ -86,19 +100,38 @@ impl Window {
     /// Starts a read at this time on the source's clock, and returns the lowest value to read.
     pub(super) fn start(&mut self, now: Clock) -> Option<String> {
         (self.newest, self.second) = (None, None);
+        self.recent.clear();
         self.limit = match self.kind {
             kind if kind.is_number() => i128::MAX,
             Kind::TimestampTz(_) => i128::from(now.utc_micros) * 1000,
             // A column without a zone may hold either time.
             _ => i128::from(now.utc_micros.min(now.local_micros)) * 1000,
         };
+        self.bound()
+    }
+
+    fn bound(&self) -> Option<String> {
         // A fraction was cut off, which raises a negative number.
         let rounding = i128::from(matches!(self.kind, Kind::Decimal(_) | Kind::Float(_)));
-        self.format(self.previous?.min(self.limit).saturating_sub(self.lookback + rounding))
+        self.format(self.previous?.saturating_sub(self.lookback + rounding))
+    }
+
+    /// Returns `true` if the next read starts at a watermark.
+    pub(super) fn is_partial(&self) -> bool {
+        self.previous.is_some()
     }
 
     pub(super) fn observe(&mut self, row: &Row) {
         let position = row[self.index].as_deref().and_then(|text| self.parse(text));
+        let floor = self.second.map_or(i128::MIN, |second| second.saturating_sub(self.lookback));
+        if let Some(position) =
+            position.or(row[self.index].is_none().then_some(i128::MAX)).filter(|position| *position >= floor)
+        {
+            *self.recent.entry(position).or_default() += 1;
+        }
+        if self.recent.len() > MAX_RECENT || self.recent.keys().next().is_some_and(|lowest| *lowest < floor) {
+            self.recent.pop_first();
+        }
         let position = position.filter(|position| *position <= self.limit);
         if position != self.newest {
             self.second = self.second.max(position.min(self.newest));
@@ -115,6 +148,13 @@ impl Window {
         };
         let position = self.second.or(self.previous).filter(is_far_below).or(self.newest);
         position.and_then(|position| self.format(position)).unwrap_or_default()
+    }
+
+    /// Returns at least how many of the rows that were read a load from this watermark reads again.
+    fn overlap(&self, watermark: &str) -> u64 {
+        let start =
+            self.parse(watermark).map_or(i128::MIN, |position| position.saturating_sub(self.lookback));
+        self.recent.range(start..).map(|(_, rows)| rows).sum()
     }
 
     /// Returns `true` if the read found no row as new as its watermark, as after the source was restored.
@@ -140,99 +180,158 @@ impl Window {
     }
 }
 
-/// Identifies a load by everything that decides which rows and values it writes to these `columns`. When any of
+/// Identifies a load by everything that decides which rows and values it writes. When any of
 /// that changes, the load has no watermark and reads all rows again.
-pub(super) fn load_id(spec: &TransferSpec, columns: &[Column]) -> Result<String, Error> {
+pub(super) fn load_id(spec: &TransferSpec) -> Result<String, Error> {
     let Options { query, newer_by, transforms, casts, row_security, .. } = &spec.options;
     let (scheme, rest) = spec.from.split_once("://").unwrap_or_default();
     let connection = Connection::read(&spec.dir, rest.split('/').next().unwrap_or_default(), scheme)?;
     let source = (&spec.from, connection.require("endpoint").ok(), query, newer_by, row_security);
     let key = Mask::load(spec)?.map(|mask| mask.hash(&spec.from));
-    // A wider type can hold what a cast has rounded or cut off.
-    let columns: Vec<_> = columns.iter().map(|column| (&column.name, &column.native_type)).collect();
     // The values of `add` are left out, because they often name the run.
-    let values = (&transforms.lookups, &transforms.mask, key, &transforms.rename, casts, columns);
-    Ok(blake3::hash(format!("{source:?} {values:?}").as_bytes()).to_hex()[..32].to_owned())
+    let values = (
+        &transforms.extract,
+        &transforms.lookups,
+        &transforms.mask,
+        key,
+        &transforms.rename,
+        &transforms.drop,
+        casts,
+    );
+    Ok(checkpoint::id(&format!("{source:?} {values:?}")))
 }
 
-/// The watermark of one load into an SQL table, with the row counts that show whether it can be trusted.
-pub(super) struct Checkpoint {
-    /// The record to store, without its value and counts.
-    next: Watermark,
-    /// The previous record, unless this load reads all rows.
+/// The watermark of one load, with the row counts that show whether it can be trusted. With `verify: none`, nothing
+/// is counted, and all counts are 0.
+pub(super) struct Increment<'a> {
+    options: &'a Options,
+    id: String,
+    /// The stored watermark, unless this load reads all rows.
     previous: Option<Watermark>,
-    /// Number of rows in the destination before the load. `None` with `verify: none`, which counts nothing.
-    rows_before: Option<u64>,
-    /// Number of rows in the source, or 0 with `verify: none`.
-    source_rows: u64,
+    next: Watermark,
+    /// Number of rows in the destination before the load.
+    rows_before: u64,
 }
 
-impl Checkpoint {
-    /// Reads the load's watermark, and makes `source` start there. `columns` are those that the load writes.
-    pub(super) fn resume(
-        spec: &TransferSpec,
-        source: &mut TableSource<'_>,
-        table: &mut dyn SqlTable,
-        columns: &[Column],
-    ) -> Result<Checkpoint, Error> {
-        let (load_id, incarnation) = (load_id(spec, columns)?, table.incarnation()?);
-        let rows_before = (spec.options.verify != Verify::None).then(|| table.count()).transpose()?;
-        let stored = validity::watermarks(table, rows_before)?;
-        let previous =
-            stored.into_iter().find(|watermark| watermark.load_id == load_id && !watermark.value.is_empty());
-        source.resume(previous.as_ref().map(|watermark| watermark.value.as_str()));
-        let source_rows = if rows_before.is_some() { source.count()? } else { 0 };
-        let source = spec.from.clone();
-        let next = Watermark {
-            load_id,
-            source,
-            value: String::new(),
-            incarnation,
-            source_rows: 0,
-            destination_rows: 0,
-        };
-        Ok(Checkpoint { next, previous, rows_before, source_rows })
+impl<'a> Increment<'a> {
+    pub(super) fn new(
+        spec: &'a TransferSpec,
+        destination: &mut dyn Destination,
+        checkpoint: &mut Checkpoint,
+    ) -> Result<Increment<'a>, Error> {
+        let options = &spec.options;
+        let stored = checkpoint.all::<Watermark>()?;
+        let mut rows_before = 0;
+        if options.verify != Verify::None && !stored.is_empty() {
+            rows_before = destination.count()?;
+            // The lost rows may be those of any source. The documents of a data stream are meant to expire.
+            if !options.data_stream
+                && stored.iter().any(|(_, watermark)| rows_before < watermark.destination_rows)
+            {
+                checkpoint.clear::<Watermark>();
+            }
+        }
+        let id = load_id(spec)?;
+        let previous = checkpoint.get::<Watermark>(&id)?.filter(|watermark| !watermark.value.is_empty());
+        let next = Watermark { source: spec.from.clone(), ..Watermark::default() };
+        Ok(Increment { options, id, previous, next, rows_before })
     }
 
-    /// Returns `true` if the load did not read all rows.
     pub(super) fn is_partial(&self) -> bool {
         self.previous.is_some()
     }
 
-    /// Notes the result of the uncommitted load, and returns why it must have missed rows, if it must have.
-    pub(super) fn record(
+    /// Makes the load read all rows.
+    pub(super) fn restart(&mut self) {
+        self.previous = None;
+    }
+
+    /// Returns a bound for all rows that will be read. It is needed before the source's columns are known.
+    pub(super) fn since(&self) -> Option<Since> {
+        let watermark = &self.previous.as_ref().filter(|_| self.options.verify != Verify::ReadBack)?.value;
+        let kind = match Moment::parse(watermark) {
+            None => Kind::Decimal(None),
+            Some(moment) if moment.has_offset() => Kind::TimestampTz(9),
+            Some(_) if watermark.contains(':') => Kind::DateTime(9),
+            Some(_) => Kind::Date,
+        };
+        let column = self.options.newer_by.clone()?;
+        let mut window = Window::new(self.options, &[Column { kind, ..Column::text(&column) }]).ok()??;
+        window.resume(Some(watermark));
+        Some(Since { column, value: window.bound()? })
+    }
+
+    /// Makes the source start at the watermark. Returns `false` if that was stored for other columns.
+    pub(super) fn resume(
         &mut self,
-        window: &Window,
-        table: &mut dyn SqlTable,
-        rejected: u64,
+        load: &mut Load<'_>,
+        destination: &mut dyn Destination,
+    ) -> Result<bool, Error> {
+        // Old rows need a new column too, and a wider type can hold what a cast has cut off. Between two stores of
+        // documents, however, the columns only describe the documents at hand.
+        let has_schema = destination.layout()?.has_schema();
+        let columns = load.mapping.columns();
+        let lasting = columns.iter().filter(|_| has_schema || !load.source.has_fields());
+        let types: BTreeMap<_, _> = lasting.map(|column| (&column.name, &column.native_type)).collect();
+        self.next.columns = checkpoint::id(&types);
+        if let Some((previous, window)) = self.previous.as_ref().zip(load.source.window.as_mut()) {
+            window.resume(Some(&previous.value));
+            if previous.columns != self.next.columns || !window.is_partial() {
+                return Ok(false);
+            }
+        }
+        if self.options.verify != Verify::None {
+            self.next.source_rows = load.source.count()?;
+        }
+        Ok(true)
+    }
+
+    /// Notes the result of the exposed load, and returns why it must have missed rows, if it must have. From then
+    /// on, the source reads all rows.
+    pub(super) fn finish(
+        &mut self,
+        source: &mut RowSource<'_>,
+        destination: &mut dyn Destination,
+        summary: &Summary,
     ) -> Result<Option<&'static str>, Error> {
-        self.next.value = if rejected == 0 {
+        let Some(window) = source.window.take() else { return Ok(None) };
+        let Increment { previous, next, .. } = self;
+        let source_rows = next.source_rows;
+        let rejected = summary.rejected_rows;
+        let read = summary.rows.unwrap_or_default() + rejected;
+        next.incarnation = checkpoint::incarnation(destination)?;
+        next.value = if rejected == 0 {
             window.watermark()
         } else {
-            self.previous.as_ref().map(|previous| previous.value.clone()).unwrap_or_default()
+            previous.as_ref().map(|previous| previous.value.clone()).unwrap_or_default()
         };
-        // The next load counts the rejected rows as new, so that they cannot hide as many late rows.
-        self.next.source_rows = self.source_rows.saturating_sub(rejected);
-        self.next.destination_rows = if self.rows_before.is_some() { table.count()? } else { 0 };
-        let Some(previous) = &self.previous else { return Ok(None) };
-        let added = self.next.destination_rows.saturating_sub(self.rows_before.unwrap_or_default());
+        let mut added = 0;
+        if self.options.verify != Verify::None {
+            next.destination_rows = destination.count()?;
+            added = next.destination_rows.saturating_sub(self.rows_before);
+            // Without a snapshot, the load may have read some of the rows that arrived after the first count.
+            let seen = previous
+                .as_ref()
+                .map_or(read, |previous| previous.source_rows.saturating_add(added + rejected));
+            let seen = if seen > source_rows { seen.min(source.count()?) } else { source_rows };
+            next.old_rows = seen.saturating_sub(window.overlap(&next.value));
+            // The next load counts the rejected rows as new, so that they cannot hide as many late rows.
+            next.source_rows = seen.saturating_sub(rejected);
+        }
+        let Some(previous) = previous else { return Ok(None) };
         Ok(if window.has_regressed() {
             Some("the source no longer has its newest rows")
-        } else if self.source_rows.saturating_sub(previous.source_rows) > added + rejected {
+        } else if source_rows.saturating_sub(read) > previous.old_rows
+            || source_rows.saturating_sub(previous.source_rows) > added + rejected
+        {
             Some("the source has new rows that are older than the lookback")
         } else {
             None
         })
     }
 
-    /// Notes that the load starts again, with all rows.
-    pub(super) fn restart(&mut self) {
-        self.previous = None;
-    }
-
-    /// Stores the watermark in the load's transaction.
-    pub(super) fn save(&self, table: &mut dyn SqlTable) -> Result<(), Error> {
-        table.save_watermark(&self.next)
+    pub(super) fn save(&self, checkpoint: &mut Checkpoint) {
+        checkpoint.put(&self.id, &self.next);
     }
 }
 

@@ -1,69 +1,167 @@
-//! Writes rows to a table. An SQL table commits only after the counts and, if requested, the values were checked.
+//! The one loader of rows, for every [`Destination`] (ADR 144).
+//!
+//! ```text
+//! read the checkpoint ──> open the source ──> map ──> import ──> count, read back ──> commit with the checkpoint
+//! ```
 
 use std::path::Path;
 
-use super::checkpoints::{self, Increment};
-use super::incremental::Checkpoint;
-use super::mapping::{self, Mapping};
-use super::source::{self, RowSource};
-use super::verify::{self, Difference};
-use super::{columns_of, deletions};
+use berth_transfer_spec::Store;
+use jiff::Timestamp;
+
+use super::incremental::Increment;
+use super::mapping::{self, Mapping, Purpose};
+use super::source::{self, Input, RowSource};
+use super::{deletions, fields, verify};
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
+use crate::format::hive;
 use crate::modes::stream;
-use crate::spec::TransferSpec;
-use crate::spec::options::{NewColumns, RowsMode, Verify};
+use crate::spec::options::{RowsMode, Verify};
+use crate::spec::{TransferSpec, location};
+use crate::store::Source;
+use crate::table::checkpoint::{self, Checkpoint, Position, Receipt, Watermark};
 use crate::table::column::{self, Column};
 use crate::table::rejected::RejectedRows;
-use crate::table::{Deletions, Import, SqlTable, Table, rows};
-use crate::task::progress;
+use crate::table::rows::Rows;
+use crate::table::{Deletions, Destination, Import, Layout, Since, SqlTable, Table};
+use crate::task::{self, progress};
 
-/// Loads the source into a table, which the caller has locked.
-pub(crate) fn run(spec: &TransferSpec, table: &mut dyn Table) -> Result<Summary, Error> {
-    let (files, existing) = (source::file_source(spec)?, table.import_columns()?);
-    let (source, definitions) = mapping::open_source(spec, files.as_deref(), table, existing.as_deref())?;
-    let Some(table) = table.as_sql() else {
-        return load_without_transaction(spec, source, table, &definitions, &existing.unwrap_or_default());
-    };
-    define(spec, table, existing.as_deref(), &definitions)?;
-    load_sql(spec, source, table).inspect_err(|_| {
-        if existing.is_none() {
-            drop(drop_if_empty(table));
-        }
+/// Number of receipts in a store that reads them all at once. An SQL table looks them up, and keeps all.
+const MAX_RECEIPTS: usize = 5_000;
+/// A retry may have needed a receipt that is younger than this, in seconds.
+const RETRY_HORIZON: i64 = 86_400;
+
+/// Loads the source into a destination.
+///
+/// # Errors
+/// If this fails, the checkpoint is unchanged, and so are the rows of a destination that can roll back.
+pub(crate) fn run(spec: &TransferSpec, destination: &mut dyn Destination) -> Result<Summary, Error> {
+    let is_new = destination.layout()? == Layout::Missing;
+    // If the cleanup fails too, the store or the next attempt does it.
+    load(spec, destination).inspect_err(|_| match destination.read_back().table().and_then(Table::as_sql) {
+        Some(table) if is_new => drop(drop_if_empty(table)),
+        _ => drop(destination.rollback()),
     })
 }
 
-/// Makes a table ready for the columns of a `source` table. Returns `true` if it had to be created.
-pub(super) fn prepare(
-    spec: &TransferSpec,
-    table: &mut dyn SqlTable,
-    source: &[Column],
-) -> Result<bool, Error> {
-    let existing = table.columns()?;
-    let declared = mapping::declared_columns(spec, table, existing.as_deref().unwrap_or_default())?;
-    let definitions = mapping::definitions(spec, table, source, &declared)?;
-    define(spec, table, existing.as_deref(), &definitions)?;
-    Ok(existing.is_none())
+fn load(spec: &TransferSpec, destination: &mut dyn Destination) -> Result<Summary, Error> {
+    let receipt = spec.receipt().map(|key| checkpoint::id(&key));
+    // The position of a Parquet file is kept next to it.
+    let batch = spec.batch.as_ref().filter(|_| !Store::of(&spec.to).is_some_and(Store::has_files));
+    if receipt.is_none() && batch.is_none() && spec.options.newer_by.is_none() {
+        return load_all(spec, destination, None);
+    }
+    destination.require_checkpoints()?;
+    let mut checkpoint = Checkpoint::read(destination, receipt.as_deref())?;
+    if let Some(id) = receipt
+        && !add_receipt(spec, &mut checkpoint, &id)?
+    {
+        // The earlier attempt may have failed a comparison that had to follow its commit.
+        let is_verified =
+            spec.options.verify == Verify::ReadBack && !destination.expose(spec.options.rows)?;
+        if is_verified {
+            verify(spec)?;
+        }
+        return Ok(Summary { rows: Some(0), is_repeated: true, is_verified, ..Summary::default() });
+    }
+    if spec.options.newer_by.is_none() {
+        return load_all(spec, destination, Some(checkpoint));
+    }
+    let mut increment = Increment::new(spec, destination, &mut checkpoint)?;
+    loop {
+        match load_increment(spec, destination, checkpoint.clone(), &mut increment)? {
+            Pass::Committed(summary) => return Ok(summary),
+            Pass::Incomplete(cause) => progress::note(&format!("reading all rows, because {cause}")),
+        }
+        destination.rollback()?;
+        spec.report.clear();
+        increment.restart();
+    }
 }
 
-/// Creates the table or, if the spec permits it, adds the columns that it lacks.
-fn define(
-    spec: &TransferSpec,
-    table: &mut dyn SqlTable,
-    existing: Option<&[Column]>,
-    definitions: &[Column],
-) -> Result<(), Error> {
-    let Some(existing) = existing else {
-        table.create(definitions)?;
-        // They belong to a table of the same name that was dropped.
-        return table.forget_watermarks();
-    };
-    for column in definitions.iter().filter(|_| spec.options.new_columns == NewColumns::Add) {
-        if mapping::find(table, existing, &column.name).is_none() {
-            table.add_column(column)?;
-        }
+/// Adds the run's receipt. Returns `false` if an earlier attempt has committed it.
+fn add_receipt(spec: &TransferSpec, checkpoint: &mut Checkpoint, id: &str) -> Result<bool, Error> {
+    if checkpoint.get::<Receipt>(id)?.is_some() {
+        return Ok(false);
     }
-    Ok(())
+    let now = Timestamp::now().as_second();
+    if checkpoint.make_room(MAX_RECEIPTS, |Receipt(time)| *time)? > Some(now - RETRY_HORIZON)
+        && task::attempt() > Some(1)
+    {
+        spec.report.warn(format_args!(
+            "{} remembers only its last {MAX_RECEIPTS} appends, so an earlier attempt may have appended these rows too",
+            spec.to
+        ));
+    }
+    checkpoint.put(id, &Receipt(now));
+    Ok(true)
+}
+
+fn load_all(
+    spec: &TransferSpec,
+    destination: &mut dyn Destination,
+    mut checkpoint: Option<Checkpoint>,
+) -> Result<Summary, Error> {
+    let files = source::file_source(spec)?;
+    let mut load =
+        Draft::open(spec, files.as_deref(), destination, &mut checkpoint, None)?.prepare(destination)?;
+    if let Some(checkpoint) = &mut checkpoint {
+        if spec.options.rows == RowsMode::Replace {
+            checkpoint.clear::<Watermark>();
+            checkpoint.clear::<Position>();
+        }
+        stream::advance(spec, destination, checkpoint)?;
+    }
+    let mut summary = load.write(destination)?;
+    load.report()?;
+    if spec.options.verify == Verify::ReadBack && destination.expose(spec.options.rows)? {
+        load.read_back(destination, &mut summary)?;
+    }
+    destination.commit(checkpoint.map(Checkpoint::into_update))?;
+    if !summary.is_verified {
+        load.read_back(destination, &mut summary)?;
+    }
+    Ok(summary)
+}
+
+/// The result of an incremental load.
+enum Pass {
+    Committed(Summary),
+    /// The rows since the watermark are not enough, for this reason. A load of all rows is never incomplete.
+    Incomplete(&'static str),
+}
+
+fn load_increment(
+    spec: &TransferSpec,
+    destination: &mut dyn Destination,
+    checkpoint: Checkpoint,
+    increment: &mut Increment<'_>,
+) -> Result<Pass, Error> {
+    let mut checkpoint = Some(checkpoint);
+    let mut load = match Draft::open(spec, None, destination, &mut checkpoint, increment.since()) {
+        Err(error) if error.kind == Kind::Invalid && increment.is_partial() => {
+            return Ok(Pass::Incomplete("the newest rows do not have the expected columns"));
+        }
+        draft => draft?.prepare(destination)?,
+    };
+    if !increment.resume(&mut load, destination)? {
+        return Ok(Pass::Incomplete("the columns have changed"));
+    }
+    let mut summary = load.write(destination)?;
+    load.report()?;
+    destination.expose(spec.options.rows)?;
+    if let Some(cause) = increment.finish(&mut load.source, destination, &summary)? {
+        return Ok(Pass::Incomplete(cause));
+    }
+    match load.read_back(destination, &mut summary) {
+        Err(error) if error.kind == Kind::Rejected && increment.is_partial() => {
+            return Ok(Pass::Incomplete("older rows differ"));
+        }
+        result => result?,
+    }
+    checkpoint.iter_mut().for_each(|checkpoint| increment.save(checkpoint));
+    destination.commit(checkpoint.map(Checkpoint::into_update)).map(|()| Pass::Committed(summary))
 }
 
 /// Drops a table that a failed load has created, because it would keep a corrected `types` from taking effect. If the
@@ -73,67 +171,56 @@ pub(super) fn drop_if_empty(table: &mut dyn SqlTable) -> Result<(), Error> {
     if table.count()? == 0 { table.drop_table() } else { Ok(()) }
 }
 
-/// Loads a store that is not an SQL table. The values can be compared only after they were published.
-fn load_without_transaction(
-    spec: &TransferSpec,
-    source: RowSource<'_>,
-    table: &mut dyn Table,
-    definitions: &[Column],
-    existing: &[Column],
-) -> Result<Summary, Error> {
-    let negotiated = Mapping::negotiate(spec, table, source.columns(), definitions, existing)?;
-    let is_negotiated = negotiated.is_some();
-    let mapping = negotiated.unwrap_or_else(|| Mapping::schemaless(source.columns(), &[], |_| true));
-    let is_repeated = !checkpoints::add_receipt(spec, table)?;
-    let mut load = Load { spec, source, mapping };
-    let mut summary = Summary { rows: Some(0), is_repeated, ..Summary::default() };
-    let reads_back = spec.options.verify == Verify::ReadBack;
-    // A merge can be repeated, so the next transfer does that if the comparison fails.
-    let defers_checkpoints = reads_back && spec.options.rows == RowsMode::Merge;
-    if !is_repeated {
-        let columns =
-            if load.source.as_table().is_some() { load.source.columns() } else { existing }.to_vec();
-        summary = load.stage(table, columns)?;
-        if defers_checkpoints { table.publish_rows() } else { table.publish() }?;
-    }
-    if reads_back {
-        if !is_negotiated {
-            load.mapping = verify::schemaless_mapping(load.source.columns(), &columns_of(table, &spec.to)?);
+/// A source, and the columns that the destination needs for it. Nothing has been changed so far.
+pub(super) struct Draft<'a> {
+    spec: &'a TransferSpec,
+    pub(super) source: RowSource<'a>,
+    pub(super) layout: Layout,
+    pub(super) wanted: Vec<Column>,
+}
+
+impl<'a> Draft<'a> {
+    /// Opens the source, and reports what it cannot represent. `files` is the result of [`source::file_source`].
+    pub(super) fn open(
+        spec: &'a TransferSpec,
+        files: Option<&'a dyn Source>,
+        destination: &mut dyn Destination,
+        checkpoint: &mut Option<Checkpoint>,
+        since: Option<Since>,
+    ) -> Result<Draft<'a>, Error> {
+        let layout = destination.layout()?;
+        let declared = mapping::declared_columns(spec, destination, layout.columns())?;
+        let mut input = Input::open(spec, files, &declared, since)?;
+        let inferred = input.infer(spec, &layout)?;
+        let known = fields::recall(spec, destination, &layout, &input.columns(), checkpoint)?;
+        let mut source = RowSource::new(spec, input, &known)?;
+        // The source may be one partition of what the destination holds.
+        let directory =
+            location::name_of(&spec.from).map_or(format!("{}/", spec.from), |_| spec.from.clone());
+        for (name, value) in
+            hive::partitions(&directory).filter(|_| Store::of(&spec.from).is_some_and(Store::has_files))
+        {
+            if let Some(column) = column::find(layout.columns(), &name, false).filter(|_| value != hive::NULL)
+            {
+                source.transformer.supply(&name, hive::unpadded(&value, column));
+            }
         }
-        let difference = load.compare(table)?;
-        // How many rows the earlier attempt has rejected is not known.
-        let tolerated = if is_repeated { spec.options.bad_rows } else { summary.rejected_rows };
-        load.confirm(&difference, tolerated, &mut summary)?;
+        source.report_omissions(destination.read_back().table(), &layout)?;
+        let wanted =
+            mapping::wanted_columns(spec, destination, &layout, source.transformer.typed_columns(&inferred))?;
+        Ok(Draft { spec, source, layout, wanted })
     }
-    if defers_checkpoints {
-        table.publish_checkpoints()?;
+
+    /// Creates what the destination lacks, and maps the source to it.
+    pub(super) fn prepare(self, destination: &mut dyn Destination) -> Result<Load<'a>, Error> {
+        let Draft { spec, source, wanted, .. } = self;
+        spec.report.ensure_exact()?;
+        let stored = if wanted.is_empty() { wanted } else { destination.prepare(&wanted, &spec.options)? };
+        Load::new(spec, source, destination, &stored)
     }
-    Ok(summary)
 }
 
-fn load_sql(spec: &TransferSpec, source: RowSource<'_>, table: &mut dyn SqlTable) -> Result<Summary, Error> {
-    let mut load = Load::new(spec, source, table)?;
-    let incremental = load.source.as_table().filter(|source| source.window.is_some());
-    let checkpoint = incremental
-        .map(|source| Checkpoint::resume(spec, source, table, &load.mapping.columns()))
-        .transpose()?;
-    let summary = match checkpoint {
-        Some(checkpoint) => load.write_increment(table, checkpoint)?,
-        None => load.write_all(table)?,
-    };
-    if summary.is_repeated {
-        return table.rollback().map(|()| summary);
-    }
-    if spec.options.rows == RowsMode::Replace {
-        table.forget_watermarks()?;
-    }
-    load.report(&summary);
-    spec.report.ensure_exact()?;
-    stream::table::advance(spec, table)?;
-    table.commit()?;
-    Ok(summary)
-}
-
+/// A source that is mapped to the columns of a destination.
 pub(super) struct Load<'a> {
     pub(super) spec: &'a TransferSpec,
     pub(super) source: RowSource<'a>,
@@ -141,150 +228,106 @@ pub(super) struct Load<'a> {
 }
 
 impl<'a> Load<'a> {
-    /// Maps the source to the columns of an existing table.
     pub(super) fn new(
         spec: &'a TransferSpec,
         source: RowSource<'a>,
-        table: &mut dyn SqlTable,
+        destination: &dyn Destination,
+        stored: &[Column],
     ) -> Result<Load<'a>, Error> {
-        let existing = columns_of(table, &spec.to)?;
-        Ok(Load { spec, mapping: Mapping::new(spec, table, source.columns(), &existing)?, source })
+        Ok(Load { spec, mapping: Mapping::new(spec, destination, source.columns(), stored)?, source })
     }
 
-    /// Writes the rows and sets their watermark or position, without publishing either.
-    fn stage(&mut self, table: &mut dyn Table, columns: Vec<Column>) -> Result<Summary, Error> {
-        let incremental = self.source.as_table().filter(|source| source.window.is_some());
-        let increment = incremental.map(|source| Increment::resume(self.spec, source, table)).transpose()?;
-        if self.spec.options.verify == Verify::ReadBack {
-            // Nothing can be rolled back if the comparison finds a late change to an old row.
-            self.source.as_table().into_iter().for_each(|source| source.resume(None));
-        }
-        let summary = self.write(table, columns)?;
-        self.report(&summary);
-        if let Some((increment, source)) = increment.zip(self.source.as_table()) {
-            increment.record(source, table, &summary)?;
-            source.resume(None);
-        }
-        self.spec.report.ensure_exact()?;
-        stream::table::advance(self.spec, table).map(|()| summary)
-    }
-
-    /// Writes all rows and, if the spec asks for it, reads them back.
-    pub(super) fn write_all(&mut self, table: &mut dyn SqlTable) -> Result<Summary, Error> {
-        let summary = self.write(table, self.mapping.written_columns())?;
-        self.read_back(table, summary)
+    /// Imports the rows, and compares their number with the source's own count.
+    pub(super) fn write(&mut self, destination: &mut dyn Destination) -> Result<Summary, Error> {
+        let expected = self.source.expected_rows()?;
+        let summary = self.write_with(destination, self.import(), false)?;
+        let written = summary.rows.unwrap_or_default();
+        self.spec.refuse_empty(written)?;
+        self.source.check_rows(expected, written + summary.rejected_rows).map(|()| summary)
     }
 
     /// Replaces the rows of a staging table with those of the selected split, which may be empty.
     pub(super) fn write_split(&mut self, staging: &mut dyn SqlTable) -> Result<Summary, Error> {
-        let import =
-            Import { rows: RowsMode::Replace, receipt: None, ..self.import(self.mapping.written_columns()) };
-        self.write_with(staging, import, true)
+        self.write_with(staging, Import { rows: RowsMode::Replace, ..self.import() }, true)
     }
 
-    /// Like [`Load::write_all`], for `rows` rows that are already in staging tables.
+    /// Like [`Load::write`], for `rows` rows that are already in staging tables.
     pub(super) fn write_staged(
         &mut self,
         table: &mut dyn SqlTable,
         staged: &[String],
         rows: u64,
     ) -> Result<Summary, Error> {
-        refuse_empty(self.spec, rows)?;
-        let mut import = Import { receipt: None, ..self.import(self.mapping.written_columns()) };
-        ensure_stored(self.spec, table.import_staged(staged, &mut import)?, rows)?;
-        self.read_back(table, Summary { rows: Some(rows), ..Summary::default() })
+        self.spec.refuse_empty(rows)?;
+        ensure_stored(self.spec, table.import_staged(staged, &mut self.import())?, rows)?;
+        Ok(Summary { rows: Some(rows), ..Summary::default() })
     }
 
-    fn read_back(&mut self, table: &mut dyn SqlTable, mut summary: Summary) -> Result<Summary, Error> {
-        if self.spec.options.verify == Verify::ReadBack && !summary.is_repeated {
-            let difference = self.compare(table)?;
-            self.confirm(&difference, summary.rejected_rows, &mut summary)?;
-        }
-        Ok(summary)
-    }
-
-    /// Writes the rows since the watermark, or all rows if that turns out to miss some.
-    fn write_increment(
+    /// If the spec asks for it, fails unless the destination has all rows of the source but the rejected ones.
+    pub(super) fn read_back(
         &mut self,
-        table: &mut dyn SqlTable,
-        mut checkpoint: Checkpoint,
-    ) -> Result<Summary, Error> {
-        if checkpoint.is_partial() {
-            let mut summary = self.write(table, self.mapping.written_columns())?;
-            let mut gap = self.record(table, &mut checkpoint, &summary)?;
-            self.source.as_table().into_iter().for_each(|source| source.resume(None));
-            if gap.is_none() && self.spec.options.verify == Verify::ReadBack {
-                // The comparison reads all rows, which changes the counts that are reported.
-                let difference = self.compare(table)?;
-                gap = self
-                    .confirm(&difference, summary.rejected_rows, &mut summary)
-                    .err()
-                    .map(|_| "older rows differ");
-            }
-            let Some(gap) = gap else { return checkpoint.save(table).map(|()| summary) };
-            progress::note(&format!("reading all rows, because {gap}"));
-            table.rollback()?;
-            checkpoint.restart();
+        destination: &mut dyn Destination,
+        summary: &mut Summary,
+    ) -> Result<(), Error> {
+        if self.spec.options.verify == Verify::ReadBack {
+            let difference = verify::compare(self, destination)?;
+            verify::ensure_match(self.spec, &difference, summary.rejected_rows)?;
+            summary.is_verified = true;
+            summary.data_version = difference.data_version;
         }
-        let summary = self.write_all(table)?;
-        self.record(table, &mut checkpoint, &summary)?;
-        checkpoint.save(table).map(|()| summary)
+        Ok(())
     }
 
-    fn record(
-        &mut self,
-        table: &mut dyn SqlTable,
-        checkpoint: &mut Checkpoint,
-        summary: &Summary,
-    ) -> Result<Option<&'static str>, Error> {
-        let window = self.source.as_table().and_then(|source| source.window.as_ref());
-        window.map_or(Ok(None), |window| checkpoint.record(window, table, summary.rejected_rows))
-    }
-
-    fn import(&self, columns: Vec<Column>) -> Import {
-        let options = &self.spec.options;
+    pub(super) fn import(&self) -> Import {
+        let columns = self.mapping.written_columns();
+        let mut rejected = RejectedRows::new(self.spec.options.bad_rows, Path::new(""));
+        rejected.set_columns(&column::names(&columns));
         Import {
-            rows: options.rows,
+            rows: self.spec.options.rows,
             columns,
-            binary: false,
-            receipt: self.spec.receipt(),
             deletions: Deletions::default(),
-            is_repeated: false,
-            rejected: RejectedRows::new(options.bad_rows, Path::new("")),
+            stream: self.spec.batch.as_ref().map(|batch| batch.id.clone()),
+            origin: self.source.origin.clone(),
+            rejected,
             report: self.spec.report.clone(),
         }
-    }
-
-    fn write(&mut self, table: &mut dyn Table, columns: Vec<Column>) -> Result<Summary, Error> {
-        self.write_with(table, self.import(columns), false)
     }
 
     /// Imports the rows, and checks that each of them was either stored or rejected.
     fn write_with(
         &mut self,
-        table: &mut dyn Table,
+        destination: &mut dyn Destination,
         mut import: Import,
         is_part: bool,
     ) -> Result<Summary, Error> {
-        let (spec, options) = (self.spec, &self.spec.options);
-        let check_total = |rows| if is_part { Ok(()) } else { refuse_empty(spec, rows) };
-        let is_unparsed = options.bad_rows == 0 && self.mapping.is_identity() && table.as_binary().is_some();
-        import.binary = is_unparsed && self.source.as_table().is_some_and(|source| source.has_binary());
+        let spec = self.spec;
+        let is_unparsed =
+            spec.options.bad_rows == 0 && self.mapping.is_identity() && self.source.has_binary();
+        let mut sent = 0;
         let mut written = 0;
-        let sent = match self.source.as_table().filter(|_| import.binary) {
-            Some(source) => source.with_binary(&import.columns.clone(), |from| {
-                table.import(from, &mut import).map(|count| written = count)
-            })?,
-            None => self.write_text(table, &mut import, &mut written, &check_total)?,
-        };
-        if import.is_repeated {
-            return Ok(Summary { rows: Some(0), is_repeated: true, ..Summary::default() });
+        if let Some(table) =
+            destination.read_back().table().and_then(Table::as_binary).filter(|_| is_unparsed)
+        {
+            sent = self.source.with_binary(&import.columns, |from| {
+                table.import_binary(from, &import).map(|count| written = count)
+            })?;
+        } else {
+            import.deletions = deletions::collect(self, import.rejected.clone())?;
+            written = self.with_rows(Purpose::Write, import.rejected.clone(), |next| {
+                let mut counted = || {
+                    let row = next()?;
+                    sent += u64::from(row.is_some());
+                    // A store without transactions must not get as far as deleting its old rows.
+                    if is_part { Ok(row) } else { spec.refuse_empty(sent).map(|()| row) }
+                };
+                destination.import(&mut counted, &mut import)
+            })?;
         }
         ensure_stored(spec, written, sent - import.rejected.count)?;
-        check_total(written)?;
+        import.rejected.report(&spec.report);
         Ok(Summary {
             files: self.source.files(),
-            bytes: self.source.bytes(),
+            bytes: self.source.bytes,
             copied: u64::from(written > 0),
             rows: Some(written),
             rejected_rows: import.rejected.total(),
@@ -292,67 +335,43 @@ impl<'a> Load<'a> {
         })
     }
 
-    /// Converts and imports the rows. Returns the number of rows that were sent to the table.
-    fn write_text(
+    /// Passes the rows that fit the destination's columns to `consume`, and the others to `rejected`.
+    pub(super) fn with_rows<T>(
         &mut self,
-        table: &mut dyn Table,
-        import: &mut Import,
-        written: &mut u64,
-        check_total: &dyn Fn(u64) -> Result<(), Error>,
-    ) -> Result<u64, Error> {
+        purpose: Purpose,
+        mut rejected: RejectedRows,
+        consume: impl FnOnce(&mut Rows<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let Load { spec, source, mapping } = self;
-        let names = column::names(&mapping.written_columns());
-        import.rejected.set_columns(&names);
-        let (mut malformed, mut unconvertible) = (import.rejected.clone(), import.rejected.clone());
-        if let Some(source) = source.as_table() {
-            import.deletions = deletions::collect(spec, source, mapping, import.rejected.clone())?;
-        }
-        let mut sent = 0;
+        let origin = source.origin.clone();
         mapping.reset();
-        *written = source.with_rows(&mut |row, error| malformed.skip(row, &error.message), |next| {
-            let convert = || {
+        source.with_rows(rejected.clone(), |next| {
+            consume(&mut || {
                 while let Some(row) = next()? {
-                    let number = sent + unconvertible.count + 1;
-                    match mapping.convert(row) {
-                        Ok(mut row) => {
-                            sent += 1;
-                            row.truncate(names.len());
-                            return Ok(Some(row));
-                        }
-                        Err(failure) => {
-                            unconvertible.skip(&failure.row, &format!("{} (row {number})", failure.reason))?
-                        }
+                    match mapping.convert(row, purpose) {
+                        Ok(row) => return Ok(Some(row)),
+                        Err(bad) => rejected.skip(&bad.row, &format!("{} ({origin})", bad.reason))?,
                     }
                 }
-                // A store without transactions must not get as far as deleting its old rows.
-                check_total(sent).map(|()| None)
-            };
-            table.import(&mut rows::encode(&names, convert), import)
-        })?;
-        Ok(sent)
-    }
-
-    fn compare(&mut self, table: &mut dyn Table) -> Result<Difference, Error> {
-        verify::compare(&mut self.source, &mut self.mapping, table)
-    }
-
-    /// Fails unless this number of rejected rows explains the difference.
-    fn confirm(&self, difference: &Difference, rejected: u64, summary: &mut Summary) -> Result<(), Error> {
-        difference.ensure_match(self.spec, rejected)?;
-        (summary.is_verified, summary.data_version) = (true, Some(difference.data_version.clone()));
-        Ok(())
+                // A store that cannot roll back must know of altered values before it writes.
+                if spec.options.exact {
+                    mapping.report(&spec.report);
+                }
+                Ok(None)
+            })
+        })
     }
 
     /// Returns what casts and lookups have counted in the rows that were read last.
     pub(super) fn counters(&mut self) -> impl Iterator<Item = &mut u64> {
-        self.mapping.counters().chain(self.source.transformer().counters())
+        self.mapping.counters().chain(self.source.transformer.counters())
     }
 
-    pub(super) fn report(&mut self, summary: &Summary) {
-        let count = summary.rejected_rows;
-        self.spec.report.skipped_many(count, format_args!("{count} rows"), "see bad-rows.csv");
+    /// Reports what casts and lookups have counted, and fails if the spec is `exact` and the copy is not.
+    pub(super) fn report(&self) -> Result<(), Error> {
         self.mapping.report(&self.spec.report);
-        self.source.transformer().report();
+        self.source.transformer.report();
+        self.spec.report.ensure_exact()
     }
 }
 
@@ -362,15 +381,4 @@ fn ensure_stored(spec: &TransferSpec, stored: u64, sent: u64) -> Result<(), Erro
     }
     let cause = format!("it stored {stored} of {sent} rows; look for a trigger or rule that drops rows");
     Err(Error::new(Kind::Rejected, format!("cannot write to {}: {cause}", spec.to)))
-}
-
-/// Keeps a truncated export or a wrong filter from emptying a table or an index.
-pub(crate) fn refuse_empty(spec: &TransferSpec, rows: u64) -> Result<(), Error> {
-    if rows > 0 || spec.options.rows != RowsMode::Replace || spec.options.allow_empty || spec.batch.is_some()
-    {
-        return Ok(());
-    }
-    let cause =
-        "the source is empty or has no valid rows; see any bad-rows.csv, or set `allow_empty` to empty it";
-    Err(Error::new(Kind::Rejected, format!("cannot replace the rows of {}: {cause}", spec.to)))
 }

@@ -13,7 +13,7 @@ use crate::spec::options::Lookup;
 use crate::spec::{TransferSpec, filter, location};
 use crate::table::column::{Column, Kind};
 use crate::table::rows::{Reader, Row, Rows};
-use crate::table::{Export, value};
+use crate::table::{Export, ReadSettings, value};
 
 /// A lookup table may take this fraction of the task's memory.
 const TABLES_PER_MEMORY: u64 = 4;
@@ -22,10 +22,10 @@ const ROW_OVERHEAD: usize = 100;
 const VALUE_OVERHEAD: usize = 24;
 
 /// The rows of one `lookup`, by join key.
-pub(crate) struct LookupTable {
+pub(super) struct LookupTable {
     lookup: Lookup,
     /// The columns that are taken.
-    pub(crate) columns: Vec<Column>,
+    pub(super) columns: Vec<Column>,
     /// The type under which the keys of both sides are compared.
     key: Column,
     rows: HashMap<String, Row>,
@@ -42,7 +42,7 @@ impl LookupTable {
         let mut table = LookupTable {
             lookup: lookup.clone(),
             columns: Vec::new(),
-            key: by.clone(),
+            key: if by.has_mixed_types() { Column::text(&by.name) } else { by.clone() },
             rows: HashMap::new(),
             unmatched: Cell::new(0),
         };
@@ -68,6 +68,7 @@ impl LookupTable {
             is_required: false,
             key_position: None,
             generated: None,
+            field: None,
             ..columns[*at].clone()
         };
         self.columns = take.iter().map(optional).collect();
@@ -96,7 +97,7 @@ impl LookupTable {
     }
 
     /// Returns the values for a key, or counts it as unmatched.
-    pub(crate) fn get(&self, key: &str) -> Option<&Row> {
+    pub(super) fn get(&self, key: &str) -> Option<&Row> {
         let found = self.rows.get(&*value::canonical(&self.key, key));
         self.unmatched.update(|count| count + u64::from(found.is_none()));
         found
@@ -115,7 +116,9 @@ fn read(
     location: &str,
     consume: impl FnOnce(&[Column], &mut Rows<'_>) -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let table = match source::open_table(spec, location, None)? {
+    let settings =
+        ReadSettings { accepts_row_security: spec.options.row_security, ..ReadSettings::default() };
+    let table = match source::open_table(spec, location, None, settings)? {
         None if berth_transfer_spec::parquet::is_named(location) => {
             Some(parquet::open_lookup(spec, location)?)
         }

@@ -1,46 +1,15 @@
 //! Matches the source's columns with the destination's, creates those that are missing, and converts rows.
 
-use berth_transfer_spec::cast::Cast;
-
-use super::source::{self, RowSource};
-use super::transform;
+use super::transform::{self, BadRow};
 use crate::error::Error;
 use crate::format::edm;
 use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::options::NewColumns;
-use crate::store::Source;
-use crate::table::Table;
-use crate::table::column::{self, Column, Kind};
+use crate::table::column::{self, Column, Field, Kind};
 use crate::table::rows::Row;
 use crate::table::value::Converter;
-
-/// Opens the source of a load, and returns it with the definitions under which the table gets its columns.
-/// `files` is the result of [`source::file_source`], and `existing` that of [`Table::import_columns`].
-pub(super) fn open_source<'a>(
-    spec: &'a TransferSpec,
-    files: Option<&'a dyn Source>,
-    table: &mut dyn Table,
-    existing: Option<&[Column]>,
-) -> Result<(RowSource<'a>, Vec<Column>), Error> {
-    let declared = declared_columns(spec, table, existing.unwrap_or_default())?;
-    let is_text = spec.options.extract.is_some();
-    let mut inferred = match files.filter(|_| existing.is_none() && table.has_schema() && !is_text) {
-        Some(files) => source::infer_columns(spec, files, &declared)?,
-        None => Vec::new(),
-    };
-    inferred.retain(|column| declared.iter().all(|other| other.name != column.name));
-    if table.as_sql().is_some() {
-        // Later files may have more digits.
-        let decimals = inferred.iter_mut().filter(|column| matches!(column.kind, Kind::Decimal(_)));
-        decimals.for_each(|column| column.kind = Kind::Decimal(None));
-    }
-    let source = RowSource::open(spec, files, &[&declared[..], &inferred[..]].concat())?;
-    let typed =
-        |column: &Column| inferred.iter().find(|other| other.name == column.name).unwrap_or(column).clone();
-    let columns: Vec<Column> = source.columns().iter().map(typed).collect();
-    Ok((source, definitions(spec, table, &columns, &declared)?))
-}
+use crate::table::{Destination, Layout};
 
 /// Returns the destination's `existing` columns, followed by the others that `types` declares.
 ///
@@ -48,12 +17,12 @@ pub(super) fn open_source<'a>(
 /// Returns an error if a type is unknown, or contradicts an existing column.
 pub(super) fn declared_columns(
     spec: &TransferSpec,
-    table: &mut dyn Table,
+    table: &mut dyn Destination,
     existing: &[Column],
 ) -> Result<Vec<Column>, Error> {
     let mut columns = existing.to_vec();
     for (name, sql_type) in &spec.options.types {
-        let declared = table.column_of_type(name, sql_type)?;
+        let Some(declared) = table.column_of_type(name, sql_type)? else { continue };
         match find(table, existing, name) {
             None => columns.push(declared),
             Some(column) if (column.kind, column.element) == (declared.kind, declared.element) => {}
@@ -69,25 +38,60 @@ pub(super) fn declared_columns(
     Ok(columns)
 }
 
-/// Returns the definitions under which the destination gets the `source` columns. `declared` is the result of
-/// [`declared_columns`].
+/// Returns the definitions under which the destination is to keep the source's `columns`, without those that it lacks
+/// and may not add.
 ///
 /// # Errors
 /// Returns an error if `types` or `id` names a column that the source lacks.
-pub(super) fn definitions(
+pub(super) fn wanted_columns(
     spec: &TransferSpec,
-    table: &dyn Table,
-    source: &[Column],
-    declared: &[Column],
+    table: &mut dyn Destination,
+    layout: &Layout,
+    mut columns: Vec<Column>,
 ) -> Result<Vec<Column>, Error> {
-    let mut columns = source.to_vec();
+    if spec.options.new_columns == NewColumns::Ignore && !layout.has_schema() {
+        let cause = "it has no fixed columns; use `drop` instead";
+        return Err(Error::invalid(format!("cannot ignore new columns in {}: {cause}", spec.to)));
+    }
+    // A search index also has fields for nested values, so it checks `types` itself.
+    if *layout != Layout::Dynamic {
+        apply_types(spec, table, layout, &mut columns)?;
+    }
+    apply_id(spec, &mut columns)?;
+    let may_add = !matches!(layout, Layout::Fixed(_)) || spec.options.new_columns == NewColumns::Add;
+    columns.retain_mut(|column| {
+        if let Some(cast) = spec.options.cast(&column.name) {
+            column.is_required &= !cast.zero_date_to_null;
+            // Without a schema, only the cast says what the values are to become.
+            if !layout.has_schema() && column.is_untyped() && cast.format.is_some() {
+                column.kind = Kind::DateTime(6);
+            }
+            if let (false, Kind::DateTime(digits), Some(_)) = (layout.has_schema(), column.kind, &cast.zone) {
+                column.kind = Kind::TimestampTz(digits);
+            }
+        }
+        let existing = find(table, layout.columns(), &column.name).filter(|_| layout.has_schema());
+        existing.inspect(|existing| column.name.clone_from(&existing.name)).is_some()
+            || may_add && column.field != Some(Field::Absent)
+    });
+    transform::ensure_distinct(columns.iter().map(|column| column.name.as_str()))?;
+    Ok(columns)
+}
+
+fn apply_types(
+    spec: &TransferSpec,
+    table: &mut dyn Destination,
+    layout: &Layout,
+    columns: &mut [Column],
+) -> Result<(), Error> {
+    let declared = declared_columns(spec, table, layout.columns())?;
     for (name, _) in &spec.options.types {
         let Some(column) = columns.iter_mut().find(|column| column.name == *name) else {
             return Err(Error::invalid(format!(
                 "cannot apply `types` to `{name}`: the source has no such column"
             )));
         };
-        if let Some(typed) = find(table, declared, name) {
+        if let Some(typed) = find(table, &declared, name) {
             *column = Column {
                 name: name.clone(),
                 is_required: column.is_required,
@@ -96,9 +100,10 @@ pub(super) fn definitions(
             };
         }
     }
-    for column in &mut columns {
-        column.is_required &= !cast_of(spec, &column.name).is_some_and(|cast| cast.zero_date_to_null);
-    }
+    Ok(())
+}
+
+fn apply_id(spec: &TransferSpec, columns: &mut [Column]) -> Result<(), Error> {
     if let Some(key) = spec.options.id_fields() {
         columns.iter_mut().for_each(|column| column.key_position = None);
         for (position, name) in (0..=u16::MAX).zip(key) {
@@ -109,18 +114,20 @@ pub(super) fn definitions(
             (column.key_position, column.is_required) = (Some(position), true);
         }
     }
-    Ok(columns)
+    Ok(())
 }
 
 /// Returns the column that the table knows by this name.
-pub(super) fn find<'c>(table: &dyn Table, columns: &'c [Column], name: &str) -> Option<&'c Column> {
-    let is_similar =
-        |column: &&Column| table.ignores_case() && column.name.to_lowercase() == name.to_lowercase();
-    columns.iter().find(|column| column.name == name).or_else(|| columns.iter().find(is_similar))
+pub(super) fn find<'c>(table: &dyn Destination, columns: &'c [Column], name: &str) -> Option<&'c Column> {
+    column::find(columns, name, table.ignores_case())
 }
 
-fn cast_of<'s>(spec: &'s TransferSpec, name: &str) -> Option<&'s Cast> {
-    spec.options.casts.iter().find(|(column, _)| column == name).map(|(_, cast)| cast)
+/// What a row is converted for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Write,
+    /// Values stay the source's own unless a cast alters them, and computed columns are included.
+    Compare,
 }
 
 /// A column that both sides have.
@@ -141,12 +148,6 @@ pub(super) struct Mapping {
     pairs: Vec<Pair>,
 }
 
-/// A row with a value that its column cannot hold.
-pub(super) struct ConversionError {
-    pub(super) row: Row,
-    pub(super) reason: String,
-}
-
 impl Mapping {
     /// Maps the `source` columns to the `existing` ones of a table.
     ///
@@ -154,7 +155,7 @@ impl Mapping {
     /// Returns an error if the table lacks a column and the spec does not ignore it, or a cast has no use.
     pub(super) fn new(
         spec: &TransferSpec,
-        table: &dyn Table,
+        table: &dyn Destination,
         source: &[Column],
         existing: &[Column],
     ) -> Result<Mapping, Error> {
@@ -165,7 +166,7 @@ impl Mapping {
                 // The type of the destination's column takes the place of an annotation.
                 let is_annotation = edm::annotated(&from.name)
                     .is_some_and(|name| source.iter().any(|column| column.name == name));
-                if !is_annotation {
+                if !is_annotation && from.field != Some(Field::Absent) {
                     skip_new_column(spec, &from.name)?;
                 }
                 continue;
@@ -173,13 +174,16 @@ impl Mapping {
             if to.is_computed() && !from.is_computed() {
                 spec.report.skipped(format_args!("column `{}`", to.name), "the destination computes it");
             }
-            let converter = Converter::new(from, to, cast_of(spec, &to.name).or(cast_of(spec, &from.name)))?;
+            let converter =
+                Converter::new(from, to, spec.options.cast(&to.name).or(spec.options.cast(&from.name)))?;
             let converter = (!converter.is_identity() && !to.is_computed()).then_some(converter);
             pairs.push(Pair { index, from: from.clone(), to: to.clone(), converter, altered: 0 });
         }
         transform::ensure_distinct(pairs.iter().map(|pair| pair.to.name.as_str()))?;
-        let is_used =
-            |name: &String| pairs.iter().any(|pair| [&pair.to.name, &pair.from.name].contains(&name));
+        let is_used = |name: &String| {
+            let is_absent = source.iter().any(|from| from.name == *name && from.field == Some(Field::Absent));
+            is_absent || pairs.iter().any(|pair| [&pair.to.name, &pair.from.name].contains(&name))
+        };
         if let Some((name, _)) = spec.options.casts.iter().find(|(name, _)| !is_used(name)) {
             return Err(Error::invalid(format!("cannot cast column `{name}`: no such column is copied")));
         }
@@ -191,50 +195,6 @@ impl Mapping {
             )));
         }
         Ok(Mapping { pairs })
-    }
-
-    /// Maps the `source` columns to the types that a store chooses for their `definitions`, if it does.
-    pub(super) fn negotiate(
-        spec: &TransferSpec,
-        table: &mut dyn Table,
-        source: &[Column],
-        definitions: &[Column],
-        existing: &[Column],
-    ) -> Result<Option<Mapping>, Error> {
-        if spec.options.new_columns == NewColumns::Ignore && !table.has_schema() {
-            let cause = "it has no fixed columns; use `drop` instead";
-            return Err(Error::invalid(format!("cannot ignore new columns in {}: {cause}", spec.to)));
-        }
-        let may_add = existing.is_empty() || spec.options.new_columns == NewColumns::Add;
-        let stored = |column: &Column| match find(table, existing, &column.name) {
-            Some(known) => Some(Column { name: known.name.clone(), ..column.clone() }),
-            None => may_add.then(|| column.clone()),
-        };
-        let wanted: Vec<Column> = definitions.iter().filter_map(stored).collect();
-        transform::ensure_distinct(wanted.iter().map(|column| column.name.as_str()))?;
-        table.map_columns(&wanted)?.map(|stored| Mapping::new(spec, table, source, &stored)).transpose()
-    }
-
-    /// Maps the `selected` ones of the `source` columns to a store without a schema, in which some of them have
-    /// `known` types.
-    pub(super) fn schemaless(
-        source: &[Column],
-        known: &[Column],
-        selected: impl Fn(&str) -> bool,
-    ) -> Mapping {
-        let pair = |(index, from): (usize, &Column)| {
-            let to = known.iter().find(|column| column.name == from.name).unwrap_or(from);
-            Pair {
-                index,
-                from: from.clone(),
-                to: Column { generated: None, ..to.clone() },
-                converter: None,
-                altered: 0,
-            }
-        };
-        Mapping {
-            pairs: source.iter().enumerate().filter(|(_, column)| selected(&column.name)).map(pair).collect(),
-        }
     }
 
     /// Returns the destination's column for each value of a converted row.
@@ -263,16 +223,18 @@ impl Mapping {
     }
 
     /// Converts a row of the source.
-    pub(super) fn convert(&mut self, mut source: Row) -> Result<Row, ConversionError> {
+    pub(super) fn convert(&mut self, mut source: Row, purpose: Purpose) -> Result<Row, BadRow> {
         let mut row = Row::with_capacity(self.pairs.len());
-        for pair in &mut self.pairs {
+        for pair in self.pairs.iter_mut().filter(|pair| purpose == Purpose::Compare || !pair.to.is_computed())
+        {
             let converted = match (&mut pair.converter, &source[pair.index]) {
+                (Some(converter), Some(value)) if purpose == Purpose::Compare => converter.expect(value),
                 (Some(converter), Some(value)) => converter.convert(value),
                 _ => Ok(source[pair.index].take()),
             };
             match converted {
                 Ok(value) => row.push(value),
-                Err(reason) => return Err(ConversionError { row: self.restore(source, row), reason }),
+                Err(reason) => return Err(BadRow { row: self.restore(source, row), reason }),
             }
         }
         for pair in self.pairs.iter_mut().filter(|pair| source[pair.index].is_some()) {
@@ -308,7 +270,7 @@ impl Mapping {
 }
 
 /// Fails if the spec has an `id` that is not the primary key of the `existing` columns.
-fn ensure_key(spec: &TransferSpec, table: &dyn Table, existing: &[Column]) -> Result<(), Error> {
+fn ensure_key(spec: &TransferSpec, table: &dyn Destination, existing: &[Column]) -> Result<(), Error> {
     let Some(wanted) = spec.options.id_fields() else { return Ok(()) };
     let actual = column::primary_key(existing);
     let is_key =

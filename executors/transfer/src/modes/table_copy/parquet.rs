@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
+use std::iter;
 use std::path::{Component, Path};
 
 use berth_transfer_spec::parquet;
@@ -9,26 +10,37 @@ use berth_transfer_spec::parquet;
 use super::stream::Meter;
 use super::{export, file, load};
 use crate::copy::Summary;
-use crate::error::Error;
+use crate::error::{Error, Kind};
+use crate::format::hive;
 use crate::spec::options::Options;
 use crate::spec::{TransferSpec, location};
 use crate::store::connector::Connector;
+use crate::store::{Entry, Prune};
 use crate::table::Table;
+use crate::table::column::{self, Column};
+
+/// The name of each table format, the directory of its log, and how the name of a file in there ends.
+const TABLE_FORMATS: [(&str, &str, &str); 3] = [
+    ("Delta Lake", "_delta_log", ""),
+    ("Apache Hudi", ".hoodie", ""),
+    ("Apache Iceberg", "metadata", ".metadata.json"),
+];
+/// Number of subdirectories that are searched for such a log, from the top down.
+const MAX_TABLE_ROOTS: usize = 100;
 
 /// Returns `true` if the source is a selection of Parquet files.
 pub(super) fn is_source(spec: &TransferSpec) -> bool {
     !location::is_table(&spec.from) && parquet::is_source(&spec.from, &spec.options.include)
 }
 
-/// Downloads the source's files, and opens them as one table.
-pub(super) fn open(spec: &TransferSpec) -> Result<Box<dyn Table>, Error> {
+/// Downloads the source's files, and opens them as one table. `expected` are the destination's columns.
+pub(super) fn open(spec: &TransferSpec, expected: &[Column]) -> Result<Box<dyn Table>, Error> {
     let (source, dir) = (location::source(spec)?, export::temp_dir()?);
     let entries = file::list_files(spec, &*source)?;
+    refuse_table_formats(spec, &entries)?;
     let mut meter = Meter::new(Some(entries.iter().map(|entry| entry.size).sum()), spec.options.rate);
-    let mut partitions = BTreeSet::new();
+
     for entry in entries {
-        partitions
-            .extend(entry.path.rsplit('/').skip(1).filter_map(|dir| Some(dir.split_once('=')?.0.to_owned())));
         // An object's name can contain `..`.
         if !Path::new(&entry.path).components().all(|part| matches!(part, Component::Normal(_))) {
             return Err(Error::invalid(format!(
@@ -36,7 +48,12 @@ pub(super) fn open(spec: &TransferSpec) -> Result<Box<dyn Table>, Error> {
                 entry.path
             )));
         }
-        let path = dir.path().join(&entry.path);
+        let unpadded = |part: &str| {
+            let (name, value) = part.split_once('=')?;
+            Some(format!("{name}={}", hive::unpadded(value, column::find(expected, name, false)?)))
+        };
+        let mut path = dir.path().to_owned();
+        path.extend(entry.path.split('/').map(|part| unpadded(part).unwrap_or_else(|| part.to_owned())));
         let created =
             fs::create_dir_all(path.parent().unwrap_or(dir.path())).and_then(|()| File::create_new(&path));
         export::copy_stream(
@@ -44,18 +61,55 @@ pub(super) fn open(spec: &TransferSpec) -> Result<Box<dyn Table>, Error> {
             &mut created.map_err(export::temp_error)?,
         )?;
     }
-    let mut table = Connector::parquet_files(dir, &location::masked(&spec.from));
-    let columns = table.columns()?.unwrap_or_default();
-    for name in partitions.iter().filter(|name| columns.iter().all(|column| column.name != **name)) {
-        let reason = "it exists only in the names of directories; load them one by one, with `add`";
-        spec.report.skipped(format_args!("column `{name}`"), reason);
+    Ok(Box::new(Connector::parquet_files(dir, &location::masked(&spec.from))))
+}
+
+/// Fails if the files belong to a table format, in which only a log tells which files and rows are current.
+fn refuse_table_formats(spec: &TransferSpec, entries: &[Entry]) -> Result<(), Error> {
+    if location::name_of(&spec.from).is_some() {
+        return Ok(());
     }
-    Ok(Box::new(table))
+    let source = spec.from.trim_end_matches('/');
+    // The source may be a partition of the table, or Iceberg's directory of data files.
+    let above = iter::successors(Some(source), |dir| {
+        let (parent, name) = dir.rsplit_once('/')?;
+        (name.contains('=') || name == "data").then_some(parent)
+    });
+    let below = entries
+        .iter()
+        .flat_map(|Entry { path, .. }| path.match_indices('/').map(|(slash, _)| &path[..slash]));
+    let below: BTreeSet<_> =
+        below.filter(|dir| !dir.contains('=')).map(|dir| (dir.matches('/').count(), dir)).collect();
+    let below = below.iter().take(MAX_TABLE_ROOTS).map(|(_, dir)| format!("{source}/{dir}"));
+    for root in above.map(str::to_owned).chain(below) {
+        for (format, dir, suffix) in TABLE_FORMATS {
+            let Ok(log) = location::source(&TransferSpec { from: format!("{root}/{dir}/"), ..spec.clone() })
+            else {
+                continue;
+            };
+            match log
+                .list(Prune::default())
+                .find(|entry| entry.as_ref().map_or(true, |entry| entry.path.ends_with(suffix)))
+            {
+                Some(Ok(_)) => {
+                    return Err(Error::invalid(format!(
+                        "cannot read {root} as Parquet: it is a table of {format}, whose files include deleted rows and old \
+                         versions; export it with a tool that reads that format, such as DuckDB"
+                    )));
+                }
+                Some(Err(error)) if matches!(error.kind, Kind::Unavailable | Kind::Stopped) => {
+                    return Err(error);
+                }
+                Some(Err(_)) | None => {}
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Opens the Parquet files at the location of a `lookup`, to which the transfer's filters do not apply.
 pub(super) fn open_lookup(spec: &TransferSpec, location: &str) -> Result<Box<dyn Table>, Error> {
-    open(&TransferSpec { from: location.to_owned(), options: Options::default(), ..spec.clone() })
+    open(&TransferSpec { from: location.to_owned(), options: Options::default(), ..spec.clone() }, &[])
 }
 
 /// Writes the rows of the source to a local file, and reads them back if the spec asks for it.

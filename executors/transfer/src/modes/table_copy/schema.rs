@@ -5,8 +5,8 @@ use berth_transfer_spec::Store;
 use jiff::Timestamp;
 
 use super::load::{self, Load};
-use super::source::{self, RowSource, TableSource};
-use super::{columns_of, split};
+use super::source::{self, Input, RowSource};
+use super::{columns_of, destination_table, mapping, split, sql};
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::report::Report;
@@ -15,11 +15,13 @@ use crate::spec::filter::Filter;
 use crate::spec::options::{Options, Verify};
 use crate::table::column::Column;
 use crate::table::schema::{self, Definition, ForeignKey, Index, Object, Reload};
-use crate::table::{self, Clock, SqlTable, Table};
+use crate::table::{self, Clock, Layout, ReadSettings, SqlTable, Table};
 
 /// Replaces the rows of all selected tables, and adds the tables, indexes and foreign keys that are missing.
-pub(super) fn copy(spec: &TransferSpec, to: &mut dyn SqlTable) -> Result<Summary, Error> {
-    let mut source = source::require_table(spec)?;
+pub(crate) fn copy(spec: &TransferSpec) -> Result<Summary, Error> {
+    let mut destination = destination_table(spec)?;
+    let to = sql(&mut *destination)?;
+    let mut source = open_source(spec)?;
     let from = sql(&mut *source)?;
     ensure_separate(spec, from, to)?;
     let names = table_names(spec, from)?;
@@ -53,16 +55,16 @@ pub(super) fn copy(spec: &TransferSpec, to: &mut dyn SqlTable) -> Result<Summary
 }
 
 /// Calls `count` with the spec of each selected table, and returns the sum.
-pub(super) fn sum(
+pub(crate) fn sum(
     spec: &TransferSpec,
     count: impl Fn(&TransferSpec) -> Result<u64, Error>,
 ) -> Result<u64, Error> {
-    let names = table_names(spec, sql(&mut *source::require_table(spec)?)?)?;
+    let names = table_names(spec, sql(&mut *open_source(spec)?)?)?;
     names.iter().map(|name| with_table(spec, name, &count)).sum()
 }
 
-fn sql(table: &mut dyn Table) -> Result<&mut dyn SqlTable, Error> {
-    table.as_sql().ok_or_else(|| Error::invalid("only PostgreSQL and MySQL have schemas that can be copied"))
+fn open_source(spec: &TransferSpec) -> Result<Box<dyn Table>, Error> {
+    source::require_table(spec, ReadSettings { excludes_children: true, ..source::read_settings(spec) })
 }
 
 fn is_native(spec: &TransferSpec) -> bool {
@@ -125,6 +127,7 @@ fn with_table<T>(
         from: location(&spec.from),
         to: location(&spec.to),
         options: Options { casts, types, allow_empty: true, ..spec.options.clone() },
+        is_part_of_schema: true,
         report: Report::default(),
         ..spec.clone()
     };
@@ -150,7 +153,9 @@ fn prepare(
         let is_new = with_table(spec, &name, |spec| {
             let typed = |column| if is_in_key(definition, &column) { to.key_column(column) } else { column };
             let columns: Vec<Column> = columns_of(from, &spec.from)?.into_iter().map(typed).collect();
-            load::prepare(spec, to, &columns)
+            let layout = to.layout()?;
+            let wanted = mapping::wanted_columns(spec, to, &layout, columns)?;
+            to.prepare(&wanted, &spec.options).map(|_| layout == Layout::Missing)
         })?;
         created.extend(is_new.then(|| name.clone()));
 
@@ -247,18 +252,20 @@ fn load_tables(
         sql(&mut *from)?.switch_to(name)?;
         to.switch_to(name)?;
         from = with_table(spec, name, |spec| {
-            let source = TableSource::new(spec, from, Some(started))?;
-            let mut load = Load::new(spec, RowSource::Table(Box::new(source)), to)?;
-            let summary = load.write_all(to)?;
-            to.forget_watermarks()?;
-            load.report(&summary);
+            let mut source = RowSource::new(spec, Input::table(spec, from, Some(started))?, &[])?;
+            let layout = to.layout()?;
+            source.report_omissions(None, &layout)?;
+            let mut load = Load::new(spec, source, to, layout.columns())?;
+            let mut summary = load.write(to)?;
+            load.report()?;
+            load.read_back(to, &mut summary)?;
             rows += summary.rows.unwrap_or(0);
             total.bytes += summary.bytes;
             total.copied += summary.copied;
             load.source.into_table()
         })?;
     }
-    load::refuse_empty(spec, rows)?;
+    spec.refuse_empty(rows)?;
     let is_verified = spec.options.verify == Verify::ReadBack;
     Ok(Summary { files: names.len() as u64, rows: Some(rows), is_verified, ..total })
 }

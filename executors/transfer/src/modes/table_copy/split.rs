@@ -13,16 +13,16 @@ mod store;
 
 use jiff::Timestamp;
 
-use super::incremental;
-use super::load::{self, Load};
-use super::source::{self, RowSource, TableSource};
+use super::load::{self, Draft, Load};
+use super::source::{self, Input, RowSource};
+use super::{columns_of, destination_table, incremental, sql};
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::report::Report;
 use crate::spec::TransferSpec;
-use crate::spec::options::{MAX_SPLITS, Options, RowsMode, Shard, Verify};
-use crate::table::SqlTable;
+use crate::spec::options::{MAX_SPLITS, Options, Shard, Verify};
 use crate::table::column::{self, Column};
+use crate::table::{Layout, SqlTable};
 use crate::task::{self, progress, shutdown};
 use store::{End, Marker, Plan, PlanStore, Receipt, State};
 
@@ -36,7 +36,10 @@ pub(crate) fn lock(table: &mut dyn SqlTable) -> Result<(), Error> {
 }
 
 /// Works on the load until it is published. The first task of an array returns the result of all.
-pub(super) fn run(spec: &TransferSpec, table: &mut dyn SqlTable) -> Result<Summary, Error> {
+pub(crate) fn run(spec: &TransferSpec) -> Result<Summary, Error> {
+    let mut destination = destination_table(spec)?;
+    let table = sql(&mut *destination)?;
+    table.create_records()?;
     // The report goes through the receipt, because any task or attempt may be the one that publishes.
     let options = Options { rate: spec.options.shard_rate(), ..spec.options.clone() };
     let own = TransferSpec { report: Report::new(options.exact), options, ..spec.clone() };
@@ -76,7 +79,7 @@ impl Identity {
         let run = if shard.is_some() { task::array_key() } else { task::run_key() };
         let run = run.map(|key| digest(&(key, rerun)));
         let shard = shard.unwrap_or(Shard { index: 0, count: 1 });
-        let settings = (incremental::load_id(spec, &[])?, rows, verify, exact, splits, transforms);
+        let settings = (incremental::load_id(spec)?, rows, verify, exact, splits, transforms);
         Ok(Identity { owner: digest(&(&run, shard.count, settings)), run, shard })
     }
 }
@@ -140,16 +143,36 @@ fn start<'a>(
     identity: &Identity,
     store: &mut PlanStore<'_>,
 ) -> Result<(Load<'a>, Plan), Error> {
-    let mut source = TableSource::require(spec)?;
-    let has_created_table = load::prepare(spec, store.table, source.columns())?;
+    let mut checkpoint = None;
+    let draft = Draft::open(spec, None, store.table, &mut checkpoint, None)?;
+    let has_created_table = draft.layout == Layout::Missing;
+    let absent_fields = draft.source.transformer.absent_fields();
+    // Any task may be the one that publishes, and it reports this.
+    let report = spec.report.totals();
+    spec.report.ensure_exact()?;
+    spec.report.clear();
     let make_plan = || {
-        let (layout, tasks) = (layout(&source, store.table)?, identity.shard.count);
+        let mut load = draft.prepare(store.table)?;
+        if let Some(fields) = checkpoint {
+            store.table.commit(Some(fields.into_update()))?;
+        }
+        let layout = layout(&load.source, store.table)?;
+        let tasks = identity.shard.count;
         let count = spec.options.splits.unwrap_or(tasks.saturating_mul(SPLITS_PER_TASK).min(MAX_SPLITS));
-        let table = source.splittable()?;
+        let table = load.source.splittable()?;
         let splits = table.plan(count)?.map_or(vec![None], |splits| splits.into_iter().map(Some).collect());
         let (owner, time) = (identity.owner.clone(), format!("{:.0}", Timestamp::now()));
-        let plan = Plan { owner, layout, time, tasks, splits, shared: table.share()?, has_created_table };
-        let load = Load::new(spec, RowSource::Table(Box::new(source)), store.table)?;
+        let plan = Plan {
+            owner,
+            layout,
+            time,
+            tasks,
+            splits,
+            shared: table.share()?,
+            has_created_table,
+            absent_fields,
+            report,
+        };
         store.put_plan(&plan).map(|()| (load, plan))
     };
     make_plan().inspect_err(|_| {
@@ -165,17 +188,18 @@ fn resume<'a>(
     plan: &Plan,
     store: &mut PlanStore<'_>,
 ) -> Result<Option<Load<'a>>, Error> {
-    let mut table = source::require_table(spec)?;
+    let mut table = source::require_table(spec, source::read_settings(spec))?;
     table.as_splittable().into_iter().for_each(|table| table.join(&plan.shared));
-    let source = TableSource::new(spec, table, None)?;
+    let source = RowSource::new(spec, Input::table(spec, table, None)?, &plan.absent_fields)?;
     if layout(&source, store.table)? != plan.layout {
         return store.put_end(&End::Obsolete).map(|()| None);
     }
-    Load::new(spec, RowSource::Table(Box::new(source)), store.table).map(Some)
+    let stored = columns_of(store.table, &spec.to)?;
+    Load::new(spec, source, store.table, &stored).map(Some)
 }
 
-fn layout(source: &TableSource<'_>, destination: &mut dyn SqlTable) -> Result<String, Error> {
-    Ok(digest(&(source.source_columns(), source.columns(), destination.columns()?)))
+fn layout(source: &RowSource<'_>, destination: &mut dyn SqlTable) -> Result<String, Error> {
+    Ok(digest(&(source.input.columns(), source.columns(), destination.columns()?)))
 }
 
 /// A task that has joined a plan.
@@ -198,7 +222,7 @@ impl<'a, 't> Worker<'a, 't> {
         identity: &'a Identity,
         mut store: PlanStore<'t>,
     ) -> Result<Worker<'a, 't>, Error> {
-        let snapshot = load.source.require_table()?.splittable()?.snapshot_id()?;
+        let snapshot = load.source.splittable()?.snapshot_id()?;
         let has_resumed = store.state()?.is_some_and(|state| !state.markers.is_empty());
         Ok(Worker { load, plan, identity, store, snapshot, has_resumed, splits_read: 0 })
     }
@@ -284,15 +308,15 @@ impl<'a, 't> Worker<'a, 't> {
         let marker =
             Marker { rows: rows.unwrap_or(0), bytes, snapshot: snapshot.clone(), checksum, counters };
         store.put_marker(number, &marker)?;
-        store.table.commit()?;
+        store.table.commit_transaction()?;
         store.table.switch_to(&store.name).map(|()| marker)
     }
 
     /// Limits the source to a split, and returns its checksum in this task's snapshot.
     fn select(&mut self, number: usize) -> Result<Option<String>, Error> {
         let options = &self.load.spec.options;
-        let source = self.load.source.require_table()?;
-        let columns = checked_columns(options, source.source_columns());
+        let source = &mut self.load.source;
+        let columns = checked_columns(options, &source.input.columns());
         let table = source.splittable()?;
         table.select_split(self.plan.splits[number].as_deref())?;
         if columns.is_empty() { Ok(None) } else { table.checksum(&columns) }
@@ -328,31 +352,29 @@ impl<'a, 't> Worker<'a, 't> {
     fn publish(&mut self, markers: &[Marker]) -> Result<Receipt, Error> {
         progress::note("publishing the rows");
         let rows = markers.iter().map(|marker| marker.rows).fold(0, u64::saturating_add);
-        self.load.source.require_table()?.splittable()?.select_split(None)?;
+        self.load.source.splittable()?.select_split(None)?;
         self.report_changes(rows)?;
         let Worker { load, store, identity, .. } = self;
         for (index, count) in load.counters().enumerate() {
             *count = markers.iter().filter_map(|marker| marker.counters.get(index)).sum();
         }
         let staged: Vec<String> = (0..markers.len()).map(|number| store.staging_table(number)).collect();
-        let summary = load.write_staged(store.table, &staged, rows)?;
-        if load.spec.options.rows == RowsMode::Replace {
-            store.table.forget_watermarks()?;
-        }
-        load.report(&summary);
-        load.spec.report.ensure_exact()?;
+        let mut summary = load.write_staged(store.table, &staged, rows)?;
+        load.spec.report.include("", &self.plan.report);
+        load.report()?;
+        load.read_back(store.table, &mut summary)?;
         let bytes = markers.iter().map(|marker| marker.bytes).fold(0, u64::saturating_add);
         let receipt =
             Receipt { rows, bytes, data_version: summary.data_version, report: load.spec.report.totals() };
         identity.run.iter().try_for_each(|run| store.put_receipt(run, &receipt))?;
         store.put_end(&End::Published)?;
-        store.table.commit().map(|()| receipt)
+        store.table.commit_transaction().map(|()| receipt)
     }
 
     /// Reports why the staged rows may differ from the source's present ones.
     fn report_changes(&mut self, rows: u64) -> Result<(), Error> {
         let TransferSpec { from, options, report, .. } = self.load.spec;
-        let source = self.load.source.require_table()?;
+        let source = &mut self.load.source;
         if options.verify != Verify::None {
             let count = source.count()?;
             if count != rows {
@@ -393,8 +415,9 @@ impl<'a, 't> Worker<'a, 't> {
     }
 
     fn has_other_columns(&mut self) -> Result<bool, Error> {
-        let columns = source::require_table(self.load.spec)?.columns()?;
-        Ok(columns.as_deref() != Some(self.load.source.require_table()?.source_columns()))
+        let spec = self.load.spec;
+        let columns = source::require_table(spec, source::read_settings(spec))?.columns()?;
+        Ok(columns != Some(self.load.source.input.columns()))
     }
 }
 

@@ -1,15 +1,20 @@
-//! Row transformations. They are applied to columns in this order: `lookup`, `mask`, `drop`, `rename`, `add`.
+//! Row transformations. They are applied to columns in this order: `extract`, `lookup`, `mask`, `drop`, `rename`, `add`.
 
+use std::borrow::Cow;
 use std::collections::HashSet;
 use std::fs;
 
+use berth_transfer_spec::Store;
 use ring::hmac;
 
 use super::lookup::LookupTable;
 use crate::error::Error;
+use crate::format::html;
+use crate::format::json::read_scalar;
 use crate::spec::TransferSpec;
 use crate::spec::options::Transforms;
-use crate::table::column::{self, Column, Kind};
+use crate::table::checkpoint::Settings;
+use crate::table::column::{self, Column, Field, Kind};
 use crate::table::rows::{self, Row};
 
 /// The file in the spec directory that holds the key for `mask`.
@@ -44,20 +49,34 @@ impl Mask {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Origin {
     Column(usize),
-    Masked { index: usize, is_padded: bool },
+    Masked(usize),
     Constant(String),
+}
+
+/// A row with a value that cannot be transformed, or that its column cannot hold.
+#[derive(Debug)]
+pub(super) struct BadRow {
+    pub(super) row: Row,
+    pub(super) reason: String,
 }
 
 /// Applies a spec's transformations to rows with fixed columns.
 pub(super) struct Transformer<'a> {
     spec: &'a TransferSpec,
+    /// Number of the source's columns, including absent fields.
     input_width: usize,
+    /// The index and the original type of each column whose text is extracted.
+    extracted: Vec<(usize, Column)>,
+    /// The columns after `extract` and `lookup`.
+    inputs: Vec<Column>,
     /// Each lookup, and the index of its join column.
     lookups: Vec<(LookupTable, usize)>,
     mask: Option<Mask>,
     /// The output columns.
     columns: Vec<Column>,
     origins: Vec<Origin>,
+    /// The rows pass unchanged.
+    is_identity: bool,
 }
 
 impl<'a> Transformer<'a> {
@@ -68,18 +87,25 @@ impl<'a> Transformer<'a> {
     pub(super) fn new(spec: &'a TransferSpec, source: &[Column]) -> Result<Transformer<'a>, Error> {
         let transforms = &spec.options.transforms;
         let (mut columns, mut lookups) = (source.to_vec(), Vec::new());
+        let mut extracted = Vec::new();
+        for (name, _) in &transforms.extract {
+            let index = position(&columns, name)?;
+            let text = derived_text(&columns[index]);
+            extracted.push((index, std::mem::replace(&mut columns[index], text)));
+        }
         for lookup in &transforms.lookups {
             let by = position(&columns, &lookup.by)?;
             let table = LookupTable::load(spec, lookup, &columns[by])?;
             columns.extend_from_slice(&table.columns);
             lookups.push((table, by));
         }
+        ensure_top_level(spec, &columns)?;
+        let inputs = columns.clone();
         let mut origins: Vec<Origin> = (0..columns.len()).map(Origin::Column).collect();
         for name in &transforms.mask {
             let index = position(&columns, name)?;
-            let Column { kind, is_required, key_position, .. } = columns[index];
-            origins[index] = Origin::Masked { index, is_padded: matches!(kind, Kind::Char(_)) };
-            columns[index] = Column { is_required, key_position, ..Column::text(name) };
+            origins[index] = Origin::Masked(index);
+            columns[index] = derived_text(&columns[index]);
         }
         for name in &transforms.drop {
             let index = position(&columns, name)?;
@@ -99,10 +125,13 @@ impl<'a> Transformer<'a> {
         Ok(Transformer {
             spec,
             input_width: source.len(),
+            extracted,
+            inputs,
             lookups,
             mask: Mask::load(spec)?,
             columns,
             origins,
+            is_identity: transforms.is_empty(),
         })
     }
 
@@ -111,30 +140,75 @@ impl<'a> Transformer<'a> {
         &self.columns
     }
 
-    pub(super) fn input_width(&self) -> usize {
-        self.input_width
+    /// Gives a column a constant value, unless the source has it or the spec drops it.
+    pub(super) fn supply(&mut self, name: &str, value: &str) {
+        let constant = Origin::Constant(value.to_owned());
+        match self.columns.iter().position(|column| column.name == name) {
+            Some(index)
+                if self.columns[index].field == Some(Field::Absent)
+                    && matches!(self.origins[index], Origin::Column(_)) =>
+            {
+                self.origins[index] = constant
+            }
+            None if column::find(&self.inputs, name, false).is_none() => {
+                self.columns.push(Column::text(name));
+                self.origins.push(constant);
+            }
+            Some(_) | None => return,
+        }
+        self.is_identity = false;
     }
 
-    /// Transforms a row, which must have a value for each of the source's columns.
-    pub(super) fn apply(&self, mut row: Row) -> Row {
-        if self.spec.options.transforms.is_empty() {
-            return row;
+    pub(super) fn absent_fields(&self) -> Vec<String> {
+        let absent = self.inputs.iter().filter(|column| column.field == Some(Field::Absent));
+        absent.map(|column| column.name.clone()).collect()
+    }
+
+    /// Like [`Transformer::columns`], with the types that were `inferred` for the source's columns.
+    pub(super) fn typed_columns(&self, inferred: &[Option<Kind>]) -> Vec<Column> {
+        let typed = |(column, origin): (&Column, &Origin)| {
+            let kind = if let Origin::Column(index) = origin {
+                inferred.get(*index).copied().flatten()
+            } else {
+                None
+            };
+            Column { kind: kind.unwrap_or(column.kind), ..column.clone() }
+        };
+        self.columns.iter().zip(&self.origins).map(typed).collect()
+    }
+
+    /// Transforms a row. It has no values for the absent fields, which come last.
+    pub(super) fn apply(&self, mut row: Row) -> Result<Row, BadRow> {
+        row.resize(self.input_width, None);
+        if self.is_identity {
+            return Ok(row);
+        }
+        let mut failure = None;
+        for (index, column) in &self.extracted {
+            match extract(column, row[*index].as_deref()) {
+                Ok(text) => row[*index] = text,
+                Err(cause) => failure = Some(format!("cannot extract text from `{}`: {cause}", column.name)),
+            }
         }
         for (table, by) in &self.lookups {
-            match row[*by].as_deref().and_then(|key| table.get(key)) {
+            match content(&self.inputs[*by], row[*by].as_deref()).and_then(|key| table.get(&key)) {
                 Some(values) => row.extend_from_slice(values),
                 None => row.resize(row.len() + table.columns.len(), None),
             }
         }
         let value = |origin: &Origin| match *origin {
             Origin::Column(index) => row[index].take(),
-            Origin::Masked { index, is_padded } => {
-                let value = row[index].as_deref()?;
-                Some(self.mask.as_ref()?.hash(if is_padded { value.trim_end_matches(' ') } else { value }))
+            Origin::Masked(index) => {
+                Some(self.mask.as_ref()?.hash(&content(&self.inputs[index], row[index].as_deref())?))
             }
             Origin::Constant(ref value) => Some(value.clone()),
         };
-        self.origins.iter().map(value).collect()
+        // A bad row is masked too, because it is written to a file.
+        let row = self.origins.iter().map(value).collect();
+        match failure {
+            None => Ok(row),
+            Some(reason) => Err(BadRow { row, reason }),
+        }
     }
 
     /// Forgets the counts, before the source is read again.
@@ -151,6 +225,79 @@ impl<'a> Transformer<'a> {
     pub(super) fn report(&self) {
         self.lookups.iter().for_each(|(table, _)| table.report(&self.spec.report));
     }
+}
+
+/// Returns a column for text that is made from the values of another.
+fn derived_text(column: &Column) -> Column {
+    let Column { is_required, key_position, field, .. } = *column;
+    Column { is_required, key_position, field, ..Column::text(&column.name) }
+}
+
+/// Returns a value without what its column adds to it: padding, or the quotes that a field's strings get as soon as one
+/// document has another type.
+fn content<'v>(column: &Column, value: Option<&'v str>) -> Option<Cow<'v, str>> {
+    let value = value?;
+    match column.kind {
+        Kind::Char(_) => Some(value.trim_end_matches(' ').into()),
+        _ if column.has_mixed_types() => {
+            read_scalar(value).map_or(Some(value.into()), |text| text.map(Cow::Owned))
+        }
+        _ => Some(value.into()),
+    }
+}
+
+/// Returns the text of a value that is HTML, or the reason why it has none.
+fn extract(column: &Column, value: Option<&str>) -> Result<Option<String>, String> {
+    let Some(value) = value else { return Ok(None) };
+    let markup = match column.kind {
+        Kind::Bytes => Some(html::decode(&rows::bytes(value).unwrap_or_default())?),
+        Kind::Json | Kind::Array if value.starts_with(['{', '[']) => {
+            return Err("it is an object or an array; select the string in a `query`".to_owned());
+        }
+        Kind::Json => read_scalar(value)?,
+        _ => Some(value.to_owned()),
+    };
+    markup.as_deref().map(html::to_text).transpose()
+}
+
+/// Rejects a name such as `user.mail` if it also denotes a nested field, as it does to a search index.
+fn ensure_top_level(spec: &TransferSpec, columns: &[Column]) -> Result<(), Error> {
+    let Transforms { mask, drop, .. } = &spec.options.transforms;
+    let is_nested = |path: &&String| {
+        let mut parents =
+            path.match_indices('.').filter_map(|(dot, _)| column::find(columns, &path[..dot], false));
+        parents.any(|parent| parent.kind == Kind::Json)
+    };
+    match mask.iter().chain(drop).find(is_nested).filter(|_| Store::of(&spec.to).is_some_and(Store::is_index))
+    {
+        Some(path) => Err(Error::invalid(format!(
+            "cannot transform `{path}`: only top-level fields can be masked or dropped"
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// Describes the transformations and casts. The values of `add` are left out, because they often name the run.
+pub(crate) fn settings(spec: &TransferSpec) -> Result<Settings, Error> {
+    let Transforms { extract, lookups, mask, drop, rename, add } = &spec.options.transforms;
+    let key = Mask::load(spec)?.map(|mask| mask.hash(MASK_KEY_FILE)).unwrap_or_default();
+    let mut settings = Settings::default();
+    let Settings { transforms, losses } = &mut settings;
+    transforms.extend(extract.iter().map(|(name, _)| format!("`extract {name}`")));
+    transforms
+        .extend(lookups.iter().map(|lookup| format!("`lookup {} by {}`", lookup.take.join(","), lookup.by)));
+    transforms.extend(mask.iter().map(|name| format!("`mask {name}` with the key {key:.8}")));
+    transforms.extend(rename.iter().map(|(old, new)| format!("`rename {old}={new}`")));
+    transforms.extend(add.iter().map(|(name, _)| format!("`add {name}`")));
+    losses.extend(drop.iter().map(|name| format!("`drop {name}`")));
+    let digest = |cast| blake3::hash(format!("{cast:?}").as_bytes()).to_string();
+    losses.extend(
+        spec.options
+            .casts
+            .iter()
+            .map(|(name, cast)| format!("`cast {name}` with the rules {:.8}", digest(cast))),
+    );
+    Ok(settings)
 }
 
 fn position(columns: &[Column], name: &str) -> Result<usize, Error> {
@@ -224,7 +371,7 @@ mod tests {
         let transformer = Transformer::new(&spec, &["mail", "region"].map(Column::text)).unwrap();
         let row = |values: &[&str]| values.iter().map(|value| Some((*value).to_owned())).collect::<Row>();
         assert_eq!(column::names(transformer.columns()), ["mail", "land", "day"]);
-        assert_eq!(transformer.apply(row(&[mail, "1"])), row(&[hash, "NL", "2026-01-31"]));
+        assert_eq!(transformer.apply(row(&[mail, "1"])).unwrap(), row(&[hash, "NL", "2026-01-31"]));
 
         let error = |names: &[&str]| {
             let columns: Vec<Column> = names.iter().copied().map(Column::text).collect();

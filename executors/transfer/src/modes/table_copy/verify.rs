@@ -6,55 +6,40 @@
 
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek, Write};
-use std::mem;
 
-use super::mapping::{self, Mapping};
-use super::source::{self, RowSource, TableSource};
-use super::{columns_of, stream};
+use super::load::{Draft, Load};
+use super::mapping::{self, Purpose};
+use super::source::{self, RowSource};
+use super::{open_destination, stream};
 use crate::copy::digest::DigestSum;
 use crate::error::{Error, Kind};
-use crate::format::{ExportedRows, edm};
+use crate::format::ExportedRows;
+use crate::spec::TransferSpec;
 use crate::spec::options::{NewColumns, RowsMode};
-use crate::spec::{TransferSpec, location};
-use crate::table::column::Column;
-use crate::table::rows::Reader;
-use crate::table::{Export, Table, value};
+use crate::table::column::{Column, Field};
+use crate::table::rejected::RejectedRows;
+use crate::table::rows::{self, Reader};
+use crate::table::{Destination, Difference, Export, Import, Layout, ReadBack, value};
 
 /// Number of temporary files. Matching takes 32 bytes of memory per row, divided by this number.
 const PARTITIONS: usize = 128;
 /// The size of the source's rows that are normalized at a time.
 const BATCH_BYTES: usize = 256 << 10;
-/// The property that Azure Table Storage sets itself.
-const SERVICE_TIMESTAMP: &str = "Timestamp";
 
-/// How a table differs from the source.
-#[derive(Debug, Default)]
-pub(super) struct Difference {
-    /// Number of rows that both sides have.
-    matching: u64,
-    /// Number of the source's rows that the table lacks, or has with other values.
-    missing: u64,
-    /// Number of the table's rows that equal no row of the source.
-    surplus: u64,
-    /// Why the first row that the table cannot hold does not fit.
-    first_failure: Option<String>,
-    /// A digest of the table's content.
-    pub(super) data_version: String,
-}
-
-impl Difference {
-    /// Fails if more than `tolerated` rows are missing or, with `rows: replace`, if the table has other rows.
-    pub(super) fn ensure_match(&self, spec: &TransferSpec, tolerated: u64) -> Result<(), Error> {
-        let Difference { missing, surplus, first_failure, .. } = self;
-        if *missing <= tolerated && (*surplus == 0 || spec.options.rows != RowsMode::Replace) {
-            return Ok(());
-        }
-        let example = first_failure.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
-        let counts = format!(
-            "{missing} rows are missing or have other values, and {surplus} are only in the destination"
-        );
-        Err(mismatch(spec, &(counts + &example)))
+/// Fails if more than `tolerated` rows are missing or, with `rows: replace`, if the destination has other rows.
+pub(super) fn ensure_match(
+    spec: &TransferSpec,
+    difference: &Difference,
+    tolerated: u64,
+) -> Result<(), Error> {
+    let Difference { missing, surplus, example, .. } = difference;
+    if *missing <= tolerated && (*surplus == 0 || spec.options.rows != RowsMode::Replace) {
+        return Ok(());
     }
+    let example = example.as_ref().map(|reason| format!("; {reason}")).unwrap_or_default();
+    let counts =
+        format!("{missing} rows are missing or have other values, and {surplus} are only in the destination");
+    Err(mismatch(spec, &(counts + &example)))
 }
 
 fn mismatch(spec: &TransferSpec, cause: &str) -> Error {
@@ -66,30 +51,28 @@ fn mismatch(spec: &TransferSpec, cause: &str) -> Error {
 ///
 /// # Errors
 /// Returns an error if the rows differ.
-pub(super) fn verify(spec: &TransferSpec) -> Result<u64, Error> {
-    let table = location::table(&spec.dir, &spec.to, None)?;
-    let mut table =
-        table.ok_or_else(|| Error::invalid("cannot verify the destination: it is not a table"))?;
-    let (files, existing) = (source::file_source(spec)?, columns_of(&mut *table, &spec.to)?);
-    let fixed = table.import_columns()?.unwrap_or_default();
-    let (mut source, definitions) = mapping::open_source(spec, files.as_deref(), &mut *table, Some(&fixed))?;
-    let mut mapping = match table.as_sql() {
-        None => Mapping::negotiate(spec, &mut *table, source.columns(), &definitions, &fixed)?
-            .unwrap_or_else(|| schemaless_mapping(source.columns(), &existing)),
-        Some(table) => {
-            let absent = source
-                .columns()
-                .iter()
-                .find(|column| mapping::find(table, &existing, &column.name).is_none());
-            if let Some(column) = absent.filter(|_| spec.options.new_columns != NewColumns::Ignore) {
-                return Err(mismatch(spec, &format!("it has no column `{}`", column.name)));
-            }
-            Mapping::new(spec, table, source.columns(), &existing)?
+pub(crate) fn verify(spec: &TransferSpec) -> Result<u64, Error> {
+    let files = source::file_source(spec)?;
+    let destination = &mut *open_destination(spec)?;
+    let draft = Draft::open(spec, files.as_deref(), destination, &mut None, None)?;
+    if draft.layout == Layout::Missing {
+        return Err(Error::new(Kind::NotFound, format!("{} does not exist", spec.to)));
+    }
+    if let Layout::Fixed(existing) = &draft.layout
+        && spec.options.new_columns != NewColumns::Ignore
+    {
+        let mut needed = draft.source.columns().iter().filter(|column| column.field != Some(Field::Absent));
+        if let Some(column) =
+            needed.find(|column| mapping::find(destination, existing, &column.name).is_none())
+        {
+            return Err(mismatch(spec, &format!("it has no column `{}`", column.name)));
         }
-    };
+    }
+    let mut load = draft.prepare(destination)?;
     if let Some(expected) = &spec.options.data_version {
         let mut count = 0;
-        let found = read_digests(&mut *table, &mapping.columns(), |_| {
+        let columns = stored_columns(&load, destination)?;
+        let found = read_digests(destination, &columns, |_| {
             count += 1;
             Ok(())
         })?;
@@ -99,75 +82,61 @@ pub(super) fn verify(spec: &TransferSpec) -> Result<u64, Error> {
             Err(mismatch(spec, "it has changed since the transfer"))
         };
     }
-    let difference = compare(&mut source, &mut mapping, &mut *table)?;
-    difference.ensure_match(spec, spec.options.bad_rows)?;
+    let difference = compare(&mut load, destination)?;
+    ensure_match(spec, &difference, spec.options.bad_rows)?;
     let Difference { matching, missing, .. } = difference;
     spec.report.skipped_many(
         missing,
         format_args!("{missing} rows"),
         "they differ, and `bad_rows` permits it",
     );
-    mapping.report(&spec.report);
+    load.mapping.report(&spec.report);
     Ok(matching)
 }
 
-/// Returns the mapping under which the values of a store without a schema are compared.
-pub(super) fn schemaless_mapping(source: &[Column], existing: &[Column]) -> Mapping {
-    Mapping::schemaless(source, existing, |name| name != SERVICE_TIMESTAMP && edm::annotated(name).is_none())
+/// Reads the source and the destination, and compares them.
+pub(super) fn compare(load: &mut Load<'_>, destination: &mut dyn Destination) -> Result<Difference, Error> {
+    let rejected = RejectedRows::unlimited();
+    let mut difference = if let ReadBack::Lookup(index) = destination.read_back() {
+        let mut import = Import { rejected: rejected.clone(), ..load.import() };
+        // The ID of a document may be a digest of its text, so the values must be spelled as they were written.
+        load.with_rows(Purpose::Write, rejected.clone(), |next| index.compare(next, &mut import))?
+    } else {
+        let columns = stored_columns(load, destination)?;
+        let mut digests = Digests::new()?;
+        load.with_rows(Purpose::Compare, rejected.clone(), |next| {
+            loop {
+                let batch = rows::next_batch(next, usize::MAX, BATCH_BYTES)?;
+                if batch.is_empty() {
+                    return Ok(());
+                }
+                for row in destination.normalize(batch)? {
+                    digests.add(&digest(&columns, row.iter().map(Option::as_deref)), Side::Source)?;
+                }
+            }
+        })?;
+        let data_version =
+            read_digests(destination, &columns, |digest| digests.add(digest, Side::Destination))?;
+        Difference { data_version: Some(data_version), ..digests.count().map_err(spool_error)? }
+    };
+    difference.missing += rejected.total();
+    difference.example = difference.example.or(rejected.first_reason());
+    Ok(difference)
 }
 
-/// Reads the source and the table, and compares them.
-pub(super) fn compare(
-    source: &mut RowSource<'_>,
-    mapping: &mut Mapping,
-    table: &mut dyn Table,
-) -> Result<Difference, Error> {
-    let (columns, mut digests) = (mapping.columns(), Digests::new()?);
-    let (mut difference, mut malformed) = (Difference::default(), 0);
-    let mut count_malformed = |_: &_, _| {
-        malformed += 1;
-        Ok(())
-    };
-    mapping.reset();
-    let mut add = |batch| {
-        table.normalize(batch)?.iter().try_for_each(|row| {
-            digests.add(&digest(&columns, row.iter().map(Option::as_deref)), Side::Source)
-        })
-    };
-    source.with_rows(&mut count_malformed, |next| {
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        while let Some(row) = next()? {
-            match mapping.convert(row) {
-                Ok(row) => {
-                    bytes += size_of_val(&row[..]) + row.iter().flatten().map(String::len).sum::<usize>();
-                    batch.push(row);
-                }
-                Err(failure) => {
-                    difference.missing += 1;
-                    difference.first_failure.get_or_insert(failure.reason);
-                }
-            }
-            if bytes >= BATCH_BYTES {
-                add(mem::take(&mut batch))?;
-                bytes = 0;
-            }
-        }
-        add(batch)
-    })?;
-    difference.missing += malformed;
-    difference.data_version = read_digests(table, &columns, |digest| digests.add(digest, Side::Destination))?;
-    digests.count(&mut difference).map_err(spool_error)?;
-    Ok(difference)
+/// Returns the type in which each value of a row is compared, if it is.
+fn stored_columns(load: &Load<'_>, destination: &mut dyn Destination) -> Result<Vec<Option<Column>>, Error> {
+    load.mapping.columns().iter().map(|column| destination.stored_as(column)).collect()
 }
 
 /// Reads the source again, and compares it with the file that it was exported to.
 pub(super) fn compare_export(
-    source: &mut TableSource<'_>,
+    source: &mut RowSource<'_>,
     mut file: ExportedRows<'_>,
 ) -> Result<Difference, Error> {
     let (indexes, mut digests) = (file.indexes(), Digests::new()?);
-    let columns: Vec<Column> = indexes.iter().map(|index| source.columns()[*index].clone()).collect();
-    source.with_rows(|next| {
+    let columns: Vec<_> = indexes.iter().map(|index| source.columns().get(*index).cloned()).collect();
+    source.with_rows(RejectedRows::default(), |next| {
         while let Some(row) = next()? {
             digests
                 .add(&digest(&columns, indexes.iter().map(|index| row[*index].as_deref())), Side::Source)?;
@@ -179,25 +148,31 @@ pub(super) fn compare_export(
         meter.add(row.iter().flatten().map(String::len).sum())?;
         digests.add(&digest(&columns, row.iter().map(Option::as_deref)), Side::Destination)?;
     }
-    let mut difference = Difference::default();
-    digests.count(&mut difference).map_err(spool_error)?;
-    Ok(difference)
+    digests.count().map_err(spool_error)
 }
 
 /// Calls `visit` with the digest of each of the table's rows, and returns their sum.
 fn read_digests(
-    table: &mut dyn Table,
-    columns: &[Column],
+    destination: &mut dyn Destination,
+    columns: &[Option<Column>],
     mut visit: impl FnMut(&blake3::Hash) -> Result<(), Error>,
 ) -> Result<String, Error> {
+    let table = destination
+        .read_back()
+        .table()
+        .ok_or_else(|| Error::invalid("a search index has no data version"))?;
     stream::pipe(
         |to| table.export(&Export::default(), to),
         |from| {
             let mut meter = stream::Meter::new(None, 0);
             let (mut from, mut sum) = (Reader::new(meter.reader(from)), DigestSum::default());
             let names = from.read_header().map_err(Error::from_read)?;
-            let indexes: Vec<Option<usize>> =
-                columns.iter().map(|column| names.iter().position(|name| *name == column.name)).collect();
+            let indexes: Vec<Option<usize>> = columns
+                .iter()
+                .map(|column| {
+                    column.as_ref().and_then(|column| names.iter().position(|name| *name == column.name))
+                })
+                .collect();
             while let Some(row) = from.next_checked().map_err(Error::from_read)? {
                 let digest = digest(columns, indexes.iter().map(|index| row[(*index)?].as_deref()));
                 sum.add(&digest);
@@ -208,9 +183,10 @@ fn read_digests(
     )
 }
 
-fn digest<'v>(columns: &[Column], values: impl Iterator<Item = Option<&'v str>>) -> blake3::Hash {
+fn digest<'v>(columns: &[Option<Column>], values: impl Iterator<Item = Option<&'v str>>) -> blake3::Hash {
     let mut hasher = blake3::Hasher::new();
     for (column, value) in columns.iter().zip(values) {
+        let Some(column) = column else { continue };
         let value = value.map(|value| value::canonical(column, value));
         hasher.update(&value.as_ref().map_or(u64::MAX, |value| value.len() as u64).to_le_bytes());
         hasher.update(value.unwrap_or_default().as_bytes());
@@ -241,8 +217,9 @@ impl Digests {
         self.partitions[usize::from(bytes[31]) % PARTITIONS].write_all(&bytes[..16]).map_err(spool_error)
     }
 
-    /// Adds the numbers of matching and unmatched rows to `difference`.
-    fn count(self, difference: &mut Difference) -> io::Result<()> {
+    /// Counts the matching and the unmatched rows.
+    fn count(self) -> io::Result<Difference> {
+        let mut difference = Difference::default();
         for partition in self.partitions {
             let (mut file, mut bytes) = (partition.into_inner()?, Vec::new());
             file.rewind()?;
@@ -257,7 +234,7 @@ impl Digests {
                 difference.surplus += destination.saturating_sub(source);
             }
         }
-        Ok(())
+        Ok(difference)
     }
 }
 

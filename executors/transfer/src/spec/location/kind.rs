@@ -16,7 +16,7 @@ use crate::store::search::{self, Search};
 use crate::store::sftp::Sftp;
 use crate::store::solr::{self, Solr};
 use crate::store::{Sink, Source};
-use crate::table::Table;
+use crate::table::WritableTable;
 
 type Opened<T> = Result<Box<T>, Error>;
 
@@ -34,7 +34,7 @@ pub(super) enum Open {
     /// Opens a directory or a single file.
     Files(fn(&str, &Connection, &str, &Options) -> Opened<dyn Files>),
     /// Opens a table, or the result of a query.
-    Table(fn(&str, &Connection, &str, Option<&str>) -> Opened<dyn Table>),
+    Table(fn(&str, &Connection, &str, Option<&str>) -> Opened<dyn WritableTable>),
     /// A search index, which has its own modes.
     Index,
     /// A queue, which only triggers jobs.

@@ -11,7 +11,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
 use crate::format::edm::{self, EdmType};
-use crate::table::column::{Column, Kind};
+use crate::table::column::{Column, Field, Kind};
 use crate::table::rows::Row;
 use crate::table::value::number::Decimal;
 
@@ -93,6 +93,7 @@ impl Schema {
             };
             columns.extend([Column { kind, ..Column::text(name) }, Column::text(&edm::annotation(name))]);
         }
+        columns.iter_mut().for_each(|column| column.field = Some(Field::Present));
         columns
     }
 

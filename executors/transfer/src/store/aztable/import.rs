@@ -2,7 +2,6 @@
 //! transfer is interrupted.
 
 use std::collections::{BTreeMap, HashSet};
-use std::io::{BufReader, Read};
 use std::slice;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;
@@ -12,7 +11,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use ureq::http::Method;
 
 use super::entity::{Entity, EntityWriter, PARTITION, ROW, TIMESTAMP};
-use super::{AzTable, BUFFER_SIZE, error_code};
+use super::{AzTable, error_code};
 use crate::error::{Error, Kind};
 use crate::format::edm::EdmType;
 use crate::http::{is_transient, status_error};
@@ -21,7 +20,7 @@ use crate::spec::options::RowsMode;
 use crate::table::Import;
 use crate::table::column::Column;
 use crate::table::rejected::{self, RejectedRows};
-use crate::table::rows::{Reader, Row};
+use crate::table::rows::{self, Row, Rows};
 
 /// Maximum number of entities per batch request.
 const MAX_BATCH_ENTITIES: usize = 100;
@@ -63,24 +62,18 @@ impl Key {
     }
 }
 
-pub(super) fn import(table: &mut AzTable, from: &mut dyn Read, options: &mut Import) -> Result<u64, Error> {
-    let mut from = Reader::new(BufReader::with_capacity(BUFFER_SIZE, from));
-    let names = from.read_header().map_err(Error::from_read)?;
-    let known = |name: &String| options.columns.iter().find(|column| column.name == *name).cloned();
-    let columns: Vec<Column> =
-        names.iter().map(|name| known(name).unwrap_or_else(|| Column::text(name))).collect();
-    let mut load = Load::new(table, &columns)?;
-    options.rejected.set_columns(&names);
+pub(super) fn import(table: &AzTable, next: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {
+    let mut load = Load::new(table, &table.prepared)?;
     options.rejected.is_non_atomic = true;
     let mut count = 0;
     loop {
-        let rows = from.next_batch(GROUP_ROWS, GROUP_BYTES).map_err(Error::from_read)?;
+        let rows = rows::next_batch(next, GROUP_ROWS, GROUP_BYTES)?;
         if rows.is_empty() {
             break;
         }
         let rows = load.accept(rows, &mut options.rejected)?;
         load.report_conversions(&rows, &options.report);
-        options.report.ensure_exact()?;
+        options.ensure_exact()?;
         count += load.put(rows, &mut options.rejected)?;
     }
     // Delete old rows last, so that readers never miss a row that is being replaced.

@@ -1,15 +1,13 @@
 //! Imports rows into a MySQL or MariaDB table in one transaction.
 
-use std::io::{BufReader, Read};
-
 use mysql::prelude::Queryable;
 
-use super::{BUFFER_SIZE, Mysql, quoted, values};
+use super::{Mysql, quoted, values};
 use crate::error::{Error, Kind};
 use crate::spec::options::RowsMode;
 use crate::table::column::{self, Column};
-use crate::table::rows::{Reader, Row};
-use crate::table::{self, Deletions, Import, RECEIPTS_TABLE, STAGING_TABLE, Table, rejected};
+use crate::table::rows::{self, Row, Rows};
+use crate::table::{self, Deletions, Import, STAGING_TABLE, SqlTable as _, Table, rejected};
 
 /// A query that finds another table with a cascading foreign key to this one. It sees only tables that the
 /// account can read.
@@ -34,11 +32,9 @@ const BATCH_COLUMN: &str = "berth_batch";
 const HARMLESS_WARNINGS: [u16; 3] = [1287, 1592, 1681];
 
 /// Opens a transaction and writes the rows. Returns the number of rows that the database has stored.
-pub(super) fn import(table: &mut Mysql, from: &mut dyn Read, options: &mut Import) -> Result<u64, Error> {
+pub(super) fn import(table: &mut Mysql, rows: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {
     with_writer(table, options, |writer, options| {
-        let mut from = Reader::new(BufReader::with_capacity(BUFFER_SIZE, from));
-        from.read_header().map_err(Error::from_read)?;
-        from.in_batches(|rows, _| {
+        rows::in_batches(rows, |rows| {
             rejected::insert_bisecting(rows, &mut options.rejected, &mut |rows| writer.try_write(rows))
         })
     })
@@ -49,7 +45,7 @@ pub(super) fn import_staged(table: &mut Mysql, names: &[String], options: &mut I
     with_writer(table, options, |writer, _| names.iter().map(|name| writer.copy(name)).sum())
 }
 
-/// Opens a transaction, and calls `write` unless this run has already appended its rows.
+/// Opens a transaction, and calls `write`.
 fn with_writer(
     table: &mut Mysql,
     options: &mut Import,
@@ -69,11 +65,6 @@ fn with_writer(
         );
         return Err(Error::new(Kind::Rejected, why));
     }
-    let receipt = options.receipt.as_ref();
-    if receipt.is_some() {
-        let columns = "receipt varchar(500) PRIMARY KEY, at timestamp NOT NULL DEFAULT CURRENT_TIMESTAMP";
-        table.ensure_table(RECEIPTS_TABLE, columns)?;
-    }
     // Some servers forbid creating a temporary table inside a transaction.
     let merge =
         (options.rows == RowsMode::Merge).then(|| Merge::prepare(table, &columns, options)).transpose()?;
@@ -82,14 +73,9 @@ fn with_writer(
     if !table.is_reloading {
         table.begin_transaction()?;
     }
-    if let Some(receipt) = receipt
-        && !record_receipt(table, receipt)?
-    {
-        options.is_repeated = true;
-        return Ok(0);
-    }
     if options.rows == RowsMode::Replace {
         delete_all(table)?;
+        table.forget_progress()?;
     }
     let max_packet = max_packet.unwrap_or(STATEMENT_SIZE);
     let has_timestamps = columns.iter().any(|column| matches!(column.kind, column::Kind::TimestampTz(_)));
@@ -129,7 +115,7 @@ fn switch_to_utc(table: &mut Mysql, options: &Import) -> Result<(), Error> {
 }
 
 /// Runs a query whose parameters are the table's database and name.
-fn find_in_catalog(table: &mut Mysql, query: &str) -> Result<Option<String>, Error> {
+pub(super) fn find_in_catalog(table: &mut Mysql, query: &str) -> Result<Option<String>, Error> {
     table.conn.exec_first(query, (&table.schema, &table.table)).map_err(|error| table.failed(&error))
 }
 
@@ -166,14 +152,6 @@ fn write_values(columns: &[Column], row: &Row, text: &mut String) -> Result<(), 
         text.push(if number == 0 { '(' } else { ',' });
         values::write(column, value.as_deref(), text)
     })
-}
-
-/// Records, as part of the import transaction, that this run has appended its rows. Returns `false` if that
-/// was already recorded.
-fn record_receipt(table: &mut Mysql, receipt: &str) -> Result<bool, Error> {
-    let statement = format!("INSERT IGNORE INTO {RECEIPTS_TABLE} (receipt) VALUES (?)");
-    table.conn.exec_drop(statement, (receipt,)).map_err(|error| table.failed(&error))?;
-    Ok(table.conn.affected_rows() == 1)
 }
 
 /// Formats one expression per column, separated by commas. `format` receives the quoted name.
@@ -354,9 +332,7 @@ impl Writer<'_> {
     /// Improves the error for a single row. The database names only one of two colliding keys, and numbers the
     /// rows of each statement from 1.
     fn explain(&mut self, row: &Row, error: Error) -> Error {
-        if error.message.contains("Duplicate entry")
-            && let Some(existing) = self.existing_key(row)
-        {
+        if let Some(existing) = self.existing_key(row) {
             let key = self.columns.iter().zip(row).filter(|(column, _)| column.key_position.is_some());
             let key = key.filter_map(|(_, value)| value.as_deref()).collect::<Vec<_>>().join(", ");
             return table::key_collision(&self.table.display_name, &key, &existing);

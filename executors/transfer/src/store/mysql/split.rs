@@ -7,8 +7,8 @@ use mysql::prelude::Queryable;
 use super::{Mysql, import, quoted, values};
 use crate::error::{self, Error};
 use crate::table::column::{self, Column, Kind};
-use crate::table::split::{self, Range, RangeSource, SPLITS_TABLE, Splittable, Staging};
-use crate::table::{Import, Table};
+use crate::table::split::{self, Range, RangeSource, Splittable, Staging};
+use crate::table::{CHECKPOINTS_TABLE, Import, Table, sql};
 
 /// The condition for a table's records whose names have a prefix. It takes the table, and the prefix twice.
 const RECORDS: &str = "destination = ? AND name >= ? AND name < concat(?, '~')";
@@ -101,7 +101,7 @@ impl Staging for Mysql {
     }
 
     fn records(&mut self, table: &str, prefix: &str) -> Result<BTreeMap<String, String>, Error> {
-        let query = format!("SELECT name, value FROM {} WHERE {RECORDS}", self.qualified(SPLITS_TABLE));
+        let query = format!("SELECT name, value FROM {} WHERE {RECORDS}", self.qualified(CHECKPOINTS_TABLE));
         match self.conn.exec(query, (table, prefix, prefix)).map_err(|error| self.failed(&error)) {
             Err(error) if matches!(error.kind, error::Kind::NotFound | error::Kind::AccessDenied) => {
                 Ok(BTreeMap::new())
@@ -110,19 +110,32 @@ impl Staging for Mysql {
         }
     }
 
-    fn put_record(&mut self, table: &str, name: &str, value: &str) -> Result<(), Error> {
-        let records = self.qualified(SPLITS_TABLE);
+    fn create_records(&mut self) -> Result<(), Error> {
+        let records = self.qualified(CHECKPOINTS_TABLE);
         self.ensure_table(
             &records,
             "destination varchar(64), name varchar(64), value longtext NOT NULL, PRIMARY KEY (destination, name)",
         )?;
+        sql::privilege_checks(&records).iter().try_for_each(|statement| self.execute(statement))
+    }
+
+    fn put_record(&mut self, table: &str, name: &str, value: &str) -> Result<(), Error> {
+        let records = self.qualified(CHECKPOINTS_TABLE);
         let statement = format!("INSERT INTO {records} VALUES (?, ?, ?) ON DUPLICATE KEY UPDATE value = ?");
         self.conn.exec_drop(statement, (table, name, value, value)).map_err(|error| self.failed(&error))
     }
 
     fn delete_records(&mut self, table: &str, prefix: &str) -> Result<(), Error> {
-        let statement = format!("DELETE FROM {} WHERE {RECORDS}", self.qualified(SPLITS_TABLE));
-        self.conn.exec_drop(statement, (table, prefix, prefix)).map_err(|error| self.failed(&error))
+        // Deleting a range would take a gap lock, which blocks the loads of other tables until the commit.
+        let mut values: Vec<String> = self.records(table, prefix)?.into_keys().collect();
+        if values.is_empty() {
+            return Ok(());
+        }
+        let records = self.qualified(CHECKPOINTS_TABLE);
+        let names = vec!["?"; values.len()].join(", ");
+        values.push(table.to_owned());
+        let statement = format!("DELETE FROM {records} WHERE name IN ({names}) AND destination = ?");
+        self.conn.exec_drop(statement, values).map_err(|error| self.failed(&error))
     }
 
     fn create_staging(&mut self, name: &str, columns: &[Column]) -> Result<(), Error> {

@@ -17,8 +17,24 @@ pub(super) fn select_expression(column: &Column, is_utc: bool) -> String {
         }
         // The database would return bytes.
         _ if column.bit_field_width().is_some() => format!("{expression} + 0"),
+        // The server turns a character that it cannot convert into `?`. An invalid byte makes `read` fail instead.
+        Kind::Text(_) | Kind::Char(_) if !is_convertible(column) => {
+            let converted = format!("convert({expression} USING utf8mb4)");
+            let others = |text: &str| format!("char_length(replace({text}, '?', ''))");
+            format!(
+                "if({} < {}, x'ff', cast({converted} AS binary))",
+                others(&converted),
+                others(&expression)
+            )
+        }
         _ => expression,
     }
+}
+
+/// Returns `true` if Unicode is known to have all characters that a text column can hold.
+fn is_convertible(column: &Column) -> bool {
+    let collation = column.native_type_in(super::SCHEME).and_then(|name| name.rsplit_once(" COLLATE "));
+    collation.is_some_and(|(_, name)| name.starts_with("utf8") || name.starts_with("latin1_"))
 }
 
 /// Returns an expression for a `timestamp` column in UTC. Unlike `convert_tz`, it does not go through local time,
@@ -36,7 +52,7 @@ pub(super) fn read(column: &Column, bytes: Vec<u8>) -> Result<String, String> {
         return Ok(rows::hex(&bytes));
     }
     let mut text = String::from_utf8(bytes)
-        .map_err(|_| format!("a value in column `{}` is not valid UTF-8", column.name))?;
+        .map_err(|_| format!("a value in column `{}` is not valid in its character set; correct it, or cast it to binary in a `query`", column.name))?;
     match (column.kind, text.as_str()) {
         (Kind::Bool, "1") => return Ok("t".to_owned()),
         (Kind::Bool, "0") => return Ok("f".to_owned()),

@@ -46,6 +46,24 @@ const PARTS: &str = "WITH RECURSIVE part (position, path, type_id, modifier) AS 
         ', ' ORDER BY position), '')
     FROM part JOIN pg_type ON pg_type.oid = type_id WHERE typtype IN ('b', 'e') AND typcategory <> 'A'";
 
+/// The tables that inherit from a table at any depth, other than partitions, in the order of the fields of [`Child`].
+const CHILDREN: &str = "WITH RECURSIVE tree (id) AS (
+        SELECT to_regclass($1)::oid UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = id
+    )
+    SELECT id::regclass::text, child.relnamespace <> root.relnamespace,
+        ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = id AND NOT attisdropped
+            EXCEPT SELECT attname::text FROM pg_attribute WHERE attrelid = root.oid ORDER BY 1)
+    FROM tree JOIN pg_class AS child ON child.oid = id JOIN pg_class AS root ON root.oid = to_regclass($1)
+    WHERE id <> root.oid AND NOT child.relispartition ORDER BY 1";
+
+/// A table that inherits from another.
+pub(super) struct Child {
+    pub(super) name: String,
+    pub(super) is_in_other_schema: bool,
+    /// The columns that the parent lacks.
+    pub(super) own_columns: Vec<String>,
+}
+
 /// The columns of a table or query.
 pub(super) struct Description {
     pub(super) columns: Vec<Column>,
@@ -68,6 +86,12 @@ pub(super) fn is_partitioned(client: &mut Client, table: &str) -> Result<bool, E
     Ok(client
         .query_opt("SELECT FROM pg_class WHERE oid = to_regclass($1) AND relkind = 'p'", &[&table])?
         .is_some())
+}
+
+pub(super) fn children(client: &mut Client, table: &str) -> Result<Vec<Child>, Error> {
+    let child =
+        |row: &Row| Child { name: row.get(0), is_in_other_schema: row.get(1), own_columns: row.get(2) };
+    Ok(client.query(CHILDREN, &[&table])?.iter().map(child).collect())
 }
 
 /// Describes a table, or returns `None` if it does not exist.

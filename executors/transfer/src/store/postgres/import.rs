@@ -3,11 +3,11 @@
 use std::io::{BufRead, BufReader, Read, Write};
 
 use super::merge::Merge;
-use super::{BUFFER_SIZE, Postgres, convert_error, convert_io_error, literal, name_list, quoted};
+use super::{BUFFER_SIZE, Postgres, catalog, convert_error, convert_io_error, literal, name_list, quoted};
 use crate::error::{Error, Kind};
 use crate::spec::options::RowsMode;
-use crate::table::rows::{self, Reader, Row};
-use crate::table::{Deletions, Import, RECEIPTS_TABLE, STAGING_TABLE, rejected};
+use crate::table::rows::{self, Row, Rows};
+use crate::table::{Deletions, Import, STAGING_TABLE, SqlTable as _, rejected};
 
 /// SQL query for a reason why deleting the rows of a table and its partitions could change other tables.
 const REPLACE_HAZARD: &str = "WITH own (id) AS (SELECT to_regclass($1) UNION SELECT relid FROM pg_partition_tree(to_regclass($1))) \
@@ -27,39 +27,12 @@ const SEQUENCES: &str = "SELECT attname::text, seqrelid::regclass::text, seqincr
         AND atttypid IN ('int2'::regtype, 'int4'::regtype, 'int8'::regtype, 'numeric'::regtype)";
 
 /// Opens a transaction and writes the rows. Returns the number of rows that the database has stored.
-pub(super) fn import(table: &mut Postgres, from: &mut dyn Read, options: &mut Import) -> Result<u64, Error> {
-    let receipt = options.receipt.as_ref();
-    if receipt.is_some() {
-        table.ensure_table(
-            RECEIPTS_TABLE,
-            "receipt text PRIMARY KEY, at timestamptz NOT NULL DEFAULT now()",
-        )?;
-    }
-    if table.after_reload.is_none() {
-        table.execute("BEGIN")?;
-    }
-    if let Some(receipt) = receipt
-        && !record_receipt(table, receipt)?
-    {
-        options.is_repeated = true;
-        return Ok(0);
-    }
-    delete(table, &options.deletions)?;
-    let merge = prepare(table, options)?;
-    let target = if merge.is_some() { STAGING_TABLE } else { &table.name };
-    let format = if options.binary { "binary" } else { "csv" };
-    let statement = format!("COPY {target} ({}) FROM STDIN (FORMAT {format})", name_list(&options.columns));
-    let mut writer = Writer { table, statement, merge };
-    let mut from = BufReader::with_capacity(BUFFER_SIZE, from);
-    if options.binary {
-        return writer.write(&mut from);
-    }
-    let mut from = Reader::new(from);
-    from.read_header().map_err(Error::from_read)?;
+pub(super) fn import(table: &mut Postgres, rows: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {
+    let mut writer = Writer::begin(table, options, "csv")?;
     if options.rejected.limit == 0 {
-        return writer.write(&mut from.into_inner());
+        return writer.write(&mut rows::encode_records(rows));
     }
-    from.in_batches(|rows, _| {
+    rows::in_batches(rows, |rows| {
         rejected::insert_bisecting(rows, &mut options.rejected, &mut |rows| writer.try_write(rows))
     })
 }
@@ -81,6 +54,16 @@ pub(super) fn import_staged(table: &mut Postgres, names: &[String], options: &Im
 
 /// Does what the mode requires before the first row is written.
 fn prepare(table: &mut Postgres, options: &Import) -> Result<Option<Merge>, Error> {
+    let has_children = |table: &mut Postgres| {
+        let children = catalog::children(&mut table.client, &table.name);
+        children.map(|children| !children.is_empty()).map_err(|error| table.failed(&error))
+    };
+    if options.rows != RowsMode::Append && table.after_reload.is_none() && has_children(table)? {
+        let name = &table.display_name;
+        options
+            .report
+            .warn(format_args!("the child tables of {name} keep their rows, which it shows as well"));
+    }
     match options.rows {
         RowsMode::Replace => delete_all(table).map(|()| None),
         RowsMode::Append => Ok(None),
@@ -107,7 +90,7 @@ fn delete_all(table: &mut Postgres) -> Result<(), Error> {
             format!("cannot delete the rows of {}: {cause}", table.display_name),
         ));
     }
-    Ok(())
+    table.forget_progress()
 }
 
 fn delete(table: &mut Postgres, Deletions { columns, keys }: &Deletions) -> Result<(), Error> {
@@ -120,24 +103,35 @@ fn delete(table: &mut Postgres, Deletions { columns, keys }: &Deletions) -> Resu
     })
 }
 
-/// Records the run's receipt (its idempotency key) in the import transaction. Returns `false` if the receipt
-/// already exists.
-fn record_receipt(table: &mut Postgres, receipt: &str) -> Result<bool, Error> {
-    let statement = format!("INSERT INTO {RECEIPTS_TABLE} (receipt) VALUES ($1) ON CONFLICT DO NOTHING");
-    Ok(table.client.execute(&statement, &[&receipt]).map_err(|error| table.failed(&error))? == 1)
-}
-
 /// Writes rows to the table, directly or through a merge.
-struct Writer<'a> {
+pub(super) struct Writer<'a> {
     table: &'a mut Postgres,
     /// The `COPY` statement.
     statement: String,
     merge: Option<Merge>,
 }
 
-impl Writer<'_> {
+impl<'a> Writer<'a> {
+    /// Opens a transaction for rows in this format of `COPY`.
+    pub(super) fn begin(
+        table: &'a mut Postgres,
+        options: &Import,
+        format: &str,
+    ) -> Result<Writer<'a>, Error> {
+        if table.after_reload.is_none() {
+            table.execute("BEGIN")?;
+        }
+        delete(table, &options.deletions)?;
+        let merge = prepare(table, options)?;
+        let target = if merge.is_some() { STAGING_TABLE } else { &table.name };
+        let statement =
+            format!("COPY {target} ({}) FROM STDIN (FORMAT {format})", name_list(&options.columns));
+        Ok(Writer { table, statement, merge })
+    }
+
     /// Writes all rows with a single `COPY`.
-    fn write(&mut self, from: &mut dyn BufRead) -> Result<u64, Error> {
+    pub(super) fn write(&mut self, from: &mut dyn Read) -> Result<u64, Error> {
+        let mut from = BufReader::with_capacity(BUFFER_SIZE, from);
         let Postgres { client, display_name, .. } = &mut *self.table;
         let mut into =
             client.copy_in(&self.statement).map_err(|error| convert_error(display_name, &error))?;

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::{Postgres, import, literal, name_list, quoted};
 use crate::error::Error;
-use crate::table::Import;
 use crate::table::column::{Column, Kind};
-use crate::table::split::{self, Range, RangeSource, SPLITS_TABLE, Splittable, Staging};
+use crate::table::split::{self, Range, RangeSource, Splittable, Staging};
+use crate::table::{CHECKPOINTS_TABLE, Import, sql};
 
 /// The key of an advisory lock, from the names of the table and the lock.
 const LOCK_KEY: &str = "hashtextextended('berth ' || $1 || $2, 0)";
@@ -50,7 +50,7 @@ impl RangeSource for Postgres {
     }
 
     fn value_at(&mut self, column: &Column, range: &Range, offset: u64) -> Result<Option<String>, Error> {
-        let (name, table, condition) = (quoted(&column.name), &self.own_rows, condition(range));
+        let (name, table, condition) = (quoted(&column.name), self.relation(), condition(range));
         let query = format!(
             "SELECT {name}::text FROM (SELECT {name} FROM {table} WHERE {condition} ORDER BY 1 LIMIT 1 OFFSET {offset}) AS bound"
         );
@@ -68,7 +68,7 @@ impl Postgres {
     }
 
     fn records_of(&self, table: &str, prefix: &str) -> String {
-        let (records, table, prefix) = (self.qualified(SPLITS_TABLE), literal(table), literal(prefix));
+        let (records, table, prefix) = (self.qualified(CHECKPOINTS_TABLE), literal(table), literal(prefix));
         format!("{records} WHERE destination = {table} AND starts_with(name, {prefix})")
     }
 }
@@ -92,7 +92,7 @@ impl Staging for Postgres {
     }
 
     fn records(&mut self, table: &str, prefix: &str) -> Result<BTreeMap<String, String>, Error> {
-        if !self.can_maintain(&self.qualified(SPLITS_TABLE))? {
+        if !self.can_maintain(&self.qualified(CHECKPOINTS_TABLE))? {
             return Ok(BTreeMap::new());
         }
         let query = format!("SELECT name, value FROM {}", self.records_of(table, prefix));
@@ -101,10 +101,15 @@ impl Staging for Postgres {
         rows.and_then(|rows| rows.iter().map(record).collect()).map_err(|error| self.failed(&error))
     }
 
-    fn put_record(&mut self, table: &str, name: &str, value: &str) -> Result<(), Error> {
-        let records = self.qualified(SPLITS_TABLE);
+    fn create_records(&mut self) -> Result<(), Error> {
+        let records = self.qualified(CHECKPOINTS_TABLE);
         let columns = "destination text, name text, value text NOT NULL, PRIMARY KEY (destination, name)";
         self.ensure_table(&records, columns)?;
+        self.execute(&sql::privilege_checks(&records).join("; "))
+    }
+
+    fn put_record(&mut self, table: &str, name: &str, value: &str) -> Result<(), Error> {
+        let records = self.qualified(CHECKPOINTS_TABLE);
         let statement = format!(
             "INSERT INTO {records} VALUES ($1, $2, $3) ON CONFLICT (destination, name) DO UPDATE SET value = $3"
         );
@@ -115,6 +120,9 @@ impl Staging for Postgres {
     }
 
     fn delete_records(&mut self, table: &str, prefix: &str) -> Result<(), Error> {
+        if !self.can_maintain(&self.qualified(CHECKPOINTS_TABLE))? {
+            return Ok(());
+        }
         self.execute(&format!("DELETE FROM {}", self.records_of(table, prefix)))
     }
 

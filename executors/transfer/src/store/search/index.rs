@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_connector::Checkpoints;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use ureq::http::Method;
@@ -44,14 +45,7 @@ pub(crate) struct State {
     pub(crate) key: Option<Vec<String>>,
     /// A digest of the definition of each top-level field that a transfer derived from its source.
     pub(crate) derived: BTreeMap<String, String>,
-    /// The watermark of each source of an incremental load.
-    pub(crate) watermarks: BTreeMap<String, String>,
-    /// The position of each stream that is loaded.
-    pub(crate) positions: BTreeMap<String, String>,
-    /// Number of documents after the latest incremental load. It is 0 for a data stream, whose documents expire.
-    pub(crate) documents: u64,
-    /// The latest runs that have appended their rows, oldest first.
-    pub(crate) receipts: Vec<String>,
+    pub(crate) checkpoints: Checkpoints,
 }
 
 /// An existing index, alias or data stream.

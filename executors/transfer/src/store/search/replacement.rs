@@ -10,6 +10,7 @@
 //! can therefore discard whatever it finds loading, without knowing whether its writer is still alive.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
@@ -40,7 +41,7 @@ const PRIVATE_SETTINGS: [&str; 12] = [
 /// A new index that is not yet visible under the destination's name.
 #[derive(Debug)]
 pub(crate) struct Replacement<'a> {
-    search: &'a Search,
+    search: Rc<Search>,
     /// The destination's name.
     name: &'a str,
     index: String,
@@ -51,7 +52,7 @@ pub(crate) struct Replacement<'a> {
 impl<'a> Replacement<'a> {
     /// Discards unfinished replacements of `name`, and creates one with the settings and mappings of `model`.
     pub(crate) fn create(
-        search: &'a Search,
+        search: Rc<Search>,
         name: &'a str,
         mut model: Index,
     ) -> Result<Replacement<'a>, Error> {
@@ -61,7 +62,7 @@ impl<'a> Replacement<'a> {
         {
             return Err(search.error(Kind::AccessDenied, "replace", format!("it has the setting `{block}`")));
         }
-        discard_unfinished(search, name)?;
+        discard_unfinished(&search, name)?;
         let index = format!("{name}{INFIX}{}", Timestamp::now().strftime("%Y%m%d-%H%M%S-%6f"));
         let loading = loading_alias(&index);
         model
@@ -76,7 +77,7 @@ impl<'a> Replacement<'a> {
         let mut aliases = search.existing_target(&index)?.index.aliases;
         aliases.remove(&loading);
         if !aliases.is_empty() {
-            change_aliases(search, aliases.keys().map(|alias| remove(&index, alias)).collect())?;
+            change_aliases(&search, aliases.keys().map(|alias| remove(&index, alias)).collect())?;
         }
         aliases.extend(model.aliases);
         Ok(Replacement { search, name, index, aliases })
@@ -114,7 +115,7 @@ impl<'a> Replacement<'a> {
 
     /// Deletes the index unless it has been published.
     pub(crate) fn discard(&self) -> Result<(), Error> {
-        discard(self.search, &self.index)
+        discard(&self.search, &self.index)
     }
 }
 

@@ -9,12 +9,12 @@ use berth_transfer_spec::cast::{Cast, Excess};
 use jiff::tz::TimeZone;
 
 use super::array::{self, Item};
-use super::number::Decimal;
+use super::number::{self, Decimal};
 use super::time::{self, Moment};
-use super::{json, parse_bool, parse_uuid};
+use super::{canonical, json, meaning, parse_bool, parse_uuid};
 use crate::error::Error;
 use crate::format::edm;
-use crate::format::json::read_scalar;
+use crate::format::json::{read_scalar, to_json};
 use crate::table::column::{Column, Kind, Restriction};
 use crate::table::rows;
 
@@ -112,9 +112,36 @@ impl Converter {
                     Err(_) => Err(Loss::invalid("is not valid Unicode")),
                 }
             }
+            (None, None) if self.to.kind == Kind::Json && !self.from.holds_json_text() => {
+                Ok(Some(to_json(&self.from, value)))
+            }
             _ => self.scalar(value, self.from.kind, self.to.kind),
         };
-        converted.map_err(|loss| self.explain(value, loss))
+        converted.and_then(|converted| self.check(value, converted)).map_err(|loss| self.explain(value, loss))
+    }
+
+    /// Returns what the destination must hold for a value: the value itself, unless the cast alters it.
+    ///
+    /// # Errors
+    /// Fails as [`Converter::convert`] does.
+    pub(crate) fn expect(&mut self, value: &str) -> Result<Option<String>, String> {
+        let converted = self.convert(value)?;
+        Ok(meaning::restate(&self.from, &self.to, value).filter(|_| !self.is_altered).or(converted))
+    }
+
+    /// Rejects a result of any type that does not mean what the source's value does.
+    fn check(&mut self, value: &str, converted: Option<String>) -> Converted {
+        let result = converted.as_deref().filter(|result| *result != value && !self.is_altered);
+        if let Some(result) = result
+            && let Some(meant) = meaning::restate(&self.from, &self.to, value)
+            && canonical(&self.to, &meant) != canonical(&self.to, result)
+        {
+            if !self.to.kind.is_number() {
+                return Err(Loss::invalid("would not keep its value"));
+            }
+            self.permit(self.cast.excess, LOSES_DIGITS)?;
+        }
+        Ok(converted)
     }
 
     fn explain(&self, value: &str, loss: Loss) -> String {
@@ -157,9 +184,11 @@ impl Converter {
             (Kind::Bool, "f") if to.is_number() => "0",
             _ => value,
         };
-        // In a file, this is how a number may be written. In a text column, it is a code such as `007`.
-        if to.is_number() && from.is_text() && !self.is_untyped(from) && has_leading_zero(value) {
-            self.permit(self.cast.excess, Loss::permitted_by("round", "would lose its leading zeros"))?;
+        if to.is_number() && from.is_text() && number::is_code(value) {
+            self.permit(
+                self.cast.excess,
+                Loss::permitted_by("round", "would lose its leading zeros or plus sign"),
+            )?;
         }
         Ok(Some(match to {
             Kind::Bool => self.boolean(value)?,
@@ -181,12 +210,15 @@ impl Converter {
         }))
     }
 
-    /// Rewrites bytes and bits, whose notation the destination would take for a text or a decimal number. Returns
-    /// `None` for other values.
+    /// Rewrites bytes, bits and large floating-point numbers, whose notation the destination would take for another
+    /// value. Returns `None` for other values.
     fn decode(&self, value: &str, from: Kind, to: Kind) -> Result<Option<String>, Loss> {
         if from == Kind::Bytes && to != Kind::Bytes {
             let text = rows::bytes(value).and_then(|bytes| String::from_utf8(bytes).ok());
             return text.map(Some).ok_or(Loss::invalid("is not text in UTF-8"));
+        }
+        if let (Kind::Float(bytes), Kind::Int(_) | Kind::Decimal(_) | Kind::Float(8)) = (from, to) {
+            return Ok(number::whole_float(value, bytes));
         }
         let is_bits = self.from.restriction == Some(Restriction::Bits);
         if self.to.restriction == Some(Restriction::Bits) {
@@ -202,7 +234,7 @@ impl Converter {
             // A decimal number with one digit per bit would be out of range, so this is not ambiguous.
             return match u64::from_str_radix(value, 2) {
                 Ok(number) if value.len() == width => Ok(Some(number.to_string())),
-                _ if is_bits || has_leading_zero(value) => Err(Loss::invalid("has another number of bits")),
+                _ if is_bits || number::is_code(value) => Err(Loss::invalid("has another number of bits")),
                 _ => Ok(None),
             };
         }
@@ -504,10 +536,6 @@ fn inapplicable_rule(cast: &Cast, column: &Column) -> Option<&'static str> {
         ("nonzero_is_true", cast.nonzero_is_true && kind != Kind::Bool),
     ];
     rules.into_iter().find_map(|(rule, is_inapplicable)| is_inapplicable.then_some(rule))
-}
-
-fn has_leading_zero(value: &str) -> bool {
-    matches!(value.as_bytes(), [b'0', b'0'..=b'9', ..])
 }
 
 fn signed_range(bytes: u8) -> RangeInclusive<i128> {

@@ -30,7 +30,7 @@ impl Canonical {
         let text = raw.get();
         match text.as_bytes().first().filter(|_| depth < MAX_DEPTH)? {
             b'{' => {
-                let Members(mut members) = serde_json::from_str(text).ok()?;
+                let RawMembers(mut members) = serde_json::from_str(text).ok()?;
                 members.sort_by(|(one, _), (other, _)| one.cmp(other));
                 self.has_duplicate_keys |= members.windows(2).any(|pair| pair[0].0 == pair[1].0);
                 self.text.push('{');
@@ -58,17 +58,23 @@ impl Canonical {
     }
 }
 
-/// The members of an object, including those with the same name.
-struct Members<'a>(Vec<(String, &'a RawValue)>);
+/// Compares two documents, regardless of the order of members and the notation of numbers.
+pub(crate) fn is_equivalent(one: &str, other: &str) -> bool {
+    one == other
+        || Canonical::of(one).zip(Canonical::of(other)).is_some_and(|(one, other)| one.text == other.text)
+}
 
-impl<'de> Deserialize<'de> for Members<'de> {
+/// The members of an object, including those with the same name.
+pub(crate) struct RawMembers<'a>(pub(crate) Vec<(String, &'a RawValue)>);
+
+impl<'de> Deserialize<'de> for RawMembers<'de> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_map(Members(Vec::new()))
+        deserializer.deserialize_map(RawMembers(Vec::new()))
     }
 }
 
-impl<'de> Visitor<'de> for Members<'de> {
-    type Value = Members<'de>;
+impl<'de> Visitor<'de> for RawMembers<'de> {
+    type Value = RawMembers<'de>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("an object")

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use berth_transfer_spec::cast::Excess;
+use serde_json::value::RawValue;
 
 /// The largest exponent that is accepted. It covers PostgreSQL's `numeric`, and bounds the formatted length.
 const MAX_EXPONENT: i64 = 200_000;
@@ -34,6 +35,12 @@ impl Decimal {
             return None;
         }
         Some(Decimal::new(mantissa.starts_with('-'), digits, exponent - length(fraction)))
+    }
+
+    /// Parses a number in JSON's syntax, which excludes text such as `007` and `+1`.
+    pub(crate) fn parse_json(text: &str) -> Option<Decimal> {
+        Decimal::parse(text)
+            .filter(|_| serde_json::from_str::<&RawValue>(text).is_ok_and(|raw| raw.get() == text))
     }
 
     fn new(is_negative: bool, mut digits: String, exponent: i64) -> Decimal {
@@ -116,6 +123,25 @@ impl fmt::Display for Decimal {
     }
 }
 
+/// Returns `true` for a text that only looks like a number: a code such as `007`, or a phone number (ITU-T E.164).
+pub(super) fn is_code(text: &str) -> bool {
+    match text.trim_ascii().as_bytes() {
+        [b'0', b'0'..=b'9', ..] => true,
+        [b'+', digits @ ..] => (8..=15).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit),
+        _ => false,
+    }
+}
+
+/// Returns all digits of the nearest floating-point number of this width, if it is so large that its shortest
+/// notation may be another integer.
+pub(super) fn whole_float(text: &str, bytes: u8) -> Option<String> {
+    let (float, bits) = match bytes {
+        4 => (f64::from(text.parse::<f32>().ok()?), f32::MANTISSA_DIGITS),
+        _ => (text.parse::<f64>().ok()?, f64::MANTISSA_DIGITS),
+    };
+    (float.is_finite() && float.abs() >= f64::from(bits).exp2()).then(|| format!("{float:.0}"))
+}
+
 fn length(digits: &str) -> i64 {
     i64::try_from(digits.len()).expect("no string is that long")
 }
@@ -146,5 +172,19 @@ mod tests {
             prop_assert_eq!(reduce(Excess::Truncate), Some(number / unit));
             prop_assert_eq!(reduce(Excess::Round), Some((number + number.signum() * unit / 2) / unit));
         }
+    }
+
+    #[test]
+    fn parses_only_numbers_of_json() {
+        for (text, integer) in
+            [("10.00", Some(10)), ("-1e2", Some(-100)), ("0.0", Some(0)), ("0.5", None), ("1e99", None)]
+        {
+            assert_eq!(Decimal::parse_json(text).unwrap().to_integer(), integer, "{text}");
+        }
+        for text in ["007", "+1", "1.", ".5", "", "NaN", "1e", " 1"] {
+            assert_eq!(Decimal::parse_json(text), None, "{text}");
+        }
+        assert!(Decimal::parse("19.990").unwrap().is_kept_by(19.99_f32));
+        assert!(!Decimal::parse("9007199254740993").unwrap().is_kept_by(9_007_199_254_740_992_f64));
     }
 }

@@ -1,6 +1,6 @@
 //! Cassandra as a source and a destination, checked with its Python driver and `cqlsh`.
 
-mod server;
+pub(crate) mod server;
 
 use std::fs;
 use std::process::Stdio;
@@ -30,6 +30,7 @@ fn tables_are_read_and_merged() -> Result<()> {
     conformance::check(&fixture, "cassandra", "wide")?;
     token_ranges_cover_each_row_once(&fixture)?;
     all_types_are_exact(&fixture, &cassandra)?;
+    expiry_and_layout_are_reported(&fixture, &cassandra)?;
     sets_are_equal_in_any_order_but_lists_are_not(&fixture, &cassandra)?;
     sparse_partitions_are_copied(&fixture, &cassandra)?;
     cqlsh_exports_are_read(&fixture, &cassandra)?;
@@ -79,6 +80,26 @@ fn all_types_are_exact(fixture: &Fixture, cassandra: &Cassandra) -> Result<()> {
     ensure!(stored == expected, "{stored}");
     fixture.copy("pg://crm/typed", "cassandra://wide/returned", MERGE)?.expect(0, "")?;
     ensure_equal(cassandra, "typed", "returned")
+}
+
+fn expiry_and_layout_are_reported(fixture: &Fixture, cassandra: &Cassandra) -> Result<()> {
+    let copy = |to: &str| fixture.copy("cassandra://wide/sessions", to, "rows merge\nexact true");
+    for table in ["sessions", "prepared"] {
+        cassandra.cql(&format!(
+            "CREATE TABLE {table} (a int, b int, c int, s int STATIC, n int, tags set<int>, PRIMARY KEY ((a, b), c)) \
+             WITH CLUSTERING ORDER BY (c DESC) AND default_time_to_live = 9000"
+        ))?;
+    }
+    cassandra.cql("CREATE INDEX ON sessions (n)")?;
+    cassandra.cql("INSERT INTO sessions (a, b, c, n, tags) VALUES (1, 1, 1, 1, {1}) USING TTL 0")?;
+    let subjects = ["partition key", "descending", "STATIC", "default TTL", "the index"];
+    subjects.iter().try_fold(copy("cassandra://wide/unprepared")?, |run, subject| run.expect(79, subject))?;
+    copy("cassandra://wide/prepared")?.expect(0, "")?;
+    ensure_equal(cassandra, "sessions", "prepared")?;
+    cassandra.cql("INSERT INTO sessions (a, b, c, n) VALUES (2, 2, 2, 2) USING TTL 3600")?;
+    copy("cassandra://wide/prepared")?.expect(79, "the TTLs of 1 rows")?;
+    cassandra.cql("UPDATE sessions USING TTL 3600 SET tags = tags + {2} WHERE a = 1 AND b = 1 AND c = 1")?;
+    copy("pg://crm/sessions")?.expect(79, "the TTLs of 2 rows").map(drop)
 }
 
 fn sets_are_equal_in_any_order_but_lists_are_not(fixture: &Fixture, cassandra: &Cassandra) -> Result<()> {

@@ -10,7 +10,7 @@ use crate::support::{Run, wait_for};
 
 const CHANGES: &str = "rows merge\nchanges true";
 
-pub(super) fn replica_set() -> Result<Option<Fixture>> {
+pub(crate) fn replica_set() -> Result<Option<Fixture>> {
     let arguments = ["--replSet=rs", "--oplogSize=1", "--syncdelay=1"].map(String::from);
     let Some(fixture) = Fixture::start()?.map_or(Ok(None), |fixture| fixture.start_mongodb(&arguments))?
     else {
@@ -136,8 +136,8 @@ fn broken_history_is_an_error_until_the_table_is_dropped() -> Result<()> {
         || fixture.sql("DROP TABLE a").and_then(|_| copy()?.expect(0, "")?.expect_output("rows", 1));
     fixture.python("db.a.insert_one({'n': 1})")?;
     copy()?.expect(0, "")?;
-    fixture.python("db.a.update_one({}, {'$set': {'n': 'one'}})")?;
-    copy()?.expect(79, "`n` is text, but was int32 before")?;
+    fixture.python("db.a.delete_one({}); db.a.insert_one({'_id': 'other', 'n': 1})")?;
+    copy()?.expect(79, "its `_id` has another type")?;
     fixture.copy("mongodb://docs/a", "pg://crm/a", &format!("{CHANGES}\nbad_rows 1"))?.expect(0, "")?;
     fixture.python("assert str(db.a.find_one()['_id']) in open('bad-rows.csv').read()")?;
     start_over()?;
@@ -191,4 +191,27 @@ fn standalone_server_is_rejected() -> Result<()> {
     let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
     fixture.python("db.a.insert_one({})")?;
     fixture.copy("mongodb://docs/a", "pg://crm/a", CHANGES)?.expect(64, "run it as a replica set").map(drop)
+}
+
+#[test]
+fn field_that_changes_its_type_can_become_json_or_be_dropped() -> Result<()> {
+    let Some(fixture) = replica_set()? else { return Ok(()) };
+    let copy = |table: &str, options: &str| {
+        fixture.copy("mongodb://docs/a", &format!("pg://crm/{table}"), &format!("{CHANGES}\n{options}"))
+    };
+    fixture.python("db.a.insert_many([{'_id': n, 'tag': '5', 'n': n} for n in (1, 2)])")?;
+    copy("altered", "")?.expect(0, "")?;
+    copy("dropped", "")?.expect(0, "")?;
+    fixture.python(
+        "db.a.replace_one({'_id': 2}, {'tag': ['a'], 'n': 'x'}); db.a.insert_one({'_id': 3, 'tag': '6'})",
+    )?;
+    copy("altered", "")?.expect(79, "")?;
+    fixture.sql(
+        "ALTER TABLE altered ALTER tag TYPE jsonb USING to_jsonb(tag), ALTER n TYPE jsonb USING to_jsonb(n)",
+    )?;
+    copy("altered", "")?.expect(0, "")?;
+    ensure!(fixture.sql("SELECT jsonb_agg(tag ORDER BY _id) FROM altered")? == r#"["5", ["a"], "6"]"#);
+    copy("dropped", "drop tag\ndrop n")?.expect(0, "")?;
+    ensure!(fixture.sql("SELECT count(*) FROM dropped")? == "3");
+    Ok(())
 }

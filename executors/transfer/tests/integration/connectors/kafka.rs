@@ -15,16 +15,18 @@ use crate::search::server::{Product, SearchServer};
 use crate::support::{PrivateCa, Run, Workspace, random_bytes, wait_for};
 use broker::Broker;
 
-mod broker;
+pub(crate) mod broker;
 
 type Case = fn(&Fixture, &Broker) -> Result<()>;
 
 #[test]
 fn transfers_with_kafka() -> Result<()> {
-    let cases: [(&str, Case); 16] = [
+    let cases: [(&str, Case); 18] = [
         ("committed", only_committed_records_are_appended_once),
         ("merge", merge_keeps_the_latest_record_and_applies_tombstones),
         ("malformed", malformed_records_are_skipped_only_with_bad_rows),
+        ("retyped", member_that_changes_its_type_becomes_json),
+        ("tombstones", merge_warns_if_tombstones_may_have_expired),
         ("lost", lost_position_is_an_error_until_the_table_is_dropped),
         ("renamed", renamed_connection_continues_at_the_position),
         ("shared", position_ends_only_with_the_rows),
@@ -128,7 +130,7 @@ fn malformed_records_are_skipped_only_with_bad_rows(fixture: &Fixture, broker: &
         json!("{"),
         json!("[1]"),
         Value::Null,
-        json!(r#"{"n": "1"}"#),
+        json!(r#"{"n": "one"}"#),
         json!(r#"{"n": 0.5}"#),
         json!(r#"{"n": 1}"#),
     ];
@@ -139,10 +141,50 @@ fn malformed_records_are_skipped_only_with_bad_rows(fixture: &Fixture, broker: &
     fixture.python(
         "import csv
         reasons = [row['reason'] for row in csv.DictReader(open('bad-rows.csv'))]
-        assert len(reasons) == 5 and reasons[-1].startswith('offset 5 of partition 0: `n` is text'), reasons",
+        assert len(reasons) == 5 and reasons[-1].startswith('offset 4 of partition 0'), reasons",
     )?;
     copy(0)?.expect(0, "")?;
     ensure_numbers(fixture, "mixed", 2)
+}
+
+fn member_that_changes_its_type_becomes_json(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    let copy = || fixture.copy("kafka://bus/retyped", "pg://crm/retyped", "rows append");
+    broker.call(&json!(["create", "retyped", 1]))?;
+    broker.send("retyped", &numbered(0..1, 1))?;
+    copy()?.expect(0, "")?;
+    broker.send("retyped", &json!([[0, null, r#"{"n": [1]}"#], [0, null, r#"{"n": "2"}"#]]))?;
+    copy()?.expect(79, "`n`")?;
+    fixture.sql("ALTER TABLE retyped ALTER n TYPE jsonb USING to_jsonb(n)")?;
+    copy()?.expect(0, "")?;
+    ensure!(fixture.sql("SELECT jsonb_agg(n ORDER BY _offset) FROM retyped")? == r#"[0, [1], "2"]"#);
+    Ok(())
+}
+
+fn merge_warns_if_tombstones_may_have_expired(fixture: &Fixture, broker: &Broker) -> Result<()> {
+    for (topic, policy, millis, code, message) in [
+        ("overdue", "compact", 1, 79, "delete.retention.ms"),
+        ("timely", "compact", 3_600_000, 0, ""),
+        ("uncompacted", "delete", 1, 0, ""),
+    ] {
+        let copy = || {
+            fixture.copy(
+                &format!("kafka://bus/{topic}"),
+                &format!("pg://crm/{topic}"),
+                "rows merge\nexact true",
+            )
+        };
+        broker.call(
+            &json!(["create", topic, 1, { "cleanup.policy": policy, "delete.retention.ms": millis }]),
+        )?;
+        broker.send(topic, &numbered(0..1, 1))?;
+        copy()?.expect(0, "")?;
+        copy()?.expect(0, "")?;
+        // The commit marker leaves a gap in the offsets, as a removed tombstone does.
+        broker.send(topic, &numbered(1..2, 1))?;
+        copy()?.expect(code, message)?;
+        ensure_numbers(fixture, topic, if code == 0 { 2 } else { 1 })?;
+    }
+    Ok(())
 }
 
 fn lost_position_is_an_error_until_the_table_is_dropped(fixture: &Fixture, broker: &Broker) -> Result<()> {
@@ -407,6 +449,11 @@ fn topic_keeps_the_position_of_another_stream(fixture: &Fixture, broker: &Broker
     let copy = || fixture.copy("kafka://bus/first", "kafka://bus/second", options);
     broker.call(&json!(["create", "first", 1]))?;
     broker.send("first", &numbered(0..1, 1))?;
+    for mode in ["rows append", "rows merge"] {
+        fixture
+            .copy("kafka://bus/first", "kafka://bus/second", mode)?
+            .expect(64, "would move into the records' values")?;
+    }
     copy()?.expect(0, "")?;
     broker.send("first", &json!([[0, "0", null]]))?;
     copy()?.expect(0, "1 deleted")?;

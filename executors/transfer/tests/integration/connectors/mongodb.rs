@@ -247,3 +247,101 @@ fn other_stores_get_plain_values_and_can_be_merged_back() -> Result<()> {
     fixture.copy("pg://crm/a", "mongodb://docs/a", "rows merge\nverify read_back")?.expect(0, "")?;
     fixture.python("assert [type(d['_id']) for d in db.a.find()] == [ObjectId] * 2").map(drop)
 }
+
+#[test]
+fn definitions_that_the_other_collection_lacks_are_reported() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.python(
+        "for name in 'a', 'prepared':
+            db.create_collection(name, validator={'n': {'$gte': 0}}, collation={'locale': 'de'})
+            db[name].create_index('n', unique=True, name=name)
+            db[name].create_index('at', expireAfterSeconds=10**9)
+        db.create_collection('log', capped=True, size=4096)
+        db.create_collection('series', timeseries={'timeField': 'at'})
+        db.create_collection('clustered', clusteredIndex={'key': {'_id': 1}, 'unique': True})
+        db.create_collection('view', viewOn='log')
+        for name in 'a', 'log', 'series', 'clustered':
+            db[name].insert_one({'n': 1, 'at': datetime(2026, 1, 31)})",
+    )?;
+    let copy = |from: &str, to: &str| fixture.copy(&format!("mongodb://docs/{from}"), to, "exact true");
+    for (from, subjects) in [
+        ("a", &["validator", "collation", "unique", "expireAfterSeconds"][..]),
+        ("log", &["capped"]),
+        ("series", &["timeseries"]),
+        ("clustered", &["clusteredIndex"]),
+    ] {
+        subjects
+            .iter()
+            .try_fold(copy(from, "mongodb://docs/new")?, |run, subject| run.expect(79, subject))?;
+        copy(from, "pg://crm/t")?.expect(0, "")?;
+    }
+    copy("a", "mongodb://docs/prepared")?.expect(0, "")?;
+    copy("view", "mongodb://docs/new")?.expect(0, "")?;
+    fixture
+        .python("assert db.prepared.find_one() == db.a.find_one() and db.new.find_one() == db.log.find_one()")
+        .map(drop)
+}
+
+#[test]
+fn json_keeps_distant_dates_and_reserved_keys() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.python(
+        "db.a.insert_one({'at': DatetimeMS(17 * 10**14), 'all': [DatetimeMS(18 * 10**14)], 'ref': DBRef('b', 1),
+            'filter': [{'$numberLong': '5'}, {'$date': '2026-01-01T00:00:00Z'}, {'$$oid': 1, '$oid': Int64(2)}]})",
+    )?;
+    fixture.copy("mongodb://docs/a", "mongodb://docs/b", "exact true\nverify read_back")?.expect(0, "")?;
+    fixture.python("assert list(db.a.find_raw_batches()) == list(db.b.find_raw_batches())")?;
+    fixture.copy("mongodb://docs/a", "pg://crm/a", "exact true")?.expect(79, "of column `filter`")?;
+    fixture.copy("mongodb://docs/a", "pg://crm/a", "exact true\ndrop filter")?.expect(0, "")?;
+    let row = fixture.sql("SELECT a FROM a")?;
+    ensure!(row.contains("1700000000000000") && row.contains("1800000000000000"), "{row}");
+    Ok(())
+}
+
+#[test]
+fn id_that_has_lost_its_type_does_not_duplicate_a_document() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    for (id, file, declared) in [
+        ("ObjectId()", "$DIR/a.ndjson", "text"),
+        ("Binary.from_uuid(uuid.uuid4())", "$DIR/b.ndjson", "uuid"),
+        ("datetime(2026, 1, 31)", "$DIR/c.csv", "timestamptz"),
+        ("7", "$DIR/d.csv", "int32"),
+    ] {
+        fixture.python(&format!("db.a.drop(); db.a.insert_one({{'_id': {id}, 'note': 'x'}})"))?;
+        fixture.copy("mongodb://docs/a", file, "")?.expect(0, "")?;
+        for mode in ["rows merge", "rows append"] {
+            fixture.copy(file, "mongodb://docs/a", mode)?.expect(79, "in another type")?;
+        }
+        fixture
+            .copy(file, "mongodb://docs/a", &format!("rows merge\ntypes _id={declared}"))?
+            .expect(0, "")?;
+        fixture.python("assert db.a.count_documents({}) == 1")?;
+    }
+    fixture.python("db.b.insert_many([{'_id': 7}, {'_id': '7'}])")?;
+    fixture.copy("mongodb://docs/b", "mongodb://docs/a", "rows merge")?.expect(0, "")?;
+    fixture.python("assert db.a.distinct('_id') == [7, '7']").map(drop)
+}
+
+#[test]
+fn incremental_read_examines_only_the_new_documents() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.python(
+        "db.a.insert_many([{'at': DatetimeMS(n * 86400000), 'n': n if n < 9 else None} for n in range(2000)])
+        db.a.update_one({'n': 0}, {'$set': {'rare': 1}})
+        db.a.create_index('at')",
+    )?;
+    for to in ["pg://crm/a", "mongodb://docs/b"] {
+        let copy = || fixture.copy("mongodb://docs/a", to, "rows merge\nnewer_by at");
+        copy()?.expect(0, "")?;
+        fixture.python("db.a.insert_one({'at': datetime(2020, 1, 1)}); db.command('profile', 2)")?;
+        copy()?.expect(0, "")?.expect_output("rows", 2)?;
+        fixture.python(
+            "db.command('profile', 0)
+        examined = [entry.get('docsExamined', 0) for entry in db.system.profile.find({'ns': 'shop.a'})]
+        assert 0 < sum(examined) < 20, examined",
+        )?;
+    }
+    ensure!(fixture.sql("SELECT count(*) FROM a")? == "2001");
+    fixture.python("db.a.insert_one({'at': '2021-01-01'})")?;
+    fixture.copy("mongodb://docs/a", "pg://crm/a", "rows merge\nnewer_by at")?.expect(64, "`at`").map(drop)
+}

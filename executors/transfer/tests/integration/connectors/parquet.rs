@@ -67,8 +67,6 @@ fn import_reads_a_directory_with_nested_and_unsigned_values() -> Result<()> {
     fixture.python("pq.write_table(pa.table({'late': ['x'], 'id': [9]}), 'in/other.parquet')")?;
     copy("cast at=round\nnew_columns add")?.expect(0, "")?.expect_output("rows", 5)?;
     ensure!(fixture.sql("SELECT concat_ws('|', id, late, label) FROM t WHERE late IS NOT NULL")? == "9|x");
-    fixture.python("pq.write_to_dataset(pa.table({'n': [1], 'day': ['a']}), 'days.parquet', ['day'])")?;
-    fixture.copy("$DIR/days.parquet/", "pg://crm/days", "exact true")?.expect(79, "column `day`")?;
     fixture.workspace.sh("head -c 100 in/0.parquet > in/other.parquet")?;
     copy("cast at=round")?.expect(79, "other.parquet").map(drop)
 }
@@ -148,4 +146,106 @@ fn pages_are_joined_into_a_file() -> Result<()> {
             'tags': '["x"]', 'rank': 7}], rows"#,
     )?;
     Ok(())
+}
+
+#[test]
+fn wrong_checksum_or_row_count_is_an_error() -> Result<()> {
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    fixture.python(
+        r"pq.write_table(pa.table({'n': [1000, 2000, 3000]}), 'good.parquet', compression='none', write_page_checksum=True)
+        data = open('good.parquet', 'rb').read()
+        open('page.parquet', 'wb').write(data.replace(b'\xd0\x07\0\0', b'\xd1\x07\0\0'))
+        open('footer.parquet', 'wb').write(data.replace(b'\x16\x06\x19\x1c', b'\x16\x00\x19\x1c'))
+        assert pq.read_metadata('footer.parquet').num_rows == 0",
+    )?;
+    for (name, code, message) in [("good", 0, ""), ("page", 79, "checksum"), ("footer", 79, "counts 0 rows")]
+    {
+        fixture.copy(&format!("$DIR/{name}.parquet"), "pg://crm/t", "exact true")?.expect(code, message)?;
+    }
+    ensure!(fixture.sql("SELECT sum(n) FROM t")? == "6000");
+    Ok(())
+}
+
+#[test]
+fn metadata_becomes_a_column_or_is_reported() -> Result<()> {
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    fixture.python(
+        "import json
+        for file, name, stop in ('named', 'id', 2000), ('unnamed', None, 2000), ('stale', 'id', 0):
+            index = {'kind': 'range', 'name': name, 'start': 4000, 'stop': stop, 'step': -2}
+            metadata = {'pandas': json.dumps({'index_columns': [index]})}
+            pq.write_table(pa.table({'n': range(1000)}, metadata=metadata), f'{file}.parquet', row_group_size=300)
+        month = pa.field('month', pa.int64(), metadata={'ARROW:extension:name': 'pandas.period'})
+        schema = pa.schema([month, ('nested', pa.struct([month])), ('id', pa.uuid())])
+        pq.write_table(pa.table([[672], [{'month': 672}], [bytes(16)]], schema=schema), 'periods.parquet')",
+    )?;
+    let copy = |name: &str, options: &str| {
+        fixture.copy(
+            &format!("$DIR/{name}.parquet"),
+            &format!("pg://crm/{name}"),
+            &format!("exact true\n{options}"),
+        )
+    };
+    copy("named", "")?.expect(0, "")?;
+    ensure!(fixture.sql("SELECT count(*) FROM named WHERE id = 4000 - 2 * n")? == "1000");
+    copy("unnamed", "")?.expect(0, "")?;
+    ensure!(fixture.sql("SELECT unnamed FROM unnamed WHERE n = 1")? == "(1)");
+    copy("stale", "")?.expect(79, "the pandas index `id`")?;
+    copy("periods", "")?.expect(79, "pandas.period of column `month`")?;
+    copy("periods", "drop month")?.expect(79, "pandas.period of column `nested`")?;
+    copy("periods", "drop month\ndrop nested")?.expect(0, "").map(drop)
+}
+
+#[test]
+fn columns_widen_across_files() -> Result<()> {
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    fixture.workspace.write("in.parquet/_SUCCESS", "")?;
+    fixture.python(
+        "pq.write_table(pa.table({'a': pa.array([1], pa.int32()), 'b': [None], 'c': pa.array([None], pa.float64()),
+            'd': pa.array([0.1], pa.float32()), 'e': [2.0**60], 'f': [True]}), 'in.parquet/1.parquet')
+        pq.write_table(pa.table({'a': [2**40], 'b': [2], 'c': ['x'], 'd': [0.1], 'e': [1], 'f': [None], 'g': [3]}),
+            'in.parquet/2.parquet')",
+    )?;
+    fixture
+        .copy("$DIR/in.parquet/", "pg://crm/t", "include *.parquet\nexact true\nverify read_back")?
+        .expect(0, "")?;
+    let rows = fixture.sql("SELECT string_agg(t::text, ' ' ORDER BY a + b DESC) FROM t")?;
+    ensure!(
+        rows == "(1,,,0.10000000149011612,1152921504606846976,t,) (1099511627776,2,x,0.1,1,,3)",
+        "{rows}"
+    );
+    Ok(())
+}
+
+#[test]
+fn partitions_become_columns() -> Result<()> {
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    fixture.python(
+        "table = pa.table({'n': [1, 2], 'land': ['é/a=b', None], 'zip': ['007', '7'], 'year': [None, 2026],
+            'day': [date(2026, 1, 31)] * 2})
+        pq.write_to_dataset(table, 'in.parquet', table.column_names[1:])",
+    )?;
+    fixture.copy("$DIR/in.parquet/", "pg://crm/t", "exact true\nverify read_back")?.expect(0, "")?;
+    let rows =
+        fixture.sql("SELECT string_agg((land, zip, year + 1, day + 1)::text, ' ' ORDER BY n) FROM t")?;
+    ensure!(rows == "(é/a=b,007,,2026-02-01) (,7,2027,2026-02-01)", "{rows}");
+    Ok(())
+}
+
+#[test]
+fn distant_dates_are_stored_or_are_bad_rows() -> Result<()> {
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    fixture.python(
+        "days = [0, -719163, -1000000, 3000000]
+        pq.write_table(pa.table({'n': days + [None], 'day': pa.array(days + [2**31 - 1], pa.date32()),
+            'at': pa.array([n * 86400000 for n in days] + [1 - 2**63], pa.timestamp('ms', 'UTC'))}), 't.parquet')",
+    )?;
+    fixture.copy("$DIR/t.parquet", "pg://crm/t", "exact true\nverify read_back")?.expect(0, "")?;
+    let finite = "day - date 'epoch' = n AND extract(epoch FROM at) = n * 86400";
+    let is_right =
+        format!("CASE WHEN n IS NULL THEN day = 'infinity' AND at = '-infinity' ELSE {finite} END");
+    ensure!(fixture.sql(&format!("SELECT count(*) FROM t WHERE {is_right}"))? == "5");
+    let Some(fixture) = fixture.start_mongodb(&[])? else { return Ok(()) };
+    fixture.copy("$DIR/t.parquet", "mongodb://docs/t", "bad_rows 4")?.expect(0, "")?;
+    fixture.python("assert db.t.distinct('n') == [0]").map(drop)
 }

@@ -20,6 +20,10 @@ while header := sys.stdin.buffer.read(5):
         send(b"C", {"reply": "hello", "version": 1, "capabilities": ["read", "teleport"]})
     elif request["request"] == "describe":
         send(b"C", {"reply": "columns", "columns": [{"name": "id", "type": "int32"}]})
+    elif request["request"] == "omissions":
+        send(b"C", {"reply": "omissions", "omissions": []})
+    elif request["request"] == "count":
+        send(b"C", {"reply": "count", "rows": 1})
     else:
         send(b"R", [["1"]])
         exec(fault)

@@ -18,7 +18,7 @@ fn splits_cover_ids_of_all_types_and_survive_twenty_kills() -> Result<()> {
         db.create_collection('view', viewOn='words', pipeline=[], collation={'locale': 'en', 'strength': 2})",
     )?;
     let spec = "from mongodb://docs/a\nto pg://crm/a\nsplits 64\n";
-    let staged = "SELECT count(*) FROM berth_splits WHERE name LIKE 'load/split/%'";
+    let staged = "SELECT count(*) FROM berth_checkpoints WHERE name LIKE 'load/split/%'";
     for kill in 1..=20 {
         let mut command = fixture.workspace.command(&format!("{spec}max_rate 40000\n"))?;
         let mut load = command.env("BERTH_RUN_ID", "run").stderr(Stdio::null()).spawn()?;
@@ -47,7 +47,7 @@ fn split_load_starts_over_if_a_field_was_added() -> Result<()> {
     let options = "splits 8\nnew_columns add\n";
     let spec = format!("from mongodb://docs/a\nto pg://crm/a\n{options}max_rate 50000\n");
     let mut load = fixture.workspace.command(&spec)?.stderr(Stdio::null()).spawn()?;
-    let planned = wait_for("the plan", || fixture.sql("TABLE berth_splits").ok().filter(|row| row == "a"));
+    let planned = wait_for("the plan", || fixture.sql("TABLE berth_checkpoints").ok().filter(|row| row == "a"));
     load.kill().and_then(|()| load.wait())?;
     planned?;
     fixture.python("db.a.insert_one({'_id': 4000, 'late': 1})")?;
@@ -62,7 +62,7 @@ fn split_load_does_not_mix_a_collection_with_its_replacement() -> Result<()> {
     fixture.python(&fill("a"))?;
     let spec = "from mongodb://docs/a\nto pg://crm/a\nsplits 8\nmax_rate 100000\n";
     let mut load = fixture.workspace.command(spec)?.stderr(Stdio::null()).spawn()?;
-    let staged = "SELECT count(*) > 0 FROM berth_splits WHERE name LIKE 'load/split/%'";
+    let staged = "SELECT count(*) > 0 FROM berth_checkpoints WHERE name LIKE 'load/split/%'";
     let progress = wait_for("a split", || fixture.sql(staged).ok().filter(|found| found == "t"));
     load.kill().and_then(|()| load.wait())?;
     progress?;

@@ -35,15 +35,16 @@ pub(super) fn mapping_holds_all_values(server: &SearchServer) -> Result<()> {
     stdout_of(Command::new("gzip").arg(workspace.path("in/a.csv")))?;
     let line =
         r#"{"id":9007199254740993,"price":0.25,"size":{"w":[1,1.5]},"mixed":[1,"a"],"odd":[{"a":1},2]}"#;
-    workspace.write("in/b.ndjson", line)?;
-    let spec = "from in/\nto es://search/prices\nid id\nverify read_back\n";
-    workspace.run(&format!("{spec}exact true\n"))?.expect(79, "`at`: an empty string became null")?;
+    workspace.write("b.ndjson", line)?;
+    let spec = "to es://search/prices\nid id\nverify read_back\n";
+    let csv = format!("from in/\n{spec}types at=date\n");
+    workspace.run(&format!("{csv}exact true\n"))?.expect(79, "`at`: an empty string became null")?;
     ensure!(server.indexes("prices")? == 0);
-    let run = workspace.run(spec)?.expect(0, "`odd`: stored, but not searchable")?;
-    run.expect_output("rows", 2502)?.expect_output("altered", 2)?;
+    workspace.run(&csv)?.expect_output("rows", 2501)?.expect_output("altered", 1)?;
+    workspace.run(&format!("from b.ndjson\n{spec}rows merge\n"))?.expect(0, "`odd`: stored, but not searchable")?;
     server.expect_types("prices", &[("id", "long"), ("price", "double"), ("zip", "text"), ("at", "date")])?;
     ensure!(server.sum("prices", "price")? == 25_000.75 && server.sum("prices", "size.w")? == 2.5);
-    ensure!(
+ensure!(
         server.count("prices", "zip.keyword:00123")? == 1 && server.count("prices", "at:2026-01-31")? == 2500
     );
     ensure!(server.source("prices", "9007199254740993")? == line);

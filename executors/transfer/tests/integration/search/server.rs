@@ -94,7 +94,7 @@ impl SearchServer {
     }
 
     /// Sends a request that must succeed. It has no body if `body` is null.
-    pub(super) fn call(&self, method: &str, path: &str, body: &Value) -> Result<Value> {
+    pub(crate) fn call(&self, method: &str, path: &str, body: &Value) -> Result<Value> {
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let (status, text) = self.request(method, path, body.as_bytes())?;
         ensure!(status < 300, "{method} {path}: HTTP {status}: {text}");

@@ -11,7 +11,7 @@ use crate::pages::write_site;
 use crate::support::wait_for;
 use server::SolrServer;
 
-mod server;
+pub(crate) mod server;
 
 const CASES: &[(&str, Case<SolrServer>)] = cases![
     fields_hold_all_values,

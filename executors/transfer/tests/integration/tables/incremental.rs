@@ -96,7 +96,7 @@ fn each_source_has_its_own_watermark(servers: &Servers) -> Result<()> {
             &format!("complete: {rows} rows"),
         )?;
     }
-    let stored = "SELECT source, watermark FROM berth_watermarks WHERE destination LIKE '%both%' ORDER BY 1";
+    let stored = "SELECT value::json ->> 'source', value::json ->> 'value' FROM berth_checkpoints WHERE destination LIKE '%both%' ORDER BY 1";
     servers.expect("b", stored, "pg://a/east|2026-01-31;pg://a/west|2021-01-01")
 }
 

@@ -141,7 +141,7 @@ fn hidden_files_are_skipped(servers: &Servers) -> Result<()> {
             "complete",
         )?;
         run.expect_output("skipped", skipped)?;
-        servers.expect("b", "TABLE spark ORDER BY id", ids)?;
+        servers.expect("b", "SELECT id FROM spark ORDER BY id", ids)?;
     }
     Ok(())
 }
@@ -186,9 +186,15 @@ fn inherited_rows_stay_in_their_table(servers: &Servers) -> Result<()> {
         ),
     )?;
     servers.sql("b", &format!("{create}; INSERT INTO parted VALUES (4)"))?;
-    for table in ["kid", "par", "parted"] {
+    for table in ["kid", "parted"] {
         servers.copy(&format!("pg://a/{table} -> pg://b/{table}"), "verify read_back", 0, "1 rows")?;
     }
+    servers.copy(
+        "pg://a/par -> pg://b/par",
+        "query TABLE ONLY par; verify read_back",
+        0,
+        "keep their rows",
+    )?;
     servers.copy("pg://a/parted -> pg://b/parted", "rows merge", 0, "1 rows")?;
     servers.expect(
         "b",

@@ -133,7 +133,8 @@ impl<'a> Load<'a> {
 
     /// Waits until this many splits have a marker.
     fn wait_for_splits(&self, count: u32) -> Result<()> {
-        let query = "SELECT count(*) FROM berth_splits WHERE destination = '$T' AND name LIKE 'load/split/%'";
+        let query =
+            "SELECT count(*) FROM berth_checkpoints WHERE destination = '$T' AND name LIKE 'load/split/%'";
         wait_for("finished splits", || self.destination(query).ok()?.parse().ok().filter(|n| count <= *n))
             .map(drop)
     }
@@ -154,7 +155,7 @@ impl<'a> Load<'a> {
     fn ensure_clean(&self) -> Result<()> {
         let left = self.destination(
             "SELECT count(*) FROM information_schema.tables WHERE table_name LIKE 'berth_split\\_%' \
-             UNION ALL SELECT count(*) FROM berth_splits WHERE name LIKE 'load/%'",
+             UNION ALL SELECT count(*) FROM berth_checkpoints WHERE name LIKE 'load/%'",
         )?;
         ensure!(left == "0;0", "{} has left staging tables or records: {left}", self.name);
         Ok(())

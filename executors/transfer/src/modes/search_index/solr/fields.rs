@@ -20,18 +20,18 @@ struct Observed {
     is_list: bool,
 }
 
-/// Defines the fields that the documents need, and returns the new schema. `types` has the field types that the
+/// Defines the fields that the documents need. `types` has the field types that the
 /// spec chooses, and `columns` the types that the source declares.
 ///
 /// # Errors
 /// Returns an error if `types` contradicts the schema or names an unknown field, or the schema cannot be edited.
 pub(super) fn extend(
     solr: &Solr,
-    schema: Schema,
+    schema: &mut Schema,
     types: &[(String, String)],
     columns: &Shape,
     spool: &mut Spool,
-) -> Result<Schema, Error> {
+) -> Result<(), Error> {
     let chosen =
         |name: &str| types.iter().find(|(known, _)| known == name).map(|(_, chosen)| chosen.as_str());
     let mut observed = observe(solr, spool, |name| schema.field(name).is_none())?;
@@ -48,9 +48,12 @@ pub(super) fn extend(
     });
     let fields: Vec<NewField<'_>> = fields.collect();
     if !columns.fields().is_empty() {
-        check_types(&schema, &fields, types)?;
+        check_types(schema, &fields, types)?;
     }
-    if fields.is_empty() { Ok(schema) } else { solr.add_fields(&fields) }
+    if !fields.is_empty() {
+        *schema = solr.add_fields(&fields)?;
+    }
+    Ok(())
 }
 
 /// Collects the values of the fields for which `is_missing` is true.
@@ -71,7 +74,7 @@ fn observe(
             }
             let field = fields.entry(name).or_default();
             field.is_list |= values.is_list;
-            values.scalars.iter().for_each(|value| field.shape.add_scalar(value, record.header.is_untyped));
+            values.scalars.iter().for_each(|value| field.shape.add_scalar(value));
         }
         Ok(())
     })?;

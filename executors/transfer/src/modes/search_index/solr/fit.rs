@@ -10,10 +10,11 @@ use jiff::Timestamp;
 
 use super::flatten::{Values, flatten};
 use crate::modes::search_index::documents::{Fit, Loss};
-use crate::modes::search_index::json::{Decimal, Json};
+use crate::modes::search_index::json::Json;
 use crate::modes::search_index::shape::IsoDate;
 use crate::modes::search_index::spool::Record;
 use crate::store::solr::{Class, Field, Schema};
+use crate::table::value::number::Decimal;
 
 /// Names that control how the server handles a document.
 const RESERVED: [&str; 6] =
@@ -112,8 +113,8 @@ fn fit_field(
 /// Converts a value to the one that the server stores, in a canonical notation.
 fn convert(class: Class, text: &str) -> Converted {
     match (class, text) {
-        (Class::Boolean, "true" | "t") => Ok((Json::Bool(true), None)),
-        (Class::Boolean, "false" | "f") => Ok((Json::Bool(false), None)),
+        (Class::Boolean, "true" | "True" | "TRUE" | "t") => Ok((Json::Bool(true), None)),
+        (Class::Boolean, "false" | "False" | "FALSE" | "f") => Ok((Json::Bool(false), None)),
         (Class::Boolean, _) => Err("it is neither true nor false"),
         (Class::Int, _) => convert_integer::<i32>(text),
         (Class::Long, _) => convert_integer::<i64>(text),
@@ -125,16 +126,16 @@ fn convert(class: Class, text: &str) -> Converted {
 }
 
 fn convert_integer<T: TryFrom<i128> + ToString>(text: &str) -> Converted {
-    let integer = Decimal::parse(text).ok_or("it is not a number")?.to_integer();
+    let integer = Decimal::parse_json(text).ok_or("it is not a number")?.to_integer();
     let integer = integer.and_then(|integer| T::try_from(integer).ok());
     Ok((Json::Number(integer.ok_or("it has a fraction or is out of range")?.to_string()), None))
 }
 
 fn convert_float<T: FromStr + LowerExp + Into<f64> + Copy>(text: &str) -> Converted {
-    let exact = Decimal::parse(text).ok_or("it is not a number")?;
+    let exact = Decimal::parse_json(text).ok_or("it is not a number")?;
     let float =
         text.parse::<T>().ok().filter(|float| (*float).into().is_finite()).ok_or("it is out of range")?;
-    let is_exact = exact.equals_float(float) || exact.equals_float(float.into());
+    let is_exact = exact.is_kept_by(float) || exact.is_kept_by(float.into());
     Ok((Json::Number(format!("{float:e}")), (!is_exact).then_some(ROUNDED)))
 }
 

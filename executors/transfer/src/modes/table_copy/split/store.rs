@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 use crate::report::Totals;
-use crate::table::SqlTable;
-use crate::table::split::{SPLITS_TABLE, STAGING_PREFIX};
+use crate::table::split::STAGING_PREFIX;
+use crate::table::{CHECKPOINTS_TABLE, SqlTable};
 use crate::task::{progress, shutdown};
 
 /// Retry interval while another task or transfer holds a lock.
@@ -27,7 +27,7 @@ const PLAN: &str = "load/plan";
 const MARKER: &str = "load/split/";
 const END: &str = "load/end";
 /// The prefix of the receipts, which outlive their loads.
-const RECEIPT: &str = "receipt/";
+const RECEIPT: &str = "result/";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Plan {
@@ -43,6 +43,10 @@ pub(super) struct Plan {
     /// The result of [`crate::table::split::Splittable::share`].
     pub(super) shared: String,
     pub(super) has_created_table: bool,
+    /// The fields that no document has, but whose columns are written.
+    pub(super) absent_fields: Vec<String>,
+    /// What the source does not represent, and what else was reported before the first row.
+    pub(super) report: Totals,
 }
 
 impl Plan {
@@ -203,7 +207,7 @@ impl<'t> PlanStore<'t> {
     fn parse<T: DeserializeOwned>(&self, text: &str) -> Result<T, Error> {
         serde_json::from_str(text).map_err(|error| {
             let remedy = format!("delete its rows with the destination `{}`", self.name);
-            Error::invalid(format!("cannot read a record of {SPLITS_TABLE}: {error}; {remedy}"))
+            Error::invalid(format!("cannot read a record of {CHECKPOINTS_TABLE}: {error}; {remedy}"))
         })
     }
 }

@@ -17,7 +17,7 @@ const LOGBACK: &str = r#"<configuration><appender name="out" class="ch.qos.logba
 const CQLSHRC: &str = "[ssl]\ncertfile = ca.pem\nusercert = client.pem\nuserkey = client.pem\n";
 
 /// A server with the keyspace `shop`, which is the fixture's connection `wide`.
-pub(super) struct Cassandra<'a> {
+pub(crate) struct Cassandra<'a> {
     fixture: &'a Fixture,
     pub(super) ca: PrivateCa,
     connection: String,
@@ -27,7 +27,7 @@ pub(super) struct Cassandra<'a> {
 }
 
 impl Cassandra<'_> {
-    pub(super) fn start(fixture: &Fixture) -> Result<Option<Cassandra<'_>>> {
+    pub(crate) fn start(fixture: &Fixture) -> Result<Option<Cassandra<'_>>> {
         let Some(jars) = require_variable("BERTH_TEST_CASSANDRA") else { return Ok(None) };
         let (home, ca, port) = (&fixture.workspace, PrivateCa::new()?, free_port());
         let (node, user) = (ca.write_server_files(home.dir())?, ca.issue("user")?);
@@ -74,7 +74,7 @@ impl Cassandra<'_> {
     }
 
     /// Runs a statement, and returns one line for each row, with spaces between the values.
-    pub(super) fn cql(&self, statement: &str) -> Result<String> {
+    pub(crate) fn cql(&self, statement: &str) -> Result<String> {
         let (mut client, mut reply) = (self.client.borrow_mut(), String::new());
         writeln!(client.stdin.as_mut().context("no stdin")?, "{}", serde_json::to_string(statement)?)?;
         BufReader::new(client.stdout.as_mut().context("no stdout")?).read_line(&mut reply)?;

@@ -54,7 +54,9 @@ public class Broker {
         int number = command.path(2).asInt();
         switch (command.get(0).asText()) {
             case "create" -> {
-                admin.createTopics(List.of(new NewTopic(topic, number, (short) 1))).all().get();
+                Map<String, String> settings = new HashMap<>();
+                command.path(3).properties().forEach(entry -> settings.put(entry.getKey(), entry.getValue().asText()));
+                admin.createTopics(List.of(new NewTopic(topic, number, (short) 1).configs(settings))).all().get();
                 awaitLeaders(topic, number);
             }
             case "grow" -> {

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::support::{Server, Workspace, stdout_of, wait_for};
 
-pub(super) struct SolrServer {
+pub(crate) struct SolrServer {
     url: String,
     // Fields are dropped in order, so the process ends before its directory is deleted.
     _process: Server,
@@ -17,7 +17,7 @@ pub(super) struct SolrServer {
 }
 
 impl SolrServer {
-    pub(super) fn start() -> Result<Option<SolrServer>> {
+    pub(crate) fn start() -> Result<Option<SolrServer>> {
         let Some(jars) = require_variable("BERTH_TEST_SOLR") else { return Ok(None) };
         let (home, port) = (Workspace::new()?, free_port());
         home.write("solr/solr.xml", "<solr/>")?;
@@ -33,7 +33,7 @@ impl SolrServer {
     }
 
     /// Creates empty cores, and returns a workspace in which the connection `solr` is this server.
-    pub(super) fn workspace(&self, cores: &[&str]) -> Result<Workspace> {
+    pub(crate) fn workspace(&self, cores: &[&str]) -> Result<Workspace> {
         for core in cores {
             self.home.write(format!("solr/{core}/conf/solrconfig.xml"), include_str!("solrconfig.xml"))?;
             self.home.write(format!("solr/{core}/conf/schema.xml"), include_str!("schema.xml"))?;
@@ -44,16 +44,16 @@ impl SolrServer {
         Ok(workspace)
     }
 
-    pub(super) fn get(&self, path: &str) -> Result<Value> {
+    pub(crate) fn get(&self, path: &str) -> Result<Value> {
         self.curl(path, &[])
     }
 
-    pub(super) fn post(&self, path: &str, body: &Value) -> Result<Value> {
+    pub(crate) fn post(&self, path: &str, body: &Value) -> Result<Value> {
         self.curl(path, &["-H", "Content-Type: application/json", "--data-binary", &body.to_string()])
     }
 
     /// Counts the committed documents that match a query.
-    pub(super) fn count(&self, core: &str, query: &str) -> Result<u64> {
+    pub(crate) fn count(&self, core: &str, query: &str) -> Result<u64> {
         let found = self.post(&format!("/{core}/select"), &json!({ "query": query, "limit": 0 }))?;
         found["response"]["numFound"].as_u64().context("no count")
     }

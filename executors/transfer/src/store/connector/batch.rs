@@ -1,30 +1,29 @@
 //! A part of a stream, presented as a table so that every kind of load can read it.
 
 use std::fmt;
-use std::io::{Read, Write};
+use std::io::Write;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_connector::Range;
 
-use crate::error::{Error, Kind};
-use crate::spec::TransferSpec;
+use crate::error::Error;
 use crate::store::connector::Connector;
 use crate::table::column::Column;
 use crate::table::rows::Row;
-use crate::table::{Export, Import, Table};
+use crate::table::{Count, Export, Omission, Table};
 
 /// The records between two positions. Its rows can be read until the next batch is collected.
 #[derive(Clone)]
-pub struct Batch {
+pub(crate) struct Batch {
     source: Arc<Mutex<Connector>>,
     /// The name under which the destination stores the position.
     pub(crate) id: String,
-    pub(super) start: Option<String>,
+    pub(crate) start: Option<String>,
     contents: Arc<berth_connector::Batch>,
 }
 
 impl Batch {
-    pub(super) fn collect(source: &Arc<Mutex<Connector>>, id: &str, range: Range) -> Result<Batch, Error> {
+    pub(crate) fn collect(source: &Arc<Mutex<Connector>>, id: &str, range: Range) -> Result<Batch, Error> {
         let start = range.from.clone();
         let contents = Arc::new(source.lock().unwrap_or_else(PoisonError::into_inner).batch(range)?);
         Ok(Batch { source: Arc::clone(source), id: id.to_owned(), start, contents })
@@ -34,39 +33,30 @@ impl Batch {
         &self.contents.end
     }
 
-    /// Fails unless the destination's `stored` position is still the one at which the batch starts.
-    pub(crate) fn ensure_start(&self, spec: &TransferSpec, stored: Option<&String>) -> Result<(), Error> {
-        if stored == self.start.as_ref() {
-            return Ok(());
-        }
-        let cause = "another transfer has loaded the same stream; run them one after the other";
-        Err(Error::new(Kind::Conflict, format!("cannot write to {}: {cause}", spec.to)))
-    }
-
-    pub(super) fn is_last(&self) -> bool {
+    pub(crate) fn is_last(&self) -> bool {
         self.contents.last
     }
 
     /// Returns `false` if loading it would change nothing, or would create a table whose columns are not known yet.
-    pub(super) fn is_needed(&self) -> bool {
+    pub(crate) fn is_needed(&self) -> bool {
         let is_empty = !self.has_rows() && self.contents.deleted.is_empty() && self.rejected().is_empty();
         !(is_empty && self.is_last() && self.start.as_ref().is_none_or(|start| start == self.end()))
     }
 
-    pub(super) fn has_rows(&self) -> bool {
+    pub(crate) fn has_rows(&self) -> bool {
         self.contents.rows > 0
     }
 
     /// Returns the reason for each record that did not become a row.
-    pub(super) fn rejected(&self) -> &[String] {
+    pub(crate) fn rejected(&self) -> &[String] {
         &self.contents.rejected
     }
 
-    pub(super) fn warnings(&self) -> &[String] {
+    pub(crate) fn warnings(&self) -> &[String] {
         &self.contents.warnings
     }
 
-    pub(super) fn deleted_count(&self) -> u64 {
+    pub(crate) fn deleted_count(&self) -> u64 {
         self.contents.deleted.len() as u64
     }
 
@@ -102,19 +92,13 @@ impl Table for Batch {
         self.source().export(options, to)
     }
 
-    fn count(&mut self) -> Result<u64, Error> {
-        Ok(self.contents.rows)
-    }
-
-    fn create(&mut self, _: &[Column]) -> Result<(), Error> {
-        Err(read_only())
-    }
-
-    fn import(&mut self, _: &mut dyn Read, _: &mut Import) -> Result<u64, Error> {
-        Err(read_only())
+    fn omissions(&mut self) -> Result<Vec<Omission>, Error> {
+        self.source().omissions()
     }
 }
 
-fn read_only() -> Error {
-    Error::invalid("a stream's batch can only be read")
+impl Count for Batch {
+    fn count(&mut self) -> Result<u64, Error> {
+        Ok(self.contents.rows)
+    }
 }

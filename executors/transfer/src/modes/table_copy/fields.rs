@@ -1,0 +1,100 @@
+//! Remembers which fields a transfer's documents have had (ADR 145).
+//!
+//! A field that no document has any more must become NULL in its column, whereas a column that belongs to someone
+//! else, such as `created_at`, must keep its value and its default. The current documents cannot tell the two apart.
+
+use jiff::Timestamp;
+
+use super::transform;
+use crate::error::{Error, Kind};
+use crate::spec::options::{Mode, RowsMode};
+use crate::spec::{TransferSpec, location};
+use crate::table::checkpoint::{self, Checkpoint, Fields};
+use crate::table::column::{self, Column};
+use crate::table::{Destination, Layout};
+use crate::task;
+
+/// Number of transfers whose fields a destination remembers.
+const MAX_TRANSFERS: usize = 100;
+/// Bounds the record if documents use their keys as data. No table has more columns.
+const MAX_NAMES: usize = 4096;
+
+/// Returns the fields that the spec declares or an earlier load had, and notes the `present` ones for the next load.
+/// Reads the `checkpoint` if that is necessary.
+pub(super) fn recall(
+    spec: &TransferSpec,
+    destination: &mut dyn Destination,
+    layout: &Layout,
+    present: &[Column],
+    checkpoint: &mut Option<Checkpoint>,
+) -> Result<Vec<String>, Error> {
+    if present.iter().all(|column| column.field.is_none()) {
+        return Ok(Vec::new());
+    }
+    let transforms = &spec.options.transforms;
+    let is_missing = |name: &str| column::find(present, name, destination.ignores_case()).is_none();
+    let mut unwritten = column::names(&transform::source_columns(transforms, layout.columns()));
+    unwritten.retain(|name| layout.has_schema() && is_missing(name) && !transforms.drop.contains(name));
+    let is_declared = |name: &mut String| {
+        spec.options.types.iter().any(|(column, _)| transforms.name_after(name) == Some(column))
+    };
+    let mut known: Vec<String> = unwritten.extract_if(.., is_declared).collect();
+
+    if checkpoint.is_none() && layout.has_schema() {
+        *checkpoint = read_if_permitted(spec, destination)?;
+    }
+    let Some(checkpoint) = checkpoint else {
+        warn_of_kept(spec, &unwritten, "this account cannot record whether earlier loads had it");
+        return Ok(known);
+    };
+    let (source, series) = identify(spec);
+    let entries = checkpoint.all::<Fields>()?;
+    // The next file of a series has no new fields. One that has may be another feed, as in `vendor2.json`.
+    let continues = |fields: &Fields| {
+        fields.series == series && present.iter().all(|column| fields.names.contains(&column.name))
+    };
+    let same = entries.iter().find(|(_, fields)| fields.source == source);
+    let closest =
+        || entries.iter().filter(|(_, fields)| continues(fields)).max_by_key(|(_, fields)| fields.loaded);
+    let id = if let Some((id, Fields { names, .. })) = same.or_else(closest) {
+        let is_absent = |name: &&String| column::find(present, name, destination.ignores_case()).is_none();
+        known.extend(names.iter().filter(is_absent).filter(|name| !transforms.produces(name)).cloned());
+        id.clone()
+    } else {
+        unwritten.retain(|name| entries.iter().any(|(_, other)| other.names.contains(name)));
+        warn_of_kept(spec, &unwritten, "only another source has written it");
+        checkpoint.make_room(MAX_TRANSFERS, |fields: &Fields| fields.loaded)?;
+        checkpoint::id(&(&source, column::names(present)))
+    };
+    let names = column::names(present).into_iter().chain(known.iter().cloned()).take(MAX_NAMES).collect();
+    checkpoint.put(&id, &Fields { source, series, names, loaded: Timestamp::now().as_second() });
+    Ok(known)
+}
+
+/// Returns `None` if the destination cannot store checkpoints, which must not prevent an ordinary load.
+fn read_if_permitted(
+    spec: &TransferSpec,
+    destination: &mut dyn Destination,
+) -> Result<Option<Checkpoint>, Error> {
+    let ready = if spec.options.mode == Mode::Copy { destination.require_checkpoints() } else { Ok(()) };
+    match ready.and_then(|()| Checkpoint::read(destination, None)) {
+        Err(Error { kind: Kind::AccessDenied | Kind::Invalid, .. }) => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+fn warn_of_kept(spec: &TransferSpec, fields: &[String], cause: &str) {
+    for name in fields.iter().filter(|_| spec.options.rows == RowsMode::Merge) {
+        spec.report.warn(format_args!(
+            "`{name}` keeps its values, because no document has this field and {cause}; to clear it, name it in `types`"
+        ));
+    }
+}
+
+/// Returns the IDs of the source and of its series: its task, or else its location without dates and sequence numbers.
+fn identify(spec: &TransferSpec) -> (String, String) {
+    let from = location::masked(spec.piped_from.as_ref().unwrap_or(&spec.from));
+    let source = format!("{from}\n{}", spec.options.query.as_deref().unwrap_or_default());
+    let series = task::task_key().unwrap_or_else(|| source.replace(|c: char| c.is_ascii_digit(), ""));
+    (checkpoint::id(&source), checkpoint::id(&series))
+}

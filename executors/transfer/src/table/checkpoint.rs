@@ -1,0 +1,173 @@
+//! The record that a destination commits with its rows: receipts, watermarks, stream positions and known fields.
+//!
+//! Watermarks and positions end with the rows: when the destination is dropped, replaced, or known to have been
+//! truncated. If rows only may have been lost, the watermarks end, because reading all rows again is harmless. The
+//! positions stay, because reading a stream again would duplicate records or miss deletions.
+
+use std::collections::BTreeSet;
+
+use berth_connector::CheckpointUpdate;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::{Destination, Table};
+use crate::error::Error;
+
+/// A kind of entry. Each is stored as JSON, under its prefix and an ID.
+pub(crate) trait Entry: Serialize + DeserializeOwned {
+    const PREFIX: &str;
+}
+
+/// Shows that a run has appended its rows, at this time in seconds since 1970.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Receipt(pub(crate) i64);
+
+/// How far an incremental load has come.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Watermark {
+    /// The location of the source, for people who read the record.
+    pub(crate) source: String,
+    /// The newest value of the `newer_by` column, in the common row format. Empty if there was none.
+    pub(crate) value: String,
+    /// A digest of the columns that were written.
+    pub(crate) columns: String,
+    /// Number of rows in the source when it was read, without those that were rejected.
+    pub(crate) source_rows: u64,
+    /// At most this many of them are too old for the next load to read.
+    pub(crate) old_rows: u64,
+    /// Number of rows in the destination after the load.
+    pub(crate) destination_rows: u64,
+    pub(crate) incarnation: Option<String>,
+}
+
+/// How far a stream has been loaded.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Position {
+    pub(crate) source: String,
+    /// Only the stream's connector interprets it.
+    pub(crate) value: String,
+    pub(crate) settings: Settings,
+    pub(crate) incarnation: Option<String>,
+}
+
+/// The settings that decided what the records of a stream became, each as a phrase for messages.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Settings {
+    /// Adding or removing one of these would have changed the earlier rows.
+    pub(crate) transforms: BTreeSet<String>,
+    /// Adding one of these loses nothing of the earlier rows, but removing it does not restore them.
+    pub(crate) losses: BTreeSet<String>,
+}
+
+/// The fields that the documents of one transfer have had.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Fields {
+    /// Digests of the last location and query, and of what they have in common with those of other runs.
+    pub(crate) source: String,
+    pub(crate) series: String,
+    pub(crate) names: BTreeSet<String>,
+    /// The time of the last load, in seconds since 1970.
+    pub(crate) loaded: i64,
+}
+
+impl Entry for Receipt {
+    const PREFIX: &str = "receipt/";
+}
+
+impl Entry for Watermark {
+    const PREFIX: &str = "watermark/";
+}
+
+impl Entry for Position {
+    const PREFIX: &str = "position/";
+}
+
+impl Entry for Fields {
+    const PREFIX: &str = "fields/";
+}
+
+/// The entries that a destination has stored, and the changes that the next commit makes to them.
+#[derive(Debug, Clone)]
+pub(crate) struct Checkpoint(CheckpointUpdate);
+
+impl Checkpoint {
+    /// Reads the entries that are still valid. `receipt` is the ID of the only receipt that the caller needs.
+    pub(crate) fn read(
+        destination: &mut dyn Destination,
+        receipt: Option<&str>,
+    ) -> Result<Checkpoint, Error> {
+        let previous = destination.checkpoints(receipt.map(name::<Receipt>).as_deref())?;
+        let mut checkpoint = Checkpoint(CheckpointUpdate { next: previous.clone(), previous });
+        let current = incarnation(destination)?;
+        if checkpoint.all::<Watermark>()?.iter().any(|(_, entry)| entry.incarnation != current) {
+            checkpoint.clear::<Watermark>();
+        }
+        // The incarnation also changes when a table is rewritten or restored with all its rows.
+        if checkpoint.all::<Position>()?.iter().any(|(_, entry)| entry.incarnation != current)
+            && !destination.has_rows()?
+        {
+            checkpoint.clear::<Position>();
+        }
+        Ok(checkpoint)
+    }
+
+    pub(crate) fn get<E: Entry>(&self, id: &str) -> Result<Option<E>, Error> {
+        self.0.next.get(&name::<E>(id)).map(|text| parse(id, text)).transpose()
+    }
+
+    /// Returns the entries of one kind with their IDs.
+    pub(crate) fn all<E: Entry>(&self) -> Result<Vec<(String, E)>, Error> {
+        let own = self.0.next.iter().filter_map(|(name, text)| Some((name.strip_prefix(E::PREFIX)?, text)));
+        own.map(|(id, text)| Ok((id.to_owned(), parse(id, text)?))).collect()
+    }
+
+    pub(crate) fn put<E: Entry>(&mut self, id: &str, entry: &E) {
+        self.0.next.insert(name::<E>(id), serde_json::json!(entry).to_string());
+    }
+
+    pub(crate) fn clear<E: Entry>(&mut self) {
+        self.0.next.retain(|name, _| !name.starts_with(E::PREFIX));
+    }
+
+    /// Removes the oldest entry of a kind if there are `limit` of them, and returns its `time`.
+    pub(crate) fn make_room<E: Entry>(
+        &mut self,
+        limit: usize,
+        time: fn(&E) -> i64,
+    ) -> Result<Option<i64>, Error> {
+        let entries = self.all::<E>()?;
+        let oldest = entries.iter().min_by_key(|(_, entry)| time(entry)).filter(|_| entries.len() >= limit);
+        Ok(oldest.map(|(id, entry)| {
+            self.0.next.remove(&name::<E>(id));
+            time(entry)
+        }))
+    }
+
+    pub(crate) fn into_update(self) -> CheckpointUpdate {
+        self.0
+    }
+}
+
+/// Returns the incarnation of an existing SQL table. Other stores drop the checkpoints with the rows.
+pub(crate) fn incarnation(destination: &mut dyn Destination) -> Result<Option<String>, Error> {
+    let Some(table) = destination.read_back().table().and_then(Table::as_sql) else { return Ok(None) };
+    table.columns()?.map(|_| table.incarnation()).transpose()
+}
+
+/// Returns the ID of the entry that `key` identifies.
+pub(crate) fn id(key: &impl Serialize) -> String {
+    blake3::hash(serde_json::json!(key).to_string().as_bytes()).to_hex()[..24].to_owned()
+}
+
+fn name<E: Entry>(id: &str) -> String {
+    format!("{}{id}", E::PREFIX)
+}
+
+fn parse<E: Entry>(id: &str, text: &str) -> Result<E, Error> {
+    serde_json::from_str(text).map_err(|error| {
+        let name = name::<E>(id);
+        Error::invalid(format!(
+            "cannot read the destination's checkpoint `{name}`: {error}; correct or delete it"
+        ))
+    })
+}

@@ -1,0 +1,53 @@
+//! What a source's value means, regardless of how it is converted.
+//!
+//! This only changes notation, and never rounds, pads or cuts. It is kept apart from the converter, so that a mistake
+//! in either shows as a difference: when the value is converted, and again when it is read back.
+
+use super::number::{self, Decimal};
+use super::parse_bool;
+use crate::format::json::{read_scalar, to_json};
+use crate::table::column::{Column, Kind, Restriction};
+use crate::table::rows;
+
+/// Returns a value of `from` in the notation of `to`, even if `to` cannot hold it. Returns `None` for NULL, and for
+/// arrays, bits and the types that only their database can interpret.
+pub(crate) fn restate(from: &Column, to: &Column, value: &str) -> Option<String> {
+    let is_opaque = |column: &Column| {
+        column.element.is_some()
+            || column.restriction == Some(Restriction::Bits)
+            || column.bit_field_width().is_some()
+    };
+    if is_opaque(from) || is_opaque(to) || to.kind == Kind::Native {
+        None
+    } else if to.kind == Kind::Json && !from.holds_json_text() {
+        Some(to_json(from, value))
+    } else if to.kind != Kind::Json && from.has_mixed_types() {
+        restate_scalar(Kind::Text(None), to.kind, &read_scalar(value).ok()??)
+    } else {
+        restate_scalar(from.kind, to.kind, value)
+    }
+}
+
+fn restate_scalar(from: Kind, to: Kind, value: &str) -> Option<String> {
+    // No number is equal to a quoted text.
+    let unequal = || format!("{value:?}");
+    Some(match (from, to) {
+        (Kind::Char(_), _) => restate_scalar(Kind::Text(None), to, value.trim_end_matches(' '))?,
+        (Kind::Bytes, Kind::Bytes) => value.to_owned(),
+        (Kind::Bytes, _) => String::from_utf8(rows::bytes(value)?).ok()?,
+        // Whether this is hexadecimal notation depends on where the text is from.
+        (_, Kind::Bytes) if value.starts_with("\\x") => return None,
+        (_, Kind::Bytes) => rows::hex(value.as_bytes()),
+        (_, Kind::Bool) => Decimal::parse(value).map_or(value.to_owned(), |number| number.to_string()),
+        _ if !to.is_number() => value.to_owned(),
+        (Kind::Bool, _) => parse_bool(value).map_or(value.to_owned(), |value| u8::from(value).to_string()),
+        (Kind::Text(_), _) if number::is_code(value) => unequal(),
+        (Kind::Float(bytes), _) => number::whole_float(value, bytes).unwrap_or(value.to_owned()),
+        (Kind::Int(_), Kind::Float(bytes))
+            if number::whole_float(value, bytes).is_some_and(|kept| kept != value) =>
+        {
+            unequal()
+        }
+        _ => value.to_owned(),
+    })
+}

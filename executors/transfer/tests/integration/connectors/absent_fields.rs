@@ -1,0 +1,83 @@
+//! The columns of a load from MongoDB do not depend on what its documents happen to contain now.
+
+use anyhow::{Result, ensure};
+
+use super::Fixture;
+use super::changes::replica_set;
+
+#[test]
+fn field_that_no_document_has_any_more_becomes_null() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.workspace.write("spec/mask_key", "secret")?;
+    let merge = |table: &str, options: &str| {
+        fixture.copy("mongodb://docs/users", &format!("pg://crm/{table}"), &format!("rows merge\n{options}"))
+    };
+    let loads = [
+        ("plain", "mail", "exact true\nverify read_back"),
+        ("incremental", "mail", "newer_by version"),
+        ("masked", "mail", "mask mail\nmask_key key"),
+        ("renamed", "address", "rename mail=address"),
+        ("dropped", "mail", "drop phone"),
+    ];
+    fixture.python("db.users.insert_one({'_id': 1, 'version': 1, 'mail': 'ann@x', 'phone': '1'})")?;
+    for (table, column, options) in loads {
+        merge(table, options)?.expect(0, "")?;
+        assert_eq!(fixture.sql(&format!("SELECT count({column}) FROM {table}"))?, "1", "{table}");
+        fixture.sql(&format!(
+            "ALTER TABLE {table} ADD created_at date DEFAULT '2026-01-31'; UPDATE {table} SET created_at = '2020-02-02'"
+        ))?;
+    }
+
+    fixture.python(
+        "db.users.update_one({'_id': 1}, {'$unset': {'mail': 1, 'phone': 1}, '$set': {'version': 2}})
+        db.users.insert_one({'_id': 2, 'version': 2})",
+    )?;
+    for (table, column, options) in loads {
+        merge(table, options)?.expect(0, "")?;
+        let rows = format!("SELECT string_agg(({column}, created_at)::text, ' ' ORDER BY _id) FROM {table}");
+        assert_eq!(fixture.sql(&rows)?, "(,2020-02-02) (,2026-01-31)", "{table}");
+    }
+    fixture.sql("UPDATE plain SET mail = 'stale@x'")?;
+    merge("plain", "only verify")?.expect(79, "").map(drop)
+}
+
+#[test]
+fn collections_that_differ_in_digits_are_different_sources() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.python(
+        "db.users1.insert_one({'_id': 1, 'name': 'Ann', 'mail': 'ann@x'})
+        db.users2.insert_one({'_id': 1, 'name': 'Anna'})",
+    )?;
+    let user = || fixture.sql("SELECT (name, mail)::text FROM users");
+    fixture.copy("mongodb://docs/users1", "pg://crm/users", "rows merge")?.expect(0, "")?;
+    fixture.copy("mongodb://docs/users2", "pg://crm/users", "rows merge")?.expect(0, "keeps its values")?;
+    assert_eq!(user()?, "(Anna,ann@x)");
+    fixture.copy("mongodb://docs/users2", "pg://crm/users", "rows merge\ntypes mail=text")?.expect(0, "")?;
+    assert_eq!(user()?, "(Anna,)");
+    Ok(())
+}
+
+#[test]
+fn stream_warns_if_new_settings_do_not_reach_earlier_rows() -> Result<()> {
+    let Some(fixture) = replica_set()? else { return Ok(()) };
+    fixture.workspace.write("spec/mask_key", "secret")?;
+    let insert = || fixture.python("db.users.insert_one({'n': 1, 'mail': 'ann@x'})");
+    let follow = |table: &str, options: &str| {
+        let options = format!("rows merge\nchanges true\nnew_columns add\n{options}");
+        fixture.copy("mongodb://docs/users", &format!("pg://crm/{table}"), &options)?.expect(0, "")
+    };
+    insert()?;
+    for (table, later_options, warns) in [
+        ("unchanged", "drop n", false),
+        ("narrower", "drop n\ndrop mail", false),
+        ("wider", "", true),
+        ("masked", "drop n\nmask mail\nmask_key key", true),
+        ("renamed", "drop n\nrename mail=address", true),
+    ] {
+        follow(table, "drop n")?;
+        insert()?;
+        let run = follow(table, later_options)?.expect_output("rows", 1)?;
+        ensure!(run.stderr.contains("earlier rows") == warns, "{table}: {run:?}");
+    }
+    Ok(())
+}
