@@ -32,7 +32,7 @@ const DELETE_SPEC_FLAG: &str = "--delete-spec";
 const FETCH_TOKEN_FLAG: &str = "--fetch-token";
 /// Followed by a directory of connections and a command, makes this process execute that command with their credentials.
 const WITH_CONNECTIONS_FLAG: &str = "--with-connections";
-/// The message that explains why repeating a `rows: append` transfer adds no rows.
+/// The message that explains why repeating a `rows.mode: append` transfer adds no rows.
 const ALREADY_APPENDED: &str = "this run already appended its rows";
 /// Number of warnings that the `warnings` output quotes. The log has more.
 const WARNINGS_IN_OUTPUT: usize = 5;

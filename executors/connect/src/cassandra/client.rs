@@ -16,7 +16,7 @@ use scylla::errors::{
     RequestAttemptError,
 };
 use scylla::response::PagingState;
-use scylla::response::query_result::QueryResult;
+use scylla::response::query_result::{QueryResult, QueryRowsResult};
 use scylla::serialize::row::SerializeRow;
 use scylla::statement::Consistency;
 use scylla::statement::prepared::PreparedStatement;
@@ -159,8 +159,18 @@ impl Client {
     /// Calls `visit` for each row of a result of any size.
     pub(super) fn scan(
         &self,
-        mut select: PreparedStatement,
+        select: PreparedStatement,
         mut visit: impl FnMut(Values) -> Result<()>,
+    ) -> Result<()> {
+        self.scan_pages(select, |page| {
+            page.rows::<Row>().map_err(malformed)?.try_for_each(|row| visit(row.map_err(malformed)?.columns))
+        })
+    }
+
+    pub(super) fn scan_pages(
+        &self,
+        mut select: PreparedStatement,
+        mut visit: impl FnMut(&QueryRowsResult) -> Result<()>,
     ) -> Result<()> {
         let mut position = PagingState::start();
         let mut page_rows = FIRST_PAGE_ROWS;
@@ -169,9 +179,7 @@ impl Client {
             let (page, next) =
                 self.block_on(retry(|| self.session.execute_single_page(&select, (), position.clone())))?;
             let page = page.into_rows_result().map_err(malformed)?;
-            for row in page.rows::<Row>().map_err(malformed)? {
-                visit(row.map_err(malformed)?.columns)?;
-            }
+            visit(&page)?;
             let fitting = page.rows_num() * PAGE_BYTES / page.rows_bytes_size().max(1);
             page_rows = fitting.clamp(1, MAX_PAGE_ROWS.min(page_rows * 4));
             match next.into_paging_control_flow() {
@@ -203,7 +211,7 @@ fn first_row(result: QueryResult) -> Result<Option<Values>> {
     Ok(row.map(|row| row.columns))
 }
 
-fn malformed(error: impl Display) -> Error {
+pub(super) fn malformed(error: impl Display) -> Error {
     Error::new(
         ErrorKind::Rejected,
         format!("cannot decode a row: {error}; leave out the column with `query`"),

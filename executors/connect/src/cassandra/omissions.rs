@@ -2,9 +2,10 @@
 
 use berth_connector::{ErrorKind, Omission};
 use scylla::cluster::metadata::ColumnType;
-use scylla::value::CqlValue;
+use scylla::deserialize::row::{ColumnIterator, RawColumn};
+use scylla::deserialize::value::DeserializeValue as _;
 
-use super::client::Client;
+use super::client::{Client, malformed};
 use super::table::{Table, quoted, quoted_list};
 use super::value;
 use crate::server::Result;
@@ -40,7 +41,7 @@ pub(super) fn expiry(client: &Client, table: &Table) -> Result<Option<Omission>>
         |selectors: &str| client.prepare(&format!("SELECT {selectors} FROM {}", table.quoted_name()));
     let mut selectors = Vec::new();
     for (name, cql_type) in table.types.iter().filter(|(name, _)| table.key_position(name).is_none()) {
-        let selector = format!("toJson(TTL({}))", quoted(name));
+        let selector = format!("TTL({})", quoted(name));
         // Older servers cannot return the TTLs of a collection's elements.
         let is_supported = matches!(cql_type, ColumnType::Native(_))
             || !select(&selector).is_err_and(|error| error.kind == ErrorKind::Invalid);
@@ -50,15 +51,21 @@ pub(super) fn expiry(client: &Client, table: &Table) -> Result<Option<Omission>>
         return Ok(None);
     }
     let mut rows = 0_u64;
-    client.scan(select(&selectors.join(", "))?, |ttls| {
-        rows += u64::from(ttls.iter().flatten().any(expires));
+    client.scan_pages(select(&selectors.join(", "))?, |page| {
+        for ttls in page.rows::<ColumnIterator<'_, '_>>().map_err(malformed)? {
+            rows += u64::from(ttls.map_err(malformed)?.flatten().any(|ttl| expires(&ttl)));
+        }
         Ok(())
     })?;
     let reason = "the copies do not expire with them; to keep a TTL as a column, select it with `query`";
     Ok((rows > 0).then(|| Omission::data(format!("the TTLs of {rows} rows"), reason)))
 }
 
-/// A TTL is a number, or for a collection a list. It is read as JSON, because the driver rejects null in a list.
-fn expires(ttl: &CqlValue) -> bool {
-    ttl.as_text().is_some_and(|json| json.contains(|c: char| c.is_ascii_digit()))
+/// A collection has a list with a TTL or null for each element, which the driver's dynamic values cannot hold.
+fn expires(ttl: &RawColumn<'_, '_>) -> bool {
+    type Ttls = Vec<Option<i32>>;
+    if Ttls::type_check(ttl.spec.typ()).is_err() {
+        return ttl.slice.is_some();
+    }
+    Ttls::deserialize(ttl.spec.typ(), ttl.slice).is_ok_and(|ttls| ttls.iter().any(Option::is_some))
 }

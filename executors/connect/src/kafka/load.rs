@@ -132,7 +132,7 @@ pub(super) struct Transaction {
 impl Transaction {
     pub(super) fn begin(writer: Rc<Writer>, columns: Vec<Column>, mode: Mode) -> Result<Transaction> {
         if mode == Mode::Merge && columns.iter().all(|column| column.key.is_none()) {
-            return Err(Error::invalid("the rows have no primary key to merge by; use `rows: append`"));
+            return Err(Error::invalid("the rows have no primary key to merge by; use `rows.mode: append`"));
         }
         let topic_id = writer.ensure_topic(&writer.topic, BROKER_DEFAULT, mode == Mode::Merge)?.id;
         writer.producer.begin_transaction().map_err(failure)?;

@@ -314,10 +314,10 @@ impl Collector {
         let types = members.iter().flatten().map(|(name, value)| (name.as_str(), record::field_type(value)));
         let types: Vec<_> = types.collect();
         let Some(latest) = &mut self.latest else {
-            members.as_ref().ok_or("it is a tombstone, which only `rows: merge` can apply")?;
+            members.as_ref().ok_or("it is a tombstone, which only `rows.mode: merge` can apply")?;
             return self.fields.add(&types);
         };
-        let key = record::readable(record.key().ok_or("it has no key, which `rows: merge` requires")?);
+        let key = record::readable(record.key().ok_or("it has no key, which `rows.mode: merge` requires")?);
         self.fields.add(&types)?;
         let memory = key.len() + KEY_OVERHEAD;
         if latest

@@ -105,7 +105,7 @@ impl Staging {
             if self.mode == Mode::Append
                 && indexes.iter().any(|index| index.get_bool("unique").unwrap_or(false))
             {
-                return Err(Error::invalid("it has a unique index besides `_id`; use `rows: merge`"));
+                return Err(Error::invalid("it has a unique index besides `_id`; use `rows.mode: merge`"));
             }
             if !indexes.is_empty() {
                 run(&self.databases.own, doc! { "createIndexes": name, "indexes": indexes })?;
@@ -141,7 +141,7 @@ impl Staging {
         found.map_err(failure)?.map_or(Ok(()), |id| {
             Err(Error::new(
                 ErrorKind::Rejected,
-                format!("it already has the document {id}; use `rows: merge`"),
+                format!("it already has the document {id}; use `rows.mode: merge`"),
             ))
         })
     }
@@ -288,7 +288,7 @@ fn ensure_writable(database: &Database, entry: &Document, mode: Mode) -> Result<
     let server = database.run_command(doc! { "hello": 1 }).run().map_err(failure)?;
     if mode == Mode::Replace && server.get_str("msg").ok() == Some("isdbgrid") {
         return Err(Error::invalid(
-            "replacing it in a sharded cluster would drop its shard key; use `rows: merge`",
+            "replacing it in a sharded cluster would drop its shard key; use `rows.mode: merge`",
         ));
     }
     Ok(())

@@ -75,7 +75,7 @@ impl Target {
             Some(field) => format!("updating the identity column `{}`; `drop` it", field.name),
             None => return Ok(()),
         };
-        Err(Error::invalid(format!("`rows: merge` requires {problem}, or use `rows: replace`")))
+        Err(Error::invalid(format!("`rows.mode: merge` requires {problem}, or use `rows.mode: replace`")))
     }
 
     fn ensure_replaceable<D: Dialect>(&self, database: &Database<D>) -> Result<()> {
@@ -83,7 +83,7 @@ impl Target {
         let rows = database.session.rows(D::CATALOG.cascades, &table.name.parameters())?;
         let Some(other) = rows.into_iter().flatten().flatten().next() else { return Ok(()) };
         let cause = format!("deleting the old rows would change `{other}` through its foreign key");
-        Err(Error::invalid(format!("{cause}; use `rows: merge`")))
+        Err(Error::invalid(format!("{cause}; use `rows.mode: merge`")))
     }
 }
 

@@ -354,7 +354,7 @@ impl Destination for Connector {
     }
 
     fn require_checkpoints(&mut self) -> Result<(), Error> {
-        self.require(Capability::Checkpoints, "incremental loads or `rows: append`")
+        self.require(Capability::Checkpoints, "incremental loads or `rows.mode: append`")
     }
 
     fn checkpoints(&mut self, _: Option<&str>) -> Result<Checkpoints, Error> {
@@ -373,9 +373,9 @@ impl Destination for Connector {
 
     fn import(&mut self, next: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {
         let mode = match options.rows {
-            RowsMode::Replace => self.require(Capability::Replace, "`rows: replace`").map(|()| Mode::Replace),
-            RowsMode::Merge => self.require(Capability::Merge, "`rows: merge`").map(|()| Mode::Merge),
-            RowsMode::Append => self.require(Capability::Append, "`rows: append`").map(|()| Mode::Append),
+            RowsMode::Replace => self.require(Capability::Replace, "`rows.mode: replace`").map(|()| Mode::Replace),
+            RowsMode::Merge => self.require(Capability::Merge, "`rows.mode: merge`").map(|()| Mode::Merge),
+            RowsMode::Append => self.require(Capability::Append, "`rows.mode: append`").map(|()| Mode::Append),
         }?;
         self.begin_load(mode)?;
         self.delete(&options.deletions)?;

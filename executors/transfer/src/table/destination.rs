@@ -161,7 +161,7 @@ impl Import {
         if self.rows == RowsMode::Merge {
             if key.is_empty() {
                 return Err(unmergeable(
-                    "it has no primary key; add one, set `id` for a new table, or use `rows: replace`",
+                    "it has no primary key; add one, set `id` for a new table, or use `rows.mode: replace`",
                 ));
             }
             if let Some(name) =

@@ -215,5 +215,5 @@ fn entities_are_stored_exactly_or_rejected(stores: &TableStores) -> Result<()> {
     stores.copy("nothing.csv", "aztable://lake/some", "")?.expect(79, "allow_empty")?;
     let found = stores.entities("some")?;
     ensure!(found.len() == 1 && found[0]["v"] == 1.5, "{found:?}");
-    load("rows append\n")?.expect(64, "rows: merge").map(drop)
+    load("rows append\n")?.expect(64, "rows.mode: merge").map(drop)
 }

@@ -240,7 +240,7 @@ impl<'a> Elastic<'a> {
         let origin =
             if stored.is_empty() { "no key".to_owned() } else { format!("the key `{}`", stored.join(",")) };
         let cause = format!(
-            "it was loaded with {origin}, not `{}`; load it once with `rows: replace`",
+            "it was loaded with {origin}, not `{}`; load it once with `rows.mode: replace`",
             key.join(",")
         );
         Err(self.search.error(Kind::Invalid, "merge into", cause))

@@ -26,7 +26,7 @@ const PARTITIONS: usize = 128;
 /// The size of the source's rows that are normalized at a time.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// Fails if more than `tolerated` rows are missing or, with `rows: replace`, if the destination has other rows.
+/// Fails if more than `tolerated` rows are missing or, with `rows.mode: replace`, if the destination has other rows.
 pub(super) fn ensure_match(
     spec: &TransferSpec,
     difference: &Difference,

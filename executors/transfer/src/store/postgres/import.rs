@@ -76,7 +76,7 @@ fn delete_all(table: &mut Postgres) -> Result<(), Error> {
     let hazard =
         table.client.query_opt(REPLACE_HAZARD, &[&table.name]).map_err(|error| table.failed(&error))?;
     if let Some(cause) = hazard.map(|row| row.get::<_, String>(0)) {
-        let remedy = "use `rows: merge` or `append`, or write to another table";
+        let remedy = "use `rows.mode: merge` or `append`, or write to another table";
         let why = format!("cannot replace the rows of {}: {cause}; {remedy}", table.display_name);
         return Err(Error::new(Kind::Rejected, why));
     }
@@ -84,7 +84,7 @@ fn delete_all(table: &mut Postgres) -> Result<(), Error> {
     // lock does not block readers.
     table.execute(&format!("LOCK TABLE {0} IN SHARE ROW EXCLUSIVE MODE; DELETE FROM {0}", table.own_rows))?;
     if table.query_count(&format!("SELECT count(*) FROM {}", table.own_rows))? > 0 {
-        let cause = "a trigger or rule kept some of them; use `rows: merge`";
+        let cause = "a trigger or rule kept some of them; use `rows.mode: merge`";
         return Err(Error::new(
             Kind::Rejected,
             format!("cannot delete the rows of {}: {cause}", table.display_name),

@@ -171,7 +171,7 @@ fn rows_and_schema_are_checked_before_any_change(fixture: &Fixture, cassandra: &
         ["k,c,s,n,tags", "a,1.0,1,1,[1]", "a,1.00,1,2,", "a,2,2,3,", "b,1,1,128,", "\"\",1,1,1,", "b,,1,1,"];
     fixture.workspace.write("rows.csv", rows.join("\n"))?;
     let adding = "rows merge\nnew_columns add\ntypes tags=list<int>\n";
-    load("strict", "drop tags")?.expect(64, "use `rows: merge`")?;
+    load("strict", "drop tags")?.expect(64, "use `rows.mode: merge`")?;
     load("strict", "rows merge")?.expect(64, "tags")?;
     load("strict", adding)?.expect(79, "is a duplicate")?;
     load("strict", &format!("{adding}bad_rows 4"))?.expect(79, "contains NULL")?;

@@ -36,7 +36,7 @@ pub(super) fn check(fixture: &Fixture, scheme: &str, connection: &str) -> Result
     fixture.copy(&format!("{table}_absent"), "pg://crm/returned", "")?.expect(66, "does not exist")?;
 
     // Values survive a round trip. A store that cannot replace its rows must say so.
-    let can_replace = !fixture.copy("pg://crm/source", table, "")?.stderr.contains("use `rows: merge`");
+    let can_replace = !fixture.copy("pg://crm/source", table, "")?.stderr.contains("use `rows.mode: merge`");
     let mode = if can_replace { "" } else { "rows merge\n" };
     let load = |options: &str| fixture.copy("pg://crm/source", table, &format!("{mode}{options}"));
     load("verify read_back")?.expect(0, "")?.expect_output("rows", 5003)?;

@@ -10,10 +10,11 @@ use serde_json::{Value, json};
 
 use crate::support::{PrivateCa, Server, Workspace};
 
-/// Parts of the statements that look up a table, list its columns, describe a query, and read rows.
+/// Parts of the statements that look up a table, list its columns, describe a query, and count and read rows.
 const TABLE: &str = "IN ('U', 'V')";
 const COLUMNS: &str = "CONCAT('(', ";
 const DESCRIBE: &str = "(@P1, NULL, 0)";
+const COUNT: &str = "SELECT COUNT_BIG(*)";
 const READ: &str = "LEVEL SNAPSHOT; SELECT";
 
 fn start_mock(program: &Path, workspace: &Workspace, mut settings: Value) -> Result<Server> {
@@ -60,6 +61,7 @@ fn reads_a_table_behind_a_gateway() -> Result<()> {
     let workspace = Workspace::new()?;
     let responses = json!({
         TABLE: [["orders", "7", 1]],
+        COUNT: [[2]],
         COLUMNS: [
             ["id", "bigint"], ["note", "nvarchar(max)"], ["code", "char(3)"], ["data", "varbinary(max)"], ["paid", "bit"],
             ["price", "money"], ["at", "datetimeoffset(7)"], ["token", "uniqueidentifier"],
@@ -103,8 +105,7 @@ fn statement_returns_outputs() -> Result<()> {
 fn errors_are_classified_and_nothing_is_exported() -> Result<()> {
     let Some(program) = require_variable("BERTH_TEST_MOCK_MSSQL") else { return Ok(()) };
     let workspace = Workspace::new()?;
-    let table =
-        |native: &str, rows: Value| json!({TABLE: [["t", "7", 1]], COLUMNS: [["a", native]], READ: rows});
+    let table = |native: &str, rows: Value| json!({TABLE: [["t", "7", 1]], COLUMNS: [["a", native]], COUNT: [[1]], READ: rows});
     let failing = |number: u32| table("int", json!({"number": number, "message": "No."}));
     for (responses, options, code, text) in [
         (json!({}), "", 66, "does not exist"),
