@@ -232,7 +232,9 @@ impl Connector for Cassandra {
 
     fn write(&self, columns: Vec<Column>, mode: Mode) -> Result<Box<dyn Load>> {
         if mode != Mode::Merge {
-            return Err(Error::invalid("Cassandra can only write rows by their keys; use `rows.mode: merge`"));
+            return Err(Error::invalid(
+                "Cassandra can only write rows by their keys; use `rows.mode: merge`",
+            ));
         }
         Ok(Box::new(load::Merge::start(Rc::clone(&self.client), &self.table_name, &columns)?))
     }

@@ -22,13 +22,14 @@ use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
 use crate::spec::location::{self, Endpoints};
 use crate::spec::options::{Options, Verify};
+use crate::store::PART_SIZE;
 use crate::store::sort::SortedListing;
 use crate::store::{Entry, Source};
+use crate::task::RateLimiter;
 use crate::task::progress::Counts;
 use compare::{Confirmed, Findings};
 pub use plan::Plan;
 use queue::{Tally, WorkQueue};
-pub(crate) use rate_limit::RateLimiter;
 use shard::OtherShards;
 pub use verify::Verification;
 
@@ -38,7 +39,6 @@ mod listing;
 mod mirror;
 mod multipart;
 mod ordered_md5;
-mod rate_limit;
 mod plan;
 mod verify;
 mod queue;
@@ -50,8 +50,6 @@ mod tests;
 
 /// Maximum number of compare-and-copy passes. The transfer fails if files are still changing after that.
 const MAX_PASSES: u32 = 5;
-/// Part size for large files. Files up to this size are copied whole.
-pub(crate) const PART_SIZE: u64 = 8 << 20;
 /// Memory reserved for the process itself and for sorting listings, in addition to the workers' buffers.
 const BASE_MEMORY: u64 = 96 << 20;
 

@@ -9,9 +9,8 @@
 //! table. [`export`] writes a table as a file, and [`ExportedRows`] reads it back. [`ObjectWriter`] writes one
 //! row as a JSON object.
 
-use crate::modes::compression;
-
 mod chunks;
+pub(crate) mod compression;
 mod cqlsh;
 pub(crate) mod csv;
 pub(crate) mod edm;

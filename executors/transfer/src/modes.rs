@@ -3,12 +3,11 @@
 
 pub mod archive;
 pub mod backup;
-pub mod search_index;
-pub(crate) mod compression;
+
 mod documents;
 pub(crate) mod pipe;
 pub mod stream;
-pub(crate) mod table_copy;
+pub(crate) mod rows;
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{self, Thread};
@@ -25,7 +24,7 @@ use crate::spec::options::{Archive, Mode};
 use crate::store::Entries;
 use crate::task;
 use crate::task::progress::Counts;
-use table_copy::{load, schema, split};
+use rows::{load, schema, split};
 
 /// The result of running a transfer spec.
 #[expect(missing_debug_implementations, reason = "a listing is read lazily")]
@@ -91,12 +90,12 @@ fn execute(spec: &TransferSpec, work: Work) -> Result<Outcome, Error> {
         (Mode::Generations, _) => Outcome::Generations(backup::generations(spec)?),
         (Mode::Plan, Work::Backup(retain)) => Outcome::Planned(backup::plan(spec, retain)?),
         (Mode::Plan, Work::Stream) => Outcome::PlannedRows(stream::plan(spec)?),
-        (Mode::Plan, Work::Schema) => Outcome::PlannedRows(schema::sum(spec, table_copy::plan)?),
-        (Mode::Plan, _) if work.has_rows() => Outcome::PlannedRows(table_copy::plan(spec)?),
+        (Mode::Plan, Work::Schema) => Outcome::PlannedRows(schema::sum(spec, rows::plan)?),
+        (Mode::Plan, _) if work.has_rows() => Outcome::PlannedRows(rows::plan(spec)?),
         (Mode::Plan, _) => Outcome::Planned(copy::plan(spec)?),
         (Mode::Verify, Work::Backup(_)) => Outcome::Verified(backup::verify(spec)?),
-        (Mode::Verify, Work::Schema) => Outcome::VerifiedRows(schema::sum(spec, table_copy::verify)?),
-        (Mode::Verify, _) if work.has_rows() => Outcome::VerifiedRows(table_copy::verify(spec)?),
+        (Mode::Verify, Work::Schema) => Outcome::VerifiedRows(schema::sum(spec, rows::verify)?),
+        (Mode::Verify, _) if work.has_rows() => Outcome::VerifiedRows(rows::verify(spec)?),
         (Mode::Verify, _) => Outcome::Verified(verify(spec)?),
     })
 }
@@ -109,8 +108,8 @@ fn transfer(spec: &TransferSpec, work: Work) -> Result<Summary, Error> {
         Work::Archive(Archive::Unpack) => with_progress(counts, || archive::unpack(spec, counts)),
         Work::Backup(retain) => with_progress(counts, || backup::run(spec, retain, counts)),
         Work::Command => pipe::to(spec),
-        Work::Export => table_copy::export(spec, |exported| copy::files(exported, counts)),
-        Work::Load => load::run(spec, &mut *table_copy::open_destination(spec)?),
+        Work::Export => rows::export(spec, |exported| copy::files(exported, counts)),
+        Work::Load => load::run(spec, &mut *rows::open_destination(spec)?),
         Work::Splits => split::run(spec),
         Work::Schema => schema::copy(spec),
         Work::Stream => stream::copy(spec),

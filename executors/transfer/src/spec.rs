@@ -38,7 +38,7 @@ pub struct TransferSpec {
     /// True if `from` is a temporary file or directory that each attempt creates anew.
     pub is_staged: bool,
     /// The command or search index whose output `from` holds, if any.
-    pub piped_from: Option<String>,
+    pub staged_from: Option<String>,
     /// The backup generation that `restore` has selected. It is opened in place of its location.
     pub snapshot: Option<Snapshot>,
     /// The part of a stream that is being loaded. It is opened in place of `from`.

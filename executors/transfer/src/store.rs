@@ -19,6 +19,7 @@ use checksum::Checksum;
 pub use entry::{Entry, EntryKind, Owner};
 pub use loss::{Loss, Property};
 pub use properties::{BlobType, Properties};
+pub(crate) use sequential::reader;
 pub(crate) use walk::is_partial_file;
 
 pub(crate) mod azqueue;
@@ -30,6 +31,7 @@ mod entry;
 pub mod files;
 pub(crate) mod gcs;
 pub(crate) mod hdfs;
+pub(crate) mod index;
 mod loss;
 pub(crate) mod mysql;
 mod objects;
@@ -37,11 +39,17 @@ pub(crate) mod postgres;
 mod properties;
 pub mod s3;
 pub(crate) mod search;
+mod sequential;
 pub mod sftp;
 pub(crate) mod solr;
 pub(crate) mod sort;
 mod walk;
 pub mod web;
+
+/// Part size for large files. Files up to this size are copied whole.
+pub(crate) const PART_SIZE: u64 = 8 << 20;
+/// Length of a BLAKE3 chaining value (the hash of a subtree), in bytes.
+pub(crate) const CHAINING_VALUE_LEN: usize = 32;
 
 /// The entries of a listing, in any order. An error means that the listing is incomplete.
 pub type Entries<'a> = Box<dyn Iterator<Item = Result<Entry, Error>> + Send + 'a>;

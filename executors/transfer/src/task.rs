@@ -3,10 +3,13 @@
 
 pub mod progress;
 pub mod shutdown;
+mod rate_limit;
 pub(crate) mod shell;
 
 use std::fs;
 use std::path::Path;
+
+pub(crate) use rate_limit::RateLimiter;
 
 use crate::error::{Error, Kind, Origin};
 

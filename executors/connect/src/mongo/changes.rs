@@ -72,8 +72,7 @@ fn collection_id(mongo: &Mongo) -> Result<String> {
 
 pub(super) fn batch(mongo: &Mongo, range: &Range) -> Result<(Batch, Replay)> {
     if !range.latest || !mongo.pipeline.iter().all(preserves_id) {
-        let supported =
-            "`rows.mode: merge`, and no stages in `query` but `$match`, `$project` and `$unset` that keep `_id`";
+        let supported = "`rows.mode: merge`, and no stages in `query` but `$match`, `$project` and `$unset` that keep `_id`";
         return Err(Error::invalid(format!("`changes` requires {supported}")));
     }
     let from: Option<Position> = range.from.as_deref().map(stream::parse_position).transpose()?;

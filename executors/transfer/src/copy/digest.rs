@@ -8,8 +8,7 @@ use blake3::hazmat::{
     ChainingValue, HasherExt, Mode, left_subtree_len, merge_subtrees_non_root, merge_subtrees_root,
 };
 
-/// Length of a BLAKE3 chaining value (the hash of a subtree), in bytes.
-pub(crate) const CHAINING_VALUE_LEN: usize = 32;
+use crate::store::CHAINING_VALUE_LEN;
 
 /// Returns the BLAKE3 chaining value of one part of a multipart file. All parts except the last must have the
 /// same length, which must be a power of two.

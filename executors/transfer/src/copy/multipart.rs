@@ -8,13 +8,13 @@ use blake3::hazmat::ChainingValue;
 
 use super::ordered_md5::OrderedMd5;
 use super::queue::FileJob;
-use super::rate_limit::RateLimiter;
 use super::worker::resize;
 use crate::copy::digest;
 use crate::error::{Error, MAX_CORRUPTION_ATTEMPTS};
 use crate::spec::options::Shard;
 use crate::store::checksum::{Checksum, PartChecksum};
 use crate::store::{Entry, Parts, Sink, Source, WriteOutcome};
+use crate::task::RateLimiter;
 use crate::task::shutdown;
 
 /// Maximum number of parts per file. Every store supports this many.

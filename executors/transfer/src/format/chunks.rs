@@ -7,7 +7,7 @@ use super::json::Splitter;
 use super::records::{delimiter_hint, read_error};
 use super::{Format, ReadOptions};
 use crate::error::Error;
-use crate::modes::compression;
+use crate::format::compression;
 use crate::table::rows::invalid_data;
 
 /// Number of bytes that are inspected to decide whether a file can be split.

@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Read};
 use encoding_rs::{DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
 use crate::error::Error;
-use crate::modes::compression::peek;
+use crate::format::compression::peek;
 use crate::table::rows::GeneratedReader;
 
 /// Stands in for a malformed sequence. It never occurs in UTF-8, so the record that contains it is rejected

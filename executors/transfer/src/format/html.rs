@@ -10,9 +10,9 @@ use serde_json::value::to_raw_value;
 use super::ReadOptions;
 use super::json::Object;
 use crate::error::{Error, Kind};
-use crate::modes::compression;
-use crate::modes::table_copy::reader;
+use crate::format::compression;
 use crate::report::Report;
+use crate::store::reader;
 use crate::store::{Entry, Source};
 
 mod charset;

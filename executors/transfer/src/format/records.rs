@@ -11,11 +11,11 @@ use super::encoding::Charset;
 use super::json::{Object, Splitter};
 use super::{Format, html};
 use crate::error::{Error, Kind};
-use crate::modes::compression;
-use crate::modes::table_copy::reader;
+use crate::format::compression;
 use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::options::Extract;
+use crate::store::reader;
 use crate::store::{Entry, Source};
 use crate::table::rows::Row;
 

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 
 use crate::copy::{self, Summary};
 use crate::error::{Error, Kind};
-use crate::modes::compression;
+use crate::format::compression;
 use crate::report::Report;
 use crate::spec::filter::Filter;
 use crate::spec::options::Options;

@@ -180,7 +180,7 @@ impl<'a> Backup<'a> {
             sequence: last.unwrap_or(0).saturating_add(1),
             // A backup that was started from a shell is a run of its own.
             run: short_hash(&task::run_key().unwrap_or_else(|| id.clone())),
-            source: short_hash(spec.piped_from.as_ref().unwrap_or(&spec.from)),
+            source: short_hash(spec.staged_from.as_ref().unwrap_or(&spec.from)),
             complete: true,
             ..Trailer::default()
         };

@@ -10,18 +10,18 @@ use std::path::Path;
 use berth_transfer_spec::Store;
 use berth_transfer_spec::plan::Work;
 
-use super::table_copy::source::list_files;
-use super::{Outcome, compression};
-use crate::copy::{RateLimiter, Summary};
+use super::Outcome;
+use super::rows::source::list_files;
+use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::format::json::Object;
-use crate::format::{Format, ReadOptions, html};
+use crate::format::{Format, ReadOptions, compression, html};
 use crate::spec::options::{Limits, Options};
 use crate::spec::{Connection, TransferSpec, location};
 use crate::store::search::{self, Search};
 use crate::store::solr::Solr;
 use crate::table::rejected::RejectedRows;
-use crate::task::{progress, shutdown};
+use crate::task::{RateLimiter, progress, shutdown};
 
 /// The name of the file if the destination does not give it one.
 const DEFAULT_NAME: &str = "documents.ndjson";
@@ -53,7 +53,7 @@ pub(super) fn stage(
         from,
         options,
         is_staged: true,
-        piped_from: Some(spec.from.clone()),
+        staged_from: Some(spec.from.clone()),
         ..spec.clone()
     })?;
     Ok(match outcome {

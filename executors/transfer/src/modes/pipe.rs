@@ -15,10 +15,11 @@ use berth_transfer_spec::plan::Work;
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::format::{Chunks, ReadOptions};
-use crate::modes::table_copy;
+use crate::modes::rows;
 use crate::report::Report;
 use crate::spec::TransferSpec;
 use crate::spec::location;
+use crate::store;
 use crate::task::{progress, shell, shutdown};
 
 const SCHEME: &str = "pipe:";
@@ -75,7 +76,7 @@ pub(crate) fn from<T>(
     std::fs::rename(&path, &named).map_err(failed)?;
     next(&TransferSpec {
         from: named.display().to_string(),
-        piped_from: Some(spec.from.clone()),
+        staged_from: Some(spec.from.clone()),
         ..spec.clone()
     })
 }
@@ -85,8 +86,8 @@ pub(crate) fn to(spec: &TransferSpec) -> Result<Summary, Error> {
     let command = command(&spec.to).unwrap_or_default();
     let mut chunks = ChunkSender { command, report: &spec.report, number: 0, bytes: 0 };
     let options = ReadOptions::new(spec);
-    table_copy::each_file(spec, |source, entry| {
-        let open = || table_copy::reader(source, entry.clone());
+    rows::each_file(spec, |source, entry| {
+        let open = || store::reader(source, entry.clone());
         let Some(mut records) = Chunks::open(&entry.path, open(), &options)? else {
             return chunks.send(&entry.path, &entry.fingerprint(), |into| copy(open(), into));
         };

@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use berth_connector::Range;
 use berth_transfer_spec::Store;
 
-use super::table_copy::{self, transform};
+use super::rows::{self, transform};
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::spec::options::{NewColumns, Options, RowsMode};
@@ -143,7 +143,7 @@ fn open(spec: &TransferSpec) -> Result<Connector, Error> {
     let (scheme, rest) = spec.from.split_once("://").unwrap_or_default();
     let name = rest.split('/').next().unwrap_or_default();
     let mut source = Connector::open(scheme, name, &connection, table, spec.options.query.as_deref())?;
-    source.configure(table_copy::source::read_settings(spec))?;
+    source.configure(rows::source::read_settings(spec))?;
     Ok(source)
 }
 
@@ -192,7 +192,7 @@ impl<'a> Destination<'a> {
         if Store::of(&spec.to).is_some_and(Store::has_files) {
             Directory::open(spec).map(Destination::Files)
         } else {
-            table_copy::open_destination(spec).map(Destination::Rows)
+            rows::open_destination(spec).map(Destination::Rows)
         }
     }
 
@@ -258,7 +258,7 @@ impl<'a> Destination<'a> {
     /// Loads the `batch`, which is the source of `spec`.
     fn load(self, spec: &TransferSpec, batch: &Batch) -> Result<Summary, Error> {
         match self {
-            Destination::Rows(mut table) => table_copy::load::run(spec, &mut *table),
+            Destination::Rows(mut table) => rows::load::run(spec, &mut *table),
 
             Destination::Files(directory) => directory.write(spec, batch),
         }

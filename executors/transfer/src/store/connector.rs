@@ -373,9 +373,13 @@ impl Destination for Connector {
 
     fn import(&mut self, next: &mut Rows<'_>, options: &mut Import) -> Result<u64, Error> {
         let mode = match options.rows {
-            RowsMode::Replace => self.require(Capability::Replace, "`rows.mode: replace`").map(|()| Mode::Replace),
+            RowsMode::Replace => {
+                self.require(Capability::Replace, "`rows.mode: replace`").map(|()| Mode::Replace)
+            }
             RowsMode::Merge => self.require(Capability::Merge, "`rows.mode: merge`").map(|()| Mode::Merge),
-            RowsMode::Append => self.require(Capability::Append, "`rows.mode: append`").map(|()| Mode::Append),
+            RowsMode::Append => {
+                self.require(Capability::Append, "`rows.mode: append`").map(|()| Mode::Append)
+            }
         }?;
         self.begin_load(mode)?;
         self.delete(&options.deletions)?;

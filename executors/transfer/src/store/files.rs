@@ -361,7 +361,7 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::copy::digest::CHAINING_VALUE_LEN;
+    use crate::store::CHAINING_VALUE_LEN;
     use crate::store::sort::sorted;
     use crate::store::walk::PARTIAL_SUFFIX;
 

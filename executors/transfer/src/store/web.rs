@@ -8,12 +8,13 @@ use std::io::{self, Write};
 use std::os::unix::fs::FileExt;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use super::PART_SIZE;
 use super::checksum::Checksum;
 use super::{Entries, Entry, Properties, Prune, Source};
-use crate::copy::{PART_SIZE, RateLimiter};
 use crate::error::{Error, MAX_CORRUPTION_ATTEMPTS};
 use crate::report::Report;
 use crate::spec::TransferSpec;
+use crate::task::RateLimiter;
 use crate::task::progress;
 use download::{Client, Download, Head};
 pub(crate) use url::masked;

@@ -17,7 +17,7 @@ use zip::write::SimpleFileOptions;
 
 use super::{rejected, temp_error};
 use crate::error::Error;
-use crate::modes::compression;
+use crate::format::compression;
 use crate::report::Report;
 use crate::store::files::Files;
 use crate::store::{Entries, Entry, EntryKind, Prune, Source, sort};

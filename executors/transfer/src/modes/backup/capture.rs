@@ -13,12 +13,12 @@ use super::listing::{Cursor, Selection, is_counted};
 use super::manifest::{Manifest, Record, Writer, buffer_of};
 use super::parallel::map_in_order;
 use super::pieces::{Digest, PIECE_SIZE, Piece, Pieces};
-use crate::copy::RateLimiter;
 use crate::error::{Error, Kind, Rejections};
 use crate::report::Report;
 use crate::spec::options::Verify;
 use crate::spec::{TransferSpec, location};
 use crate::store::{Entry, EntryKind, Properties, Source};
+use crate::task::RateLimiter;
 use crate::task::progress::Counts;
 use crate::task::shutdown;
 

@@ -8,10 +8,10 @@ use super::listing::{Cursor, Selection};
 use super::manifest::{Manifest, Record, buffer_of};
 use super::parallel::map_in_order;
 use super::pieces::{Digest, PIECE_SIZE, Piece, Pieces};
-use crate::copy::RateLimiter;
 use crate::error::{Error, Kind, Rejections};
 use crate::spec::TransferSpec;
 use crate::store::{Entry, EntryKind, Source};
+use crate::task::RateLimiter;
 use crate::task::shutdown;
 
 /// How thoroughly objects are checked.

@@ -15,11 +15,12 @@ use serde::{Deserialize, Serialize};
 use super::Batch;
 use crate::copy::{self, Summary};
 use crate::error::{Error, Kind};
-use crate::modes::{compression, table_copy};
+use crate::format::compression;
+use crate::modes::rows;
 use crate::report::Report;
 use crate::spec::options::Options;
 use crate::spec::{TransferSpec, location};
-use crate::store::{Entry, Prune, Source, empty_if_missing};
+use crate::store::{self, Entry, Prune, Source, empty_if_missing};
 use crate::table::checkpoint::{Position, Settings};
 use crate::task::progress::Counts;
 
@@ -114,7 +115,7 @@ impl Directory {
         if !batch.has_rows() && !self.is_unfinished {
             return claim().map(|()| Summary::default());
         }
-        table_copy::export(&TransferSpec { to: self.data_file(number), ..spec.clone() }, |local| {
+        rows::export(&TransferSpec { to: self.data_file(number), ..spec.clone() }, |local| {
             claim()?;
             // If another transfer was faster, its file has the same records, perhaps in another order.
             let options = Options { replace: false, ..local.options.clone() };
@@ -133,7 +134,7 @@ impl Directory {
             start,
             end,
             has_rows: batch.has_rows(),
-            settings: table_copy::transform::settings(spec)?,
+            settings: rows::transform::settings(spec)?,
         };
         let text = serde_json::to_vec(&claim).map_err(|error| Error::invalid(error.to_string()))?;
         let entry = Entry { size: text.len() as u64, ..Entry::at(position_name(number).into_bytes()) };
@@ -155,7 +156,7 @@ impl Directory {
         };
         let file = open(spec, location.clone())?;
         let entry = find(&*file)?.ok_or_else(|| damaged(&"it is missing"))?;
-        serde_json::from_reader(table_copy::reader(&*file, entry)).map_err(|error| {
+        serde_json::from_reader(store::reader(&*file, entry)).map_err(|error| {
             if error.is_io() { Error::from_read(io::Error::from(error)) } else { damaged(&error) }
         })
     }

@@ -14,8 +14,8 @@ use blake3::hazmat::ChainingValue;
 
 use super::list::{self, Block};
 use super::{Azure, RULES, error_code};
-use crate::copy::digest::CHAINING_VALUE_LEN;
 use crate::error::{Error, Kind};
+use crate::store::CHAINING_VALUE_LEN;
 use crate::store::objects::Request;
 use crate::store::objects::properties::BLAKE3;
 use crate::store::{Entry, Parts, WriteOutcome};

@@ -112,7 +112,12 @@ impl Session {
             Some(&SqlState::INDETERMINATE_DATATYPE) => {
                 "; remove any quotes around the variable, or add a cast such as `::text`"
             }
-            _ if message.contains("multiple commands") => "; make each statement an item of the list `run`",
+            // The only syntax error without a position is that there are several statements.
+            Some(&SqlState::SYNTAX_ERROR)
+                if error.as_db_error().is_some_and(|error| error.position().is_none()) =>
+            {
+                "; make each statement an item of the list `run`"
+            }
             _ => "",
         };
         Error::new(kind, message + remedy)

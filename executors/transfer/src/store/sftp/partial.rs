@@ -197,7 +197,7 @@ impl Parts for PartialFile<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::copy::digest::CHAINING_VALUE_LEN;
+    use crate::store::CHAINING_VALUE_LEN;
 
     #[test]
     fn parses_only_complete_manifest_lines() {

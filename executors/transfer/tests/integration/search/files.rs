@@ -41,10 +41,12 @@ pub(super) fn mapping_holds_all_values(server: &SearchServer) -> Result<()> {
     workspace.run(&format!("{csv}exact true\n"))?.expect(79, "`at`: an empty string became null")?;
     ensure!(server.indexes("prices")? == 0);
     workspace.run(&csv)?.expect_output("rows", 2501)?.expect_output("altered", 1)?;
-    workspace.run(&format!("from b.ndjson\n{spec}rows merge\n"))?.expect(0, "`odd`: stored, but not searchable")?;
+    workspace
+        .run(&format!("from b.ndjson\n{spec}rows merge\n"))?
+        .expect(0, "`odd`: stored, but not searchable")?;
     server.expect_types("prices", &[("id", "long"), ("price", "double"), ("zip", "text"), ("at", "date")])?;
     ensure!(server.sum("prices", "price")? == 25_000.75 && server.sum("prices", "size.w")? == 2.5);
-ensure!(
+    ensure!(
         server.count("prices", "zip.keyword:00123")? == 1 && server.count("prices", "at:2026-01-31")? == 2500
     );
     ensure!(server.source("prices", "9007199254740993")? == line);

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use super::fit::check_name;
 use super::flatten::flatten;
 use crate::error::{Error, Kind};
-use crate::modes::search_index::shape::{Shape, Type};
-use crate::modes::search_index::spool::Spool;
+use crate::store::index::shape::{Shape, Type};
+use crate::store::index::spool::Spool;
 use crate::store::solr::{NewField, Schema, Solr};
 
 /// Maximum number of fields that a transfer adds. More suggest an object whose keys are data.

@@ -11,6 +11,7 @@ use crate::error::Error;
 use crate::spec::TransferSpec;
 use crate::table::Destination;
 
+mod builder;
 mod documents;
 mod elastic;
 mod fit;
@@ -18,7 +19,6 @@ mod json;
 mod mapping;
 mod shape;
 mod solr;
-mod source;
 mod spool;
 
 /// Opens the spec's destination, which is a search index.

@@ -15,7 +15,7 @@ use crate::table::column::{self, Column};
 use crate::table::rows::Rows;
 use crate::table::{Count, Destination, Difference, Import, Layout, Lookup, ReadBack};
 
-use super::source::Builder;
+use super::builder::Builder;
 use super::spool::{Header, Record, SpoolWriter};
 use crate::error::{Error, Kind};
 use crate::spec::TransferSpec;

@@ -4,9 +4,9 @@ use std::io::{self, BufRead, BufReader, BufWriter, PipeReader, Read, Write};
 use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::copy::RateLimiter;
 use crate::error::Error;
 use crate::table::BUFFER_SIZE;
+use crate::task::RateLimiter;
 use crate::task::{progress, shutdown};
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);

@@ -15,7 +15,7 @@ use crate::format::hive;
 use crate::spec::options::Options;
 use crate::spec::{TransferSpec, location};
 use crate::store::connector::Connector;
-use crate::store::{Entry, Prune};
+use crate::store::{self, Entry, Prune};
 use crate::table::Table;
 use crate::table::column::{self, Column};
 
@@ -57,7 +57,7 @@ pub(super) fn open(spec: &TransferSpec, expected: &[Column]) -> Result<Box<dyn T
         let created =
             fs::create_dir_all(path.parent().unwrap_or(dir.path())).and_then(|()| File::create_new(&path));
         export::copy_stream(
-            meter.reader(file::reader(&*source, entry)),
+            meter.reader(store::reader(&*source, entry)),
             &mut created.map_err(export::temp_error)?,
         )?;
     }

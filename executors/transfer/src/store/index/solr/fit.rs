@@ -9,10 +9,10 @@ use std::str::FromStr;
 use jiff::Timestamp;
 
 use super::flatten::{Values, flatten};
-use crate::modes::search_index::documents::{Fit, Loss};
-use crate::modes::search_index::json::Json;
-use crate::modes::search_index::shape::IsoDate;
-use crate::modes::search_index::spool::Record;
+use crate::store::index::documents::{Fit, Loss};
+use crate::store::index::json::Json;
+use crate::store::index::shape::IsoDate;
+use crate::store::index::spool::Record;
 use crate::store::solr::{Class, Field, Schema};
 use crate::table::value::number::Decimal;
 

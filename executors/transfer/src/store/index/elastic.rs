@@ -9,10 +9,10 @@ use std::rc::Rc;
 use berth_connector::{CheckpointUpdate, Checkpoints};
 use serde_json::{Map, json};
 
+use super::builder::Builder;
 use super::documents::{Checked, Documents, Loss, Losses};
 use super::fit::{self, Fields};
 use super::mapping::Wanted;
-use super::source::Builder;
 use crate::error::{Error, Kind};
 use crate::spec::options::{Options, RowsMode, Verify};
 use crate::spec::{Connection, TransferSpec};

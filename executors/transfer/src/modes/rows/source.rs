@@ -11,7 +11,7 @@ use super::transform::{self, Transformer};
 use super::{columns_of, parquet};
 use crate::error::{Error, Kind};
 use crate::format::FileRows;
-use crate::modes::compression;
+use crate::format::compression;
 use crate::spec::options::{NewColumns, Options, Verify};
 use crate::spec::{TransferSpec, location};
 use crate::store::Source;

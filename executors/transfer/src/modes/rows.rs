@@ -12,16 +12,16 @@ use berth_transfer_spec::Store;
 use crate::copy::Summary;
 use crate::error::{Error, Kind};
 use crate::format::Format;
-use crate::modes::{compression, search_index};
+use crate::format::compression;
 use crate::spec::TransferSpec;
 use crate::spec::filter::Filter;
 use crate::spec::location;
 use crate::spec::options::Mode;
+use crate::store::index;
 use crate::store::{Entry, Source};
 use crate::table::column::Column;
 use crate::table::{Destination, Layout, SqlTable, Table, WritableTable};
 
-pub(crate) use file::reader;
 use source::RowSource;
 pub(crate) use verify::verify;
 
@@ -51,7 +51,7 @@ fn columns_of(table: &mut dyn Table, location: &str) -> Result<Vec<Column>, Erro
 /// that a slow transfer cannot overwrite newer rows with older ones.
 pub(crate) fn open_destination(spec: &TransferSpec) -> Result<Box<dyn Destination + '_>, Error> {
     if Store::of(&spec.to).is_some_and(Store::is_index) {
-        return search_index::open(spec);
+        return index::open(spec);
     }
     let mut table = destination_table(spec)?;
     table.as_sql().filter(|_| spec.options.mode == Mode::Copy).map(split::lock).transpose()?;

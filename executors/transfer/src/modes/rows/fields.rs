@@ -93,7 +93,7 @@ fn warn_of_kept(spec: &TransferSpec, fields: &[String], cause: &str) {
 
 /// Returns the IDs of the source and of its series: its task, or else its location without dates and sequence numbers.
 fn identify(spec: &TransferSpec) -> (String, String) {
-    let from = location::masked(spec.piped_from.as_ref().unwrap_or(&spec.from));
+    let from = location::masked(spec.staged_from.as_ref().unwrap_or(&spec.from));
     let source = format!("{from}\n{}", spec.options.query.as_deref().unwrap_or_default());
     let series = task::task_key().unwrap_or_else(|| source.replace(|c: char| c.is_ascii_digit(), ""));
     (checkpoint::id(&source), checkpoint::id(&series))

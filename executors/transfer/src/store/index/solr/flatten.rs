@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::modes::search_index::json::Json;
+use crate::store::index::json::Json;
 
 /// The values of one field.
 #[derive(Debug, Default)]

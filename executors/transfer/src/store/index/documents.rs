@@ -8,10 +8,10 @@ use crate::report::Report;
 use crate::table::{Difference, Import};
 
 use super::spool::{Header, Record, Spool};
-use crate::copy::RateLimiter;
 use crate::error::Error;
 use crate::spec::options::Options;
 use crate::store::search::{ID_FIELD, Outcome};
+use crate::task::RateLimiter;
 use crate::task::{progress, shutdown};
 
 pub(super) const MAX_BATCH_DOCUMENTS: usize = 2_000;

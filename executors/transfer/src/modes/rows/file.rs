@@ -1,6 +1,4 @@
-//! Lists and reads the source files of a table transfer. [`crate::format`] parses them.
-
-use std::io::{self, BufRead, BufReader};
+//! Lists the source files of a table transfer. [`crate::format`] parses them.
 
 use berth_transfer_spec::patterns;
 
@@ -8,23 +6,6 @@ use crate::error::{Error, Kind};
 use crate::spec::filter::Filter;
 use crate::spec::{TransferSpec, location};
 use crate::store::{Entry, Source};
-use crate::table::rows::GeneratedReader;
-
-/// Size of each read from the store.
-const READ_SIZE: usize = 8 << 20;
-
-/// Reads a file from any store sequentially.
-pub(crate) fn reader(source: &dyn Source, entry: Entry) -> Box<dyn BufRead + '_> {
-    let mut offset = 0;
-    Box::new(BufReader::new(GeneratedReader::new(move |part: &mut Vec<u8>| {
-        part.resize(usize::try_from(entry.size - offset).unwrap_or(READ_SIZE).min(READ_SIZE), 0);
-        let read = source.read(&entry, offset, part).map_err(io::Error::other)?;
-        let changed = || format!("{} changed while being read; run the transfer again", entry.path);
-        read.ok_or_else(|| io::Error::other(Error::new(Kind::Rejected, changed())))?;
-        offset += part.len() as u64;
-        Ok(!part.is_empty())
-    })))
-}
 
 /// Lists the files that the spec selects.
 ///
