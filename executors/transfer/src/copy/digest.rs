@@ -8,8 +8,6 @@ use blake3::hazmat::{
     ChainingValue, HasherExt, Mode, left_subtree_len, merge_subtrees_non_root, merge_subtrees_root,
 };
 
-use crate::store::CHAINING_VALUE_LEN;
-
 /// Returns the BLAKE3 chaining value of one part of a multipart file. All parts except the last must have the
 /// same length, which must be a power of two.
 pub(crate) fn part(offset: u64, bytes: &[u8]) -> ChainingValue {
