@@ -147,7 +147,9 @@ class Cluster:
             members[:] = sorted(
                 self.berth("operator members")["members"], key=lambda member: member["role"] != "leader"
             )
-            return [member["role"] for member in members] == ["leader", "voter", "voter"]
+            # A server publishes its address some time after it has joined.
+            roles = [member["role"] for member in members if member["client_address"]]
+            return roles == ["leader", "voter", "voter"]
 
         wait_until("three members", are_all_voters)
         return [member["client_address"].removeprefix("http://") for member in members]
