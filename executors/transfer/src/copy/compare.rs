@@ -139,7 +139,8 @@ impl Transfer<'_> {
         if source.is_dir() || !self.filter.matches(source)? || self.support(source) != Ok(Support::Copy) {
             return Ok(());
         }
-        found.has_files = true;
+        // A mirror must not delete anything because of a source that has become empty, as after an unmount.
+        found.has_files |= self.options.mirror.is_none();
         let is_copied = match (self.comparison(job), existing) {
             (Comparison::Unknown, Some(existing)) => self.endpoints.sink.inspect(existing, source)?,
             (comparison, _) => comparison == Comparison::Same,

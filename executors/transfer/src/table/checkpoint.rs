@@ -66,7 +66,7 @@ pub(crate) struct Fields {
     pub(crate) source: String,
     pub(crate) series: String,
     pub(crate) names: BTreeSet<String>,
-    /// The time of the last load, in seconds since 1970.
+    /// The day of the last load, counted from 1970.
     pub(crate) loaded: i64,
 }
 

@@ -18,6 +18,7 @@ use crate::task;
 const MAX_TRANSFERS: usize = 100;
 /// Bounds the record if documents use their keys as data. No table has more columns.
 const MAX_NAMES: usize = 4096;
+const SECONDS_PER_DAY: i64 = 86_400;
 
 /// Returns the fields that the spec declares or an earlier load had, and notes the `present` ones for the next load.
 /// Reads the `checkpoint` if that is necessary.
@@ -54,8 +55,12 @@ pub(super) fn recall(
         fields.series == series && present.iter().all(|column| fields.names.contains(&column.name))
     };
     let same = entries.iter().find(|(_, fields)| fields.source == source);
-    let closest =
-        || entries.iter().filter(|(_, fields)| continues(fields)).max_by_key(|(_, fields)| fields.loaded);
+    let closest = || {
+        entries
+            .iter()
+            .filter(|(_, fields)| continues(fields))
+            .max_by_key(|(_, fields)| (fields.loaded, fields.names.len()))
+    };
     let id = if let Some((id, Fields { names, .. })) = same.or_else(closest) {
         let is_absent = |name: &&String| column::find(present, name, destination.ignores_case()).is_none();
         known.extend(names.iter().filter(is_absent).filter(|name| !transforms.produces(name)).cloned());
@@ -67,8 +72,32 @@ pub(super) fn recall(
         checkpoint::id(&(&source, column::names(present)))
     };
     let names = column::names(present).into_iter().chain(known.iter().cloned()).take(MAX_NAMES).collect();
-    checkpoint.put(&id, &Fields { source, series, names, loaded: Timestamp::now().as_second() });
+    // Rounding the time keeps most loads from changing the record.
+    let loaded = Timestamp::now().as_second() / SECONDS_PER_DAY;
+    checkpoint.put(&id, &Fields { source, series, names, loaded });
     Ok(known)
+}
+
+/// Commits the fields that [`recall`] has noted on their own, after the rows.
+pub(super) fn store(
+    spec: &TransferSpec,
+    destination: &mut dyn Destination,
+    recalled: &Checkpoint,
+) -> Result<(), Error> {
+    let mut checkpoint = Checkpoint::read(destination, None)?;
+    checkpoint.clear::<Fields>();
+    recalled.all::<Fields>()?.iter().for_each(|(id, fields)| checkpoint.put(id, fields));
+    let update = checkpoint.into_update();
+    if update.next != update.previous
+        && let Err(error) = destination.commit(Some(update))
+        // Only a merge can leave an old value behind.
+        && spec.options.rows == RowsMode::Merge
+    {
+        spec.report.warn(format_args!(
+            "the rows were written, but a field that later documents lack will keep its values: {error}"
+        ));
+    }
+    Ok(())
 }
 
 /// Returns `None` if the destination cannot store checkpoints, which must not prevent an ordinary load.

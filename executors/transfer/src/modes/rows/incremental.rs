@@ -10,6 +10,7 @@
 
 use std::collections::BTreeMap;
 
+use berth_transfer_spec::Store;
 use berth_transfer_spec::cast::Excess;
 
 use super::load::Load;
@@ -209,8 +210,8 @@ pub(super) struct Increment<'a> {
     /// The stored watermark, unless this load reads all rows.
     previous: Option<Watermark>,
     next: Watermark,
-    /// Number of rows in the destination before the load.
-    rows_before: u64,
+    /// Number of rows in the destination before the load, if it is counted.
+    rows_before: Option<u64>,
 }
 
 impl<'a> Increment<'a> {
@@ -221,15 +222,15 @@ impl<'a> Increment<'a> {
     ) -> Result<Increment<'a>, Error> {
         let options = &spec.options;
         let stored = checkpoint.all::<Watermark>()?;
-        let mut rows_before = 0;
-        if options.verify != Verify::None && !stored.is_empty() {
-            rows_before = destination.count()?;
-            // The lost rows may be those of any source. The documents of a data stream are meant to expire.
-            if !options.data_stream
-                && stored.iter().any(|(_, watermark)| rows_before < watermark.destination_rows)
-            {
-                checkpoint.clear::<Watermark>();
-            }
+        // The size of a log says nothing, because its records expire and an update adds one.
+        let is_log = options.data_stream || Store::of(&spec.to) == Some(Store::Kafka);
+        let count = || if stored.is_empty() { Ok(0) } else { destination.count() };
+        let rows_before = (options.verify != Verify::None && !is_log).then(count).transpose()?;
+        // The lost rows may be those of any source.
+        if rows_before
+            .is_some_and(|rows| stored.iter().any(|(_, watermark)| rows < watermark.destination_rows))
+        {
+            checkpoint.clear::<Watermark>();
         }
         let id = load_id(spec)?;
         let previous = checkpoint.get::<Watermark>(&id)?.filter(|watermark| !watermark.value.is_empty());
@@ -286,7 +287,7 @@ impl<'a> Increment<'a> {
         Ok(true)
     }
 
-    /// Notes the result of the exposed load, and returns why it must have missed rows, if it must have. From then
+    /// Notes the result of the load, and returns why it must have missed rows, if it must have. From then
     /// on, the source reads all rows.
     pub(super) fn finish(
         &mut self,
@@ -305,10 +306,13 @@ impl<'a> Increment<'a> {
         } else {
             previous.as_ref().map(|previous| previous.value.clone()).unwrap_or_default()
         };
-        let mut added = 0;
-        if self.options.verify != Verify::None {
+        let mut added = read;
+        if let Some(before) = self.rows_before {
+            destination.expose(self.options.rows)?;
             next.destination_rows = destination.count()?;
-            added = next.destination_rows.saturating_sub(self.rows_before);
+            added = next.destination_rows.saturating_sub(before);
+        }
+        if self.options.verify != Verify::None {
             // Without a snapshot, the load may have read some of the rows that arrived after the first count.
             let seen = previous
                 .as_ref()

@@ -103,9 +103,12 @@ fn load_all(
     destination: &mut dyn Destination,
     mut checkpoint: Option<Checkpoint>,
 ) -> Result<Summary, Error> {
+    // A connector compares whole records, and may be unable to write any. Neither must fail a load that needs none.
+    let defers_fields = checkpoint.is_none() && Store::of(&spec.to).is_some_and(Store::has_connector);
     let files = source::file_source(spec)?;
     let mut load =
         Draft::open(spec, files.as_deref(), destination, &mut checkpoint, None)?.prepare(destination)?;
+    let deferred = checkpoint.take_if(|_| defers_fields);
     if let Some(checkpoint) = &mut checkpoint {
         if spec.options.rows == RowsMode::Replace {
             checkpoint.clear::<Watermark>();
@@ -121,6 +124,9 @@ fn load_all(
     destination.commit(checkpoint.map(Checkpoint::into_update))?;
     if !summary.is_verified {
         load.read_back(destination, &mut summary)?;
+    }
+    if let Some(recalled) = deferred {
+        fields::store(spec, destination, &recalled)?;
     }
     Ok(summary)
 }
@@ -150,7 +156,6 @@ fn load_increment(
     }
     let mut summary = load.write(destination)?;
     load.report()?;
-    destination.expose(spec.options.rows)?;
     if let Some(cause) = increment.finish(&mut load.source, destination, &summary)? {
         return Ok(Pass::Incomplete(cause));
     }
