@@ -53,7 +53,7 @@ impl Dialect for Oracle {
             SELECT owner, table_name, 'the invisible column ' || column_name AS subject FROM all_tab_cols \
                 WHERE hidden_column = 'YES' AND user_generated = 'YES' AND virtual_column = 'NO' \
             UNION SELECT object_owner, object_name, 'any rows that a security policy hides' FROM all_policies \
-                WHERE sel = 'YES' AND enable = 'YES'\
+                WHERE sel = 'YES' AND \"ENABLE\" = 'YES'\
             ) WHERE owner = :1 AND table_name = :2",
         definitions: "SELECT subject FROM (\
             SELECT table_owner, table_name, 'the index ' || index_name AS subject FROM all_indexes WHERE index_type <> 'LOB' \
