@@ -143,7 +143,11 @@ impl<'a> FileRows<'a> {
         }
         let mut fields = vec![Inference::new(slots.len()); slots.len()];
         while self.start_next()? {
-            self.layout.partition.iter().for_each(|(index, text)| fields[*index].add_csv(text));
+            self.layout
+                .partition
+                .iter()
+                .filter(|(index, _)| *index >= self.layout.first_partition)
+                .for_each(|(index, text)| fields[*index].add_csv(text));
             while let Some(record) = self.current.as_mut().map(RecordReader::next).transpose()?.flatten() {
                 if shutdown::is_requested() {
                     return Err(Error::stopped());
@@ -256,11 +260,12 @@ impl<'a> FileRows<'a> {
         let Some(entry) = self.entries.get(self.started) else { return Ok(false) };
         self.started += 1;
         self.current = self.open_file(entry)?;
-        let Layout { indexes, first_partition, partition, .. } = &mut self.layout;
+        let Layout { indexes, first_partition, partition, has_json, .. } = &mut self.layout;
         let values =
             hive::partitions(&entry.path).filter_map(|(name, value)| Some((*indexes.get(&name)?, value)));
-        *partition =
-            values.filter(|(index, value)| index >= first_partition && value != hive::NULL).collect();
+        *partition = values
+            .filter(|(index, value)| (*has_json || index >= first_partition) && value != hive::NULL)
+            .collect();
         let Some(file) = self.current.as_ref().filter(|file| !file.is_json()) else { return Ok(true) };
         let names = file.names();
         if names.len() != self.csv_names.len() || !names.iter().all(|name| self.csv_names.contains(name)) {
@@ -413,7 +418,11 @@ impl Layout {
     /// Adds the partition's values, decodes those that are annotated as binary, and removes needless annotations.
     fn finish(&self, mut row: Row) -> Row {
         for (index, value) in &self.partition {
-            row[*index] = Some(hive::unpadded(value, &self.slots[*index].column).to_owned());
+            let column = &self.slots[*index].column;
+            row[*index].get_or_insert_with(|| match column.kind {
+                Kind::Json => serde_json::json!(value).to_string(),
+                _ => hive::unpadded(value, column).to_owned(),
+            });
         }
         for (index, slot) in self.slots.iter().enumerate() {
             if slot

@@ -113,6 +113,11 @@ pub(crate) fn to_text(html: &str) -> Result<String, String> {
     if !html.contains(['<', '&']) {
         return Ok(html.to_owned());
     }
+    let html =
+        html.trim().strip_prefix("<![CDATA[").and_then(|rest| rest.strip_suffix("]]>")).unwrap_or(html);
+    // The parser would discard everything after a `<` that is never closed, as in `a<b`.
+    let (markup, rest) = html.split_at(html.rfind('>').unwrap_or_default());
+    let html = &format!("{markup}{}", rest.replace('<', "&lt;"));
     let lowercase = html.to_ascii_lowercase();
     if ["<html", "<body", "<!doctype html"].iter().any(|tag| lowercase.contains(tag))
         && let Ok(Page { text: Some(text), .. }) = extract(html)
@@ -121,6 +126,7 @@ pub(crate) fn to_text(html: &str) -> Result<String, String> {
     }
     let document = parse(html)?;
     document.select("script, style, template, noscript").remove();
+    document.select("aside, button, fieldset, footer, header, main, nav, option").rename("div");
     Ok(document.formatted_text().trim().to_owned())
 }
 
@@ -147,6 +153,10 @@ fn parse(html: &str) -> Result<Document, String> {
     if !level.is_empty() {
         return Err(format!("its elements are nested {MAX_DEPTH} levels deep"));
     }
+    // The formatter does not take these for blocks, and would join their words.
+    document
+        .select("address, caption, center, dd, details, dt, figcaption, figure, legend, summary")
+        .rename("div");
     Ok(document)
 }
 
@@ -201,6 +211,17 @@ mod tests {
         let (deep, large) = ("<div>".repeat(MAX_DEPTH) + "a", "<br>a".repeat(MAX_TAGS + 1));
         for html in ["", "plain text", "<a\0", "<html><body> </body></html>", &deep, &large] {
             assert!(extract(html).is_err(), "{html:.40}");
+        }
+    }
+
+    #[test]
+    fn keeps_the_words_of_a_fragment_apart() {
+        for (html, words) in [
+            ("<dl><dt>a</dt><dd>b</dd></dl><footer>c</footer><nav>d</nav>", "a b c d"),
+            ("if a<b then c", "if a<b then c"),
+            ("<![CDATA[<p>a</p>]]>", "a"),
+        ] {
+            assert_eq!(Vec::from_iter(to_text(html).unwrap().split_whitespace()).join(" "), words);
         }
     }
 }

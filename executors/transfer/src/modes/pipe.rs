@@ -205,7 +205,7 @@ mod tests {
             "echo $BERTH_CHUNK $BERTH_CHUNK_FILE >> {shown}/told; cat > {shown}/$BERTH_CHUNK; \
              [ $BERTH_CHUNK != 2 ] || [ $(grep -c ^2 {shown}/told) = 2 ]"
         );
-        let summary = to(&spec(&format!("{}/", input_dir.display()), ""), &load).unwrap();
+        let summary = to(&spec(&format!("{}/", input_dir.display()), &format!("pipe:{load}"))).unwrap();
         assert_eq!(summary.files, 2);
         assert_eq!(
             fs::read_to_string(home.path().join("told")).unwrap(),
@@ -219,12 +219,18 @@ mod tests {
     #[test]
     fn copies_command_output_only_on_success() {
         let read = |spec: &TransferSpec| Ok((spec.from.clone(), fs::read_to_string(&spec.from).unwrap()));
-        let (path, text) = from(&spec("", "/x/dump.sql"), "echo a", read).unwrap();
+        let (path, text) = from(&spec("pipe:echo a", "/x/dump.sql"), Work::Files, read).unwrap();
         assert!(path.ends_with("/dump.sql") && text == "a\n", "{path}");
-        assert!(from(&spec("", "pg://c/t"), "echo '{}'", read).unwrap().0.ends_with("/output"));
-        assert_eq!(from(&spec("", "/x/"), "echo a; exit 3", read).unwrap_err().kind, Kind::Failed);
+        assert!(from(&spec("pipe:echo '{}'", "pg://c/t"), Work::Load, read).unwrap().0.ends_with("/output"));
+        assert_eq!(
+            from(&spec("pipe:echo a; exit 3", "/x/"), Work::Files, read).unwrap_err().kind,
+            Kind::Failed
+        );
         if Path::new(shell::BASH).exists() {
-            assert_eq!(from(&spec("", "/x/"), "false | cat", read).unwrap_err().kind, Kind::Failed);
+            assert_eq!(
+                from(&spec("pipe:false | cat", "/x/"), Work::Files, read).unwrap_err().kind,
+                Kind::Failed
+            );
         }
     }
 }

@@ -232,8 +232,8 @@ impl<'a> Destination<'a> {
                 "{to} already has rows; those that {from} has deleted before this first run will stay"
             )),
             Some(stored) if stored.incarnation != incarnation => report.warn(format_args!(
-                "{to} was rewritten or created again, but {from} continues at its stored position; drop the \
-                 destination to start over"
+                "{to} was rewritten or created again, but {from} continues at its stored position; if it has kept its \
+                 rows, as after `ALTER TABLE`, load a batch without `exact`, and otherwise drop it to start over"
             )),
             Some(_) if !options.allow_empty && has_rows()? == Some(false) => {
                 let message = format!(

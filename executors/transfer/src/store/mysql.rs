@@ -407,12 +407,16 @@ impl SqlTable for Mysql {
 /// Adds a limit to a query that may sort its rows, because a derived table ignores `ORDER BY` without one.
 fn keep_order(conn: &mut Conn, query: &str) -> String {
     let limited = format!("{query}\nLIMIT {}", i64::MAX);
-    let may_sort = query
-        .split(|c: char| !c.is_alphanumeric() && c != '_')
-        .any(|word| word.eq_ignore_ascii_case("order"));
+    let has_word = |word| {
+        query.split(|c: char| !c.is_alphanumeric() && c != '_').any(|own| own.eq_ignore_ascii_case(word))
+    };
     // A second limit is a syntax error, except after parentheses, where old servers let it replace the first.
-    let is_enclosed = query.starts_with('(') && query.ends_with(')');
-    if may_sort && !is_enclosed && conn.prep(&limited).is_ok() { limited } else { format!("{query}\n") }
+    let is_enclosed = query.starts_with('(') && query.ends_with(')') && has_word("limit");
+    if has_word("order") && !is_enclosed && conn.prep(&limited).is_ok() {
+        limited
+    } else {
+        format!("{query}\n")
+    }
 }
 
 /// Classifies a database error.

@@ -3,6 +3,7 @@
 //! A field that no document has any more must become NULL in its column, whereas a column that belongs to someone
 //! else, such as `created_at`, must keep its value and its default. The current documents cannot tell the two apart.
 
+use berth_transfer_spec::Store;
 use jiff::Timestamp;
 
 use super::transform;
@@ -35,9 +36,11 @@ pub(super) fn recall(
     let transforms = &spec.options.transforms;
     let is_missing = |name: &str| column::find(present, name, destination.ignores_case()).is_none();
     let mut unwritten = column::names(&transform::source_columns(transforms, layout.columns()));
-    unwritten.retain(|name| layout.has_schema() && is_missing(name) && !transforms.drop.contains(name));
+    unwritten.retain(|name| layout.has_schema() && is_missing(name));
     let is_declared = |name: &mut String| {
-        spec.options.types.iter().any(|(column, _)| transforms.name_after(name) == Some(column))
+        let is_dropped =
+            transforms.drop.contains(name) && column::find(layout.columns(), name, false).is_some();
+        is_dropped || spec.options.types.iter().any(|(column, _)| transforms.name_after(name) == Some(column))
     };
     let mut known: Vec<String> = unwritten.extract_if(.., is_declared).collect();
 
@@ -61,16 +64,20 @@ pub(super) fn recall(
             .filter(|(_, fields)| continues(fields))
             .max_by_key(|(_, fields)| (fields.loaded, fields.names.len()))
     };
-    let id = if let Some((id, Fields { names, .. })) = same.or_else(closest) {
+    let own = same.or_else(closest);
+    let id = if let Some((id, Fields { names, .. })) = own {
         let is_absent = |name: &&String| column::find(present, name, destination.ignores_case()).is_none();
         known.extend(names.iter().filter(is_absent).filter(|name| !transforms.produces(name)).cloned());
         id.clone()
     } else {
-        unwritten.retain(|name| entries.iter().any(|(_, other)| other.names.contains(name)));
-        warn_of_kept(spec, &unwritten, "only another source has written it");
         checkpoint.make_room(MAX_TRANSFERS, |fields: &Fields| fields.loaded)?;
         checkpoint::id(&(&source, column::names(present)))
     };
+    // An unrelated source is mentioned once. Within a series, the doubt remains until the spec settles it.
+    let others = entries.iter().filter(|(_, other)| own.is_none() || other.series == series);
+    let was_written = |name: &String| others.clone().any(|(_, other)| other.names.contains(name));
+    unwritten.retain(|name| !known.contains(name) && was_written(name));
+    warn_of_kept(spec, &unwritten, "only another source has written it");
     let names = column::names(present).into_iter().chain(known.iter().cloned()).take(MAX_NAMES).collect();
     // Rounding the time keeps most loads from changing the record.
     let loaded = Timestamp::now().as_second() / SECONDS_PER_DAY;
@@ -115,15 +122,19 @@ fn read_if_permitted(
 fn warn_of_kept(spec: &TransferSpec, fields: &[String], cause: &str) {
     for name in fields.iter().filter(|_| spec.options.rows == RowsMode::Merge) {
         spec.report.warn(format_args!(
-            "`{name}` keeps its values, because no document has this field and {cause}; to clear it, name it in `types`"
+            "`{name}` keeps its values, because no document has this field and {cause}; name it in `types` to clear it, or in `drop`"
         ));
     }
 }
 
 /// Returns the IDs of the source and of its series: its task, or else its location without dates and sequence numbers.
 fn identify(spec: &TransferSpec) -> (String, String) {
-    let from = location::masked(spec.staged_from.as_ref().unwrap_or(&spec.from));
-    let source = format!("{from}\n{}", spec.options.query.as_deref().unwrap_or_default());
+    let from = spec.staged_from.as_ref().unwrap_or(&spec.from);
+    let path = std::fs::canonicalize(from).ok().filter(|_| Store::of(from) == Some(Store::Disk));
+    let from = path.map_or_else(|| location::masked(from), |path| path.display().to_string());
+    // A filter selects documents, whereas a pipeline can also select their fields.
+    let pipeline = spec.options.query.as_deref().filter(|query| query.trim_start().starts_with('['));
+    let source = format!("{from}\n{}", pipeline.unwrap_or_default());
     let series = task::task_key().unwrap_or_else(|| source.replace(|c: char| c.is_ascii_digit(), ""));
     (checkpoint::id(&source), checkpoint::id(&series))
 }

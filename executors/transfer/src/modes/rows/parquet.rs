@@ -20,11 +20,15 @@ use crate::table::Table;
 use crate::table::column::{self, Column};
 
 /// The name of each table format, the directory of its log, and how the name of a file in there ends.
-const TABLE_FORMATS: [(&str, &str, &str); 3] = [
+const TABLE_FORMATS: [(&str, &str, &str); 5] = [
     ("Delta Lake", "_delta_log", ""),
     ("Apache Hudi", ".hoodie", ""),
     ("Apache Iceberg", "metadata", ".metadata.json"),
+    ("Apache Paimon", "snapshot", "LATEST"),
+    (SPARK_SINK, "_spark_metadata", ""),
 ];
+/// Its files are only ever added, so reading all of them is usually right.
+const SPARK_SINK: &str = "Spark Structured Streaming";
 /// Number of subdirectories that are searched for such a log, from the top down.
 const MAX_TABLE_ROOTS: usize = 100;
 
@@ -91,6 +95,9 @@ fn refuse_table_formats(spec: &TransferSpec, entries: &[Entry]) -> Result<(), Er
                 .list(Prune::default())
                 .find(|entry| entry.as_ref().map_or(true, |entry| entry.path.ends_with(suffix)))
             {
+                Some(Ok(_)) if format == SPARK_SINK => spec.report.warn(format_args!(
+                    "{root}/{dir} is not read, so files that a failed batch has left may duplicate rows"
+                )),
                 Some(Ok(_)) => {
                     return Err(Error::invalid(format!(
                         "cannot read {root} as Parquet: it is a table of {format}, whose files include deleted rows and old \

@@ -62,7 +62,7 @@ fn prepare(table: &mut Postgres, options: &Import) -> Result<Option<Merge>, Erro
         let name = &table.display_name;
         options
             .report
-            .warn(format_args!("the child tables of {name} keep their rows, which it shows as well"));
+            .warn(format_args!("the child tables of {name} keep their rows, so it may show some twice"));
     }
     match options.rows {
         RowsMode::Replace => delete_all(table).map(|()| None),

@@ -165,11 +165,12 @@ fn rounding_needs_a_cast(group: &mut Group<'_>) -> Result<()> {
     group.change_source(&Change::upsert(vec![Row { ratio: Some(1.75), ..row_with(0) }]))?;
     group.step("without a cast", |cell| {
         cell.destination.create(&cell.table)?;
-        // In Azure Table Storage, only an entity gives a property its type.
-        let existing = if cell.route.to == Kind::Azure { vec![row_with(0)] } else { Vec::new() };
-        cell.destination.apply(&cell.table, &Change::upsert(existing.clone()))?;
+        // In Azure Table Storage, a value keeps its own type unless it is cast to that of the existing entities.
+        if cell.route.to == Kind::Azure {
+            return cell.destination.apply(&cell.table, &Change::upsert(vec![row_with(0)]));
+        }
         cell.attempt(FIRST_RUN, &options(cell), 79)?;
-        cell.expect_rows(existing)
+        cell.expect_rows(Vec::new())
     });
     group.step("with a cast", |cell| {
         cell.attempt(SECOND_RUN, &format!("{}cast big=round\n", options(cell)), 0)?

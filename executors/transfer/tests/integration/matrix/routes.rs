@@ -14,8 +14,8 @@ const SUPPORTED: [[&str; 11]; 11] = [
     /* Csv        */ ["ram",   "ram",   "ram",   "m",      "rm", "am",   "r", "",    "r",    "ram",     "rm"],
     /* Ndjson     */ ["ram",   "ram",   "ram",   "m",      "rm", "am",   "",  "r",   "r",    "ram",     "rm"],
     /* Parquet    */ ["ram",   "ram",   "ram",   "m",      "rm", "am",   "r", "r",   "r",    "ram",     "rm"],
-    /* OpenSearch */ ["ram",   "ram",   "ram",   "m",      "rm", "am",   "",  "r",   "",     "ram",     "rm"],
-    /* Solr       */ ["ram",   "ram",   "ram",   "m",      "rm", "am",   "",  "r",   "",     "ram",     "rm"],
+    /* OpenSearch */ ["ram",   "ram",   "ram",   "m",      "rm", "am",   "",  "r",   "r",    "ram",     "rm"],
+    /* Solr       */ ["ram",   "ram",   "ram",   "m",      "rm", "am",   "",  "r",   "r",    "ram",     "rm"],
 ];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
