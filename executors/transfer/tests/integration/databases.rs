@@ -114,7 +114,7 @@ fn imports_are_atomic() -> Result<()> {
     };
     load("id,name\n1,a\n2,b\n", "", 0, "complete: 2 rows")?;
     // A failed `replace` import leaves the table unchanged and reports the offending row.
-    load("id,name\n3,c\n4,12345678901\n", "", 79, "(row 2)")?;
+    load("id,name\n3,c\n4,12345678901\n", "", 79, "(rows.csv, line 3)")?;
     load("id,name\n3,c\n4.5,d\n", "", 79, "`4.5` would lose digits")?;
     load("id,nam\n3,c\n", "", 64, "no column `nam`")?;
     expect_rows("1a,2b")?;

@@ -452,7 +452,7 @@ fn table_transfer_is_atomic() {
         check_output(
             &berth(&["cp", "bad.csv", "pg://dwh/orders"])?,
             1,
-            &["`x` is not a number", "row 20001"],
+            &["`x` is not a number", "bad.csv, line 40002"],
         )?;
         ensure!(sql("dwh", "SELECT count(*) FROM orders")? == "40000", "the failed load changed the table");
         for file in ["orders.csv.gz", "orders.ndjson.zst"] {

@@ -53,7 +53,7 @@ fn preserves_entity_types_and_replace_deletes_others() -> Result<()> {
         "from {}\nto aztable://lake/again\nrows merge\nrename name=RowKey\nadd PartitionKey=p\n",
         file.display()
     );
-    databases.copy(&load, 79, "cannot hold the value `x` of `id`")?;
+    databases.copy(&load, 79, "`x` is not a number")?;
     databases.copy(&format!("{load}bad_rows 2\n"), 0, "complete: ")?;
     databases.copy(
         &format!("from {}\nto aztable://lake/again\n", file.display()),
