@@ -129,9 +129,9 @@ fn rejects_what_the_parser_rejects() {
                   docker.work_dir security.user";
     assert_eq!(paths.join(" ").replace("tasks[0].", ""), fields);
     assert_eq!(error_path(|spec| spec.kind = v1::JobKind::Service.into()), "kind");
-    let (kind, default_value) = (v1::ParamKind::Integer.into(), Some(String::new()));
-    let empty = v1::Param { name: "p".into(), kind, default_value, ..Default::default() };
-    assert_eq!(error_path(|spec| spec.params = vec![empty]), "params.p.default");
+    let (kind, default_value) = (v1::ParamKind::Integer.into(), Some("x".to_owned()));
+    let invalid = v1::Param { name: "p".into(), kind, default_value, ..Default::default() };
+    assert_eq!(error_path(|spec| spec.params = vec![invalid]), "params.p.default");
 }
 
 #[test]
