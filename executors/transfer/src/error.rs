@@ -126,7 +126,8 @@ impl Error {
             "{service} received corrupted data {MAX_CORRUPTION_ATTEMPTS} times; check the network path and any \
              proxies"
         );
-        Error::new(Kind::Unavailable, reason)
+        // Object stores answer a wrong checksum with this status.
+        Error::new(Kind::Unavailable, reason).with_origin(Origin::Http { status: 400 })
     }
 
     /// Returns the error for a download that did not match the store's checksum on any attempt.
