@@ -100,8 +100,10 @@ fn reported_result_survives_power_loss() {
             continue;
         }
         assert_eq!(fixture.start().run_to_completion(&launch).reason, EndReason::FailedExit(7));
+        // XFS refuses a second file system with the same UUID until the lazy unmount has finished.
+        let options = if format.contains("xfs") { "loop,nouuid" } else { "loop" };
         // The copy contains only what the file system has flushed to its device.
-        let after = run("cp disk copy; umount --lazy $DIR; mount -o loop copy $DIR");
+        let after = run(&format!("cp disk copy; umount --lazy $DIR; mount -o {options} copy $DIR"));
         assert!(after.status.success(), "{format}: {after:?}");
         let (record, output) =
             (ExitRecord::read(&launch.dir.join(EXIT_FILE)), fs::read(launch.dir.join(OUTPUT_FILE)));
