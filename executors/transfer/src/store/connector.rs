@@ -432,6 +432,14 @@ impl Destination for Connector {
         self.is_loading = false;
         self.run("write to", Request::Commit(Commit { rows: self.accepted, checkpoints }))
     }
+
+    /// Stops the connector, which discards its load. The next request starts another.
+    fn rollback(&mut self) -> Result<(), Error> {
+        if std::mem::take(&mut self.is_loading) {
+            self.process = None;
+        }
+        Ok(())
+    }
 }
 
 impl Splittable for Connector {

@@ -154,6 +154,11 @@ fn three_tenants_get_their_own_indexes_despite_a_node_crash() {
         drop(session);
         lock.wait()?;
         let _second = secure.node("b").await?;
+        // Otherwise the tasks would wait for their disconnect timeout.
+        until("the node's lease to expire", TRANSFER_TIMEOUT, async || {
+            Ok(secure.local(&["node", "remove", "--dead", "a"])?.status.success().then_some(()))
+        })
+        .await?;
 
         for (tenant, articles) in TENANTS {
             berth(&["run", "wait", &format!("{tenant}/text-pipeline"), "--timeout", "5m"])?;

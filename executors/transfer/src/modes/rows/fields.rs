@@ -134,7 +134,9 @@ fn identify(spec: &TransferSpec) -> (String, String) {
     let from = path.map_or_else(|| location::masked(from), |path| path.display().to_string());
     // A filter selects documents, whereas a pipeline can also select their fields.
     let pipeline = spec.options.query.as_deref().filter(|query| query.trim_start().starts_with('['));
-    let source = format!("{from}\n{}", pipeline.unwrap_or_default());
-    let series = task::task_key().unwrap_or_else(|| source.replace(|c: char| c.is_ascii_digit(), ""));
-    (checkpoint::id(&source), checkpoint::id(&series))
+    let pipeline = pipeline.unwrap_or_default();
+    let without_digits = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+    let name = if location::is_table(&from) { from.clone() } else { without_digits(&from) };
+    let series = task::task_key().unwrap_or_else(|| format!("{name}\n{}", without_digits(pipeline)));
+    (checkpoint::id(&(from, pipeline)), checkpoint::id(&series))
 }
