@@ -42,6 +42,8 @@ export async function setUpCompany(cluster) {
   ]) {
     for (let ago = days; ago > 0; ago--) {
       const spec = { schedule: { cron }, tasks: [fake("main", { exit_code: Number(ago % 17 === 0) })] };
+      // Starting a run never replaces a scheduled job, so the spec is applied first.
+      await cluster.submit(job, spec, {});
       await cluster.submit(job, spec, { start: true, force: true, as_of_ms: Date.now() - ago * DAY_MS });
     }
   }
