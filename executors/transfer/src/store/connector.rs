@@ -63,7 +63,7 @@ pub(crate) struct Connector {
     /// Number of rows that the open load has accepted.
     accepted: u64,
     /// The temporary files that the connector reads.
-    _files: Option<TempDir>,
+    files: Option<TempDir>,
 }
 
 impl Connector {
@@ -108,7 +108,7 @@ impl Connector {
     /// Opens all Parquet files in a directory as one table. `location` names them in messages.
     pub(crate) fn parquet_files(dir: TempDir, location: &str) -> Connector {
         let connector = Connector::parquet_file(dir.path(), location);
-        Connector { _files: Some(dir), is_new_file: false, ..connector }
+        Connector { files: Some(dir), is_new_file: false, ..connector }
     }
 
     fn new(program: Program, hello: Hello, display_name: String) -> Connector {
@@ -127,7 +127,7 @@ impl Connector {
             since: None,
             split: None,
             accepted: 0,
-            _files: None,
+            files: None,
         }
     }
 
@@ -212,6 +212,7 @@ impl Connector {
 
     fn known_columns(&self) -> Option<Vec<Column>> {
         let field = self.capabilities.contains(&Capability::Documents).then_some(Field::Present);
+        let field = field.or(self.files.as_ref().map(|_| Field::Declared));
         let convert = |column| Column { field, ..columns::from_wire(column) };
         self.columns.as_ref().map(|all| all.iter().map(convert).collect())
     }

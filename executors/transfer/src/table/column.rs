@@ -20,7 +20,7 @@ pub(crate) struct Column {
     pub(crate) element: Option<Kind>,
     pub(crate) generated: Option<Generated>,
     pub(crate) restriction: Option<Restriction>,
-    /// Set if the column is a field of documents, so that its existence and its type follow from their values.
+    /// Set if the column is a field of documents, or may have been exported from one, so that it can come and go.
     pub(crate) field: Option<Field>,
 }
 
@@ -28,6 +28,8 @@ pub(crate) struct Column {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Field {
     Present,
+    /// A Parquet file declares it with a type. The next file may lack it, because writers infer their schemas.
+    Declared,
     /// The spec declares it, or an earlier load had it. All its values are NULL.
     Absent,
 }
@@ -127,10 +129,20 @@ impl Column {
         self.native_type.is_none() && self.kind == Kind::Text(None)
     }
 
-    /// Returns `true` if a JSON column parses the values. Any other value becomes a JSON string, number or Boolean.
-    pub(crate) fn holds_json_text(&self) -> bool {
-        // A document store would have kept JSON as a nested document, so its strings are only strings.
-        let is_string = self.field.is_some() && self.native_type_in("connector").is_some();
+    /// Returns `true` if the column's type follows from the values in documents.
+    pub(crate) fn is_document_field(&self) -> bool {
+        self.field.is_some_and(|field| field != Field::Declared)
+    }
+
+    /// Returns `true` if a JSON column parses this value. Any other becomes a JSON string, number or Boolean.
+    pub(crate) fn is_json_text(&self, value: &str) -> bool {
+        let is_string = match self.field.filter(|_| self.native_type_in("connector").is_some()) {
+            // A document store would have kept JSON as a nested document, so its strings are only strings.
+            Some(Field::Present | Field::Absent) => true,
+            // Most writers of Parquet ignore its JSON type, and put objects and arrays into strings.
+            Some(Field::Declared) => self.kind.is_text() && !value.trim_start().starts_with(['{', '[']),
+            None => false,
+        };
         self.kind == Kind::Json || (self.kind.is_text() || self.kind == Kind::Bytes) && !is_string
     }
 

@@ -160,7 +160,7 @@ impl<'a> RowSource<'a> {
 
     /// Returns `true` if the source consists of documents.
     pub(super) fn has_fields(&self) -> bool {
-        self.columns().iter().any(|column| column.field.is_some())
+        self.columns().iter().any(Column::is_document_field)
     }
 
     /// Reports what the rows do not represent. Definitions, such as indexes, only matter to a `destination` of the

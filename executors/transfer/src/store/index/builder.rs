@@ -80,7 +80,7 @@ impl<'a> Builder<'a> {
             let column = Column { generated: None, ..column.clone() };
             let Some(cast) = options.cast(&column.name) else {
                 // An inferred type only defines a new field. An existing one may want the cell's text.
-                let is_inferred = column.native_type.is_none() && column.field.is_none();
+                let is_inferred = column.native_type.is_none() && !column.is_document_field();
                 return if is_inferred { Column { kind: Kind::Text(None), ..column } } else { column };
             };
             let has_zone = cast.zone.is_some()
@@ -161,7 +161,7 @@ impl<'a> Builder<'a> {
             members.retain(|(name, value)| {
                 let column = in_order.find(|column| column.name == *name);
                 *value != Json::Null
-                    || column.is_some_and(|column| column.field.is_none() || column.kind == Kind::Json)
+                    || column.is_some_and(|column| !column.is_document_field() || column.kind == Kind::Json)
             });
         }
         encode_bytes(&mut document, columns);

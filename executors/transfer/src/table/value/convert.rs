@@ -112,7 +112,7 @@ impl Converter {
                     Err(_) => Err(Loss::invalid("is not valid Unicode")),
                 }
             }
-            (None, None) if self.to.kind == Kind::Json && !self.from.holds_json_text() => {
+            (None, None) if self.to.kind == Kind::Json && !self.from.is_json_text(value) => {
                 Ok(Some(to_json(&self.from, value)))
             }
             _ => self.scalar(value, self.from.kind, self.to.kind),

@@ -19,7 +19,7 @@ pub(crate) fn restate(from: &Column, to: &Column, value: &str) -> Option<String>
     };
     if is_opaque(from) || is_opaque(to) || to.kind == Kind::Native {
         None
-    } else if to.kind == Kind::Json && !from.holds_json_text() {
+    } else if to.kind == Kind::Json && !from.is_json_text(value) {
         Some(to_json(from, value))
     } else if to.kind != Kind::Json && from.has_mixed_types() {
         restate_scalar(Kind::Text(None), to.kind, &read_scalar(value).ok()??)

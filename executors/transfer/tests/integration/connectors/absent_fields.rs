@@ -81,3 +81,24 @@ fn stream_warns_if_new_settings_do_not_reach_earlier_rows() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn erased_fields_and_strings_survive_a_parquet_file() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    let merge = || {
+        fixture.copy("mongodb://docs/users", "$DIR/users.parquet", "")?.expect(0, "")?;
+        let options = "rows merge\nid _id\nexact true\nverify read_back";
+        fixture.copy("$DIR/users.parquet", "pg://crm/users", options)?.expect(0, "")?;
+        fixture.sql("SELECT string_agg(concat(mail, zip), ' ' ORDER BY _id) FROM users")
+    };
+    fixture.python(
+        "db.users.insert_many([{'_id': 1, 'mail': 'ann@x', 'zip': '10115'}, {'_id': 2, 'zip': 7}])",
+    )?;
+    assert_eq!(merge()?, r#"ann@x"10115" 7"#);
+    fixture.python("db.users.update_many({}, {'$unset': {'mail': 1}})")?;
+    for (zip, stored) in [("7", r#""7""#), ("SW1A", r#""SW1A""#), ("null", r#""null""#), ("[1]", "[1]")] {
+        fixture.python(&format!("db.users.replace_one({{'_id': 2}}, {{'zip': '{zip}'}})"))?;
+        assert_eq!(merge()?, format!(r#""10115" {stored}"#));
+    }
+    Ok(())
+}
