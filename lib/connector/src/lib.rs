@@ -4,6 +4,8 @@
 //! stdout. The connector only reads and writes one table. Transformations, conversions, rejected rows,
 //! watermarks and verification stay in `berth-transfer`.
 
+pub mod hive;
+
 mod column;
 mod frame;
 mod message;

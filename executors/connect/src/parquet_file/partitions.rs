@@ -3,19 +3,12 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use berth_connector::Type;
+use berth_connector::{Type, hive};
 use jiff::civil::Date;
-use percent_encoding::percent_decode_str;
-
-const NULL: &str = "__HIVE_DEFAULT_PARTITION__";
 
 /// Returns the columns and values in the directories of a file's relative path.
 pub(super) fn parse(path: &Path) -> impl Iterator<Item = (String, Option<String>)> {
-    let decode = |text: &str| percent_decode_str(text).decode_utf8().unwrap_or(text.into()).into_owned();
-    path.parent().into_iter().flatten().filter_map(move |directory| {
-        let (name, value) = directory.to_str()?.split_once('=').filter(|(name, _)| !name.is_empty())?;
-        Some((decode(name), (value != NULL).then(|| decode(value))))
-    })
+    hive::partitions(&path.to_string_lossy()).into_iter()
 }
 
 /// Returns the type of each column that has a value. It is text unless another one preserves all spellings.

@@ -262,10 +262,8 @@ impl<'a> FileRows<'a> {
         self.current = self.open_file(entry)?;
         let Layout { indexes, first_partition, partition, has_json, .. } = &mut self.layout;
         let values =
-            hive::partitions(&entry.path).filter_map(|(name, value)| Some((*indexes.get(&name)?, value)));
-        *partition = values
-            .filter(|(index, value)| (*has_json || index >= first_partition) && value != hive::NULL)
-            .collect();
+            hive::partitions(&entry.path).filter_map(|(name, value)| Some((*indexes.get(&name)?, value?)));
+        *partition = values.filter(|(index, _)| *has_json || index >= first_partition).collect();
         let Some(file) = self.current.as_ref().filter(|file| !file.is_json()) else { return Ok(true) };
         let names = file.names();
         if names.len() != self.csv_names.len() || !names.iter().all(|name| self.csv_names.contains(name)) {

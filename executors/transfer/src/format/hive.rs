@@ -1,18 +1,10 @@
 //! Hive's partitioning, which keeps the values of some columns in the names of directories.
 
-use percent_encoding::percent_decode_str;
-
 use crate::table::column::Column;
 
-/// The name that Hive gives to the partition for NULL.
-pub(crate) const NULL: &str = "__HIVE_DEFAULT_PARTITION__";
-
-/// Returns the columns and values that Hive's partitioning puts into a path, as in `country=DE/part-0.csv`.
-pub(crate) fn partitions(path: &str) -> impl Iterator<Item = (String, String)> {
-    let decode = |text: &str| percent_decode_str(text).decode_utf8().map_or(text.to_owned(), String::from);
-    let pairs =
-        path.rsplit('/').skip(1).filter_map(|dir| dir.split_once('=')).filter(|(name, _)| !name.is_empty());
-    pairs.map(move |(name, value)| (decode(name), decode(value)))
+/// Returns the columns and values in a file's path. The innermost come first, because they take precedence.
+pub(crate) fn partitions(path: &str) -> impl Iterator<Item = (String, Option<String>)> {
+    berth_connector::hive::partitions(path).into_iter().rev()
 }
 
 /// Returns a value for a column. A number such as `month=01` is padded only so that the directories sort.

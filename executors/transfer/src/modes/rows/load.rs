@@ -205,8 +205,7 @@ impl<'a> Draft<'a> {
         for (name, value) in
             hive::partitions(&directory).filter(|_| Store::of(&spec.from).is_some_and(Store::has_files))
         {
-            if let Some(column) = column::find(layout.columns(), &name, false).filter(|_| value != hive::NULL)
-            {
+            if let Some((column, value)) = column::find(layout.columns(), &name, false).zip(value) {
                 source.transformer.supply(&name, hive::unpadded(&value, column));
             }
         }
