@@ -3,6 +3,7 @@
 use berth_transfer_spec::patterns;
 
 use crate::error::{Error, Kind};
+use crate::format::hive;
 use crate::spec::filter::Filter;
 use crate::spec::{TransferSpec, location};
 use crate::store::{Entry, Source};
@@ -10,14 +11,23 @@ use crate::store::{Entry, Source};
 /// Lists the files that the spec selects.
 ///
 /// # Errors
-/// Returns an error if there are none, unless the spec has `allow_empty`.
+/// Returns an error if there are none, unless the spec has `allow_empty`, or if they are from a Hive ACID table.
 pub(crate) fn list_files(spec: &TransferSpec, source: &dyn Source) -> Result<Vec<Entry>, Error> {
     let entries =
         Filter::new(&spec.options)?.list(source, &spec.report).collect::<Result<Vec<Entry>, Error>>()?;
     if entries.is_empty() && !spec.options.allow_empty {
         return Err(Error::new(Kind::NotFound, "the source has no files to read rows from"));
     }
-    Ok(without_hidden(spec, &spec.options.include, entries))
+    let entries = without_hidden(spec, &spec.options.include, entries);
+    let mut dirs = entries.iter().flat_map(|entry| entry.path.rsplit('/').skip(1));
+    if let Some(dir) = dirs.find(|dir| hive::is_transactional(dir)) {
+        return Err(Error::invalid(format!(
+            "cannot read {}: {dir}/ belongs to a Hive ACID table, whose files include aborted and replaced rows; \
+             export the table with Hive, or make one such directory the source",
+            location::masked(&spec.from)
+        )));
+    }
+    Ok(entries)
 }
 
 /// Removes and reports the files that Spark and Hadoop hide from readers, such as the output of failed tasks in

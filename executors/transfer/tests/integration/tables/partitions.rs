@@ -12,6 +12,7 @@ fn partition_directories_become_columns() -> Result<()> {
         partition_can_be_renamed_into_a_key,
         column_may_also_be_in_the_file,
         single_partition_fills_its_column,
+        transactional_table_is_refused,
     ])
 }
 
@@ -82,4 +83,20 @@ fn single_partition_fills_its_column(servers: &Servers) -> Result<()> {
         servers.expect("b", &format!("TABLE {name} ORDER BY id"), "1|12;2|1;2|1")?;
     }
     Ok(())
+}
+
+fn transactional_table_is_refused(servers: &Servers) -> Result<()> {
+    for (table, dir, code, message) in [
+        ("compacted", "base_0000005_v0000123", 64, "Hive ACID"),
+        ("inserted", "day=1/delta_0000006_0000006_0000", 64, "Hive ACID"),
+        ("deleted", "delete_delta_0000007_0000007", 64, "Hive ACID"),
+        ("dated", "delta_20260130_20260131", 0, ""),
+    ] {
+        for name in write_partitions(servers, table, &[dir])? {
+            servers.copy(&format!("{name}/ -> pg://b/{name}"), "", code, message)?;
+            servers.copy(&format!("{name}/{dir}/ -> pg://b/{name}"), "", 0, "")?;
+        }
+    }
+    servers.write("acid.parquet/base_0000005/000000_0", "PAR1")?;
+    servers.copy("acid.parquet/ -> pg://b/acid", "", 64, "Hive ACID").map(drop)
 }
