@@ -84,6 +84,9 @@ fn start(spec: &TransferSpec, plan: plan::Plan) -> Result<Outcome, Error> {
 }
 
 fn execute(spec: &TransferSpec, work: Work) -> Result<Outcome, Error> {
+    if work == Work::Files && matches!(spec.options.mode, Mode::Copy | Mode::Plan) {
+        rows::refuse_unconverted(spec)?;
+    }
     Ok(match (spec.options.mode, work) {
         (Mode::Copy, _) => Outcome::Copied(transfer(spec, work)?),
         (Mode::List, _) => Outcome::Listed(list(spec)?),

@@ -22,6 +22,7 @@ use crate::store::{Entry, Source};
 use crate::table::column::Column;
 use crate::table::{Destination, Layout, SqlTable, Table, WritableTable};
 
+pub(crate) use file::refuse_unconverted;
 use source::RowSource;
 pub(crate) use verify::verify;
 

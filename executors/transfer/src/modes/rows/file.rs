@@ -1,9 +1,10 @@
 //! Lists the source files of a table transfer. [`crate::format`] parses them.
 
-use berth_transfer_spec::patterns;
+use berth_transfer_spec::{parquet, patterns};
 
 use crate::error::{Error, Kind};
-use crate::format::hive;
+use crate::format::{Format, hive};
+use crate::report::Report;
 use crate::spec::filter::Filter;
 use crate::spec::{TransferSpec, location};
 use crate::store::{Entry, Source};
@@ -50,4 +51,30 @@ pub(super) fn without_hidden(spec: &TransferSpec, include: &[String], mut entrie
             .skipped(&entry.path, "a name that starts with `_` or `.` is read only if `include` names it");
     }
     entries
+}
+
+/// Fails if a plain copy would fill a directory such as `x.parquet` with files that are all in other row formats.
+/// A conversion is planned from names alone, and the name of the source directory has not told its format.
+pub(crate) fn refuse_unconverted(spec: &TransferSpec) -> Result<(), Error> {
+    let format_of = |name: &str| match Format::of(name) {
+        Some(format) => Some(if format.is_json() { "JSON" } else { "CSV" }),
+        None => parquet::is_named(name).then_some("Parquet"),
+    };
+    let is_meant_as_file = |_: &&str| !spec.to.ends_with('/') && location::name_of(&spec.from).is_none();
+    let Some(wanted) = format_of(&spec.to).filter(is_meant_as_file) else { return Ok(()) };
+    let mut other = None;
+    // The copy itself reports what cannot be listed.
+    let entries = Filter::new(&spec.options)?.list(&*location::source(spec)?, &Report::default());
+    for found in entries.map_while(Result::ok).filter_map(|entry| format_of(&entry.path)) {
+        if found == wanted {
+            return Ok(());
+        }
+        other = Some(found);
+    }
+    let Some(other) = other else { return Ok(()) };
+    Err(Error::invalid(format!(
+        "cannot copy {other} files to {}: they would not become {wanted}; to convert them from or to Parquet, name \
+         their extension in `include`, and to copy them as they are, end the destination with `/`",
+        spec.to
+    )))
 }

@@ -249,3 +249,19 @@ fn distant_dates_are_stored_or_are_bad_rows() -> Result<()> {
     fixture.copy("$DIR/t.parquet", "mongodb://docs/t", "bad_rows 4")?.expect(0, "")?;
     fixture.python("assert db.t.distinct('n') == [0]").map(drop)
 }
+
+#[test]
+fn directory_is_not_copied_under_the_name_of_another_format() -> Result<()> {
+    let Some(fixture) = Fixture::start()? else { return Ok(()) };
+    for (dir, file, to) in
+        [("a", "1.csv", "a.parquet"), ("b", "1.parquet", "b.csv"), ("c", "1.csv", "c.json")]
+    {
+        fixture.workspace.write(format!("{dir}/{file}"), "id\n1\n")?;
+        let copy = |to: &str| fixture.copy(&format!("$DIR/{dir}/"), &format!("$DIR/{to}"), "");
+        copy(to)?.expect(64, "they would not become")?;
+        ensure!(!fixture.workspace.path(to).exists());
+        copy(&format!("{to}/"))?.expect(0, "")?;
+        copy(&format!("same-{dir}-{file}"))?.expect(0, "")?;
+    }
+    Ok(())
+}
