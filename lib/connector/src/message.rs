@@ -278,8 +278,8 @@ pub struct Omission {
     /// Describes the part instead of naming it, so that equivalent parts of two tables have the same subject.
     pub subject: String,
     pub reason: String,
-    /// The part belongs to the table's definition, like an index, and not to its data. Only a store of the same
-    /// kind could have it.
+    /// The part belongs to the table's definition, like an index, and not to its data. Only another database
+    /// could have it.
     #[serde(default)]
     pub is_definition: bool,
     /// The only column that it concerns. A transfer that drops the column does not report it.

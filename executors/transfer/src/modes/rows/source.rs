@@ -163,8 +163,8 @@ impl<'a> RowSource<'a> {
         self.columns().iter().any(Column::is_document_field)
     }
 
-    /// Reports what the rows do not represent. Definitions, such as indexes, only matter to a `destination` of the
-    /// same kind that nobody has defined, and that does not have them.
+    /// Reports what the rows do not represent. Definitions, such as indexes, only matter to a `destination` in a
+    /// database that nobody has defined, and that does not have them.
     pub(super) fn report_omissions(
         &mut self,
         destination: Option<&mut dyn Table>,
@@ -175,14 +175,20 @@ impl<'a> RowSource<'a> {
         let dropped = &self.spec.options.transforms.drop;
         omissions.retain(|own| own.column.as_ref().is_none_or(|column| !dropped.contains(column)));
         let [from, to] = [&self.spec.from, &self.spec.to].map(|location| Store::of(location));
-        let is_same_kind = from == to || from.is_some_and(Store::is_sql) && to.is_some_and(Store::is_sql);
-        match (destination.filter(|_| is_same_kind && !self.spec.is_part_of_schema), layout) {
+        let is_database = to.is_some_and(|to| to.is_sql() || to.has_connector() && to != Store::Kafka);
+        let has_definitions = omissions.iter().any(|own| own.is_definition) && !self.spec.is_part_of_schema;
+        match (destination.filter(|_| has_definitions && (is_database || from == to)), layout) {
             (Some(_), Layout::Missing) => {}
-            (Some(table), Layout::Schemaless(_)) if omissions.iter().any(|own| own.is_definition) => {
+            (Some(table), Layout::Schemaless(_)) if from == to => {
                 let existing = table.omissions()?;
                 omissions.retain(|own| {
                     !own.is_definition || existing.iter().all(|other| other.subject != own.subject)
                 });
+            }
+            // Definitions of different stores cannot be compared, so an existing collection counts as defined.
+            (Some(table), Layout::Schemaless(_)) if to == Some(Store::Mongodb) => {
+                let exists = table.has_rows()? || table.columns()?.is_some();
+                omissions.retain(|own| !own.is_definition || !exists);
             }
             _ => omissions.retain(|own| !own.is_definition),
         }

@@ -264,6 +264,7 @@ fn definitions_that_the_other_collection_lacks_are_reported() -> Result<()> {
             db[name].insert_one({'n': 1, 'at': datetime(2026, 1, 31)})",
     )?;
     let copy = |from: &str, to: &str| fixture.copy(&format!("mongodb://docs/{from}"), to, "exact true");
+    fixture.sql("CREATE TABLE t (_id text, n int UNIQUE, at timestamptz)")?;
     for (from, subjects) in [
         ("a", &["validator", "collation", "unique", "expireAfterSeconds"][..]),
         ("log", &["capped"]),
@@ -273,8 +274,13 @@ fn definitions_that_the_other_collection_lacks_are_reported() -> Result<()> {
         subjects
             .iter()
             .try_fold(copy(from, "mongodb://docs/new")?, |run, subject| run.expect(79, subject))?;
+        copy(from, "pg://crm/new")?.expect(79, subjects[0])?;
         copy(from, "pg://crm/t")?.expect(0, "")?;
+        copy(from, "$DIR/t.parquet")?.expect(0, "")?;
     }
+    fixture.copy("pg://crm/t", "mongodb://docs/t", "exact true")?.expect(79, "unique index")?;
+    fixture.python("db.t.create_index('n', unique=True)")?;
+    fixture.copy("pg://crm/t", "mongodb://docs/t", "exact true")?.expect(0, "")?;
     copy("a", "mongodb://docs/prepared")?.expect(0, "")?;
     copy("view", "mongodb://docs/new")?.expect(0, "")?;
     fixture

@@ -262,6 +262,8 @@ fn indexes_and_hidden_rows_are_reported() -> Result<()> {
     let copy = |to: &str| fixture.copy("connector://sql/t", to, "exact true");
     fixture.sql("CREATE TABLE t (id int PRIMARY KEY, n int UNIQUE); INSERT INTO t VALUES (1, 1)")?;
     copy("connector://sql/u")?.expect(79, "the index t_n_key")?;
+    copy("pg://crm/u")?.expect(79, "the index t_n_key")?;
+    fixture.sql("CREATE TABLE u (LIKE t INCLUDING ALL)")?;
     copy("pg://crm/u")?.expect(0, "")?;
     fixture.ensure_equal("t", "u")?;
     fixture.sql("ALTER TABLE t ENABLE ROW LEVEL SECURITY")?;
