@@ -100,6 +100,11 @@ pub(crate) trait Load {
     /// Adds the rows that the store can hold exactly, and returns the others.
     fn add(&mut self, rows: &[Row]) -> Result<Vec<Rejection>>;
 
+    /// Returns the columns in which the rows so far replace stored values with a plainer type. A schema prevents that.
+    fn retyped(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Only for [`Capability::Delete`].
     fn delete(&mut self, _keys: &[Row]) -> Result<()> {
         Err(unsupported("delete"))
@@ -230,7 +235,8 @@ impl Session {
                 Reply::Done
             }
             Frame::Rows(rows) => {
-                Reply::Written { rejected: load.as_mut().ok_or_else(misplaced)?.add(&rows)? }
+                let load = load.as_mut().ok_or_else(misplaced)?;
+                Reply::Written { rejected: load.add(&rows)?, retyped: load.retyped() }
             }
             Frame::Control(Request::Delete { keys }) => {
                 load.as_mut().ok_or_else(misplaced)?.delete(&keys).map(|()| Reply::Done)?

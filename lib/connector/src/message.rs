@@ -269,6 +269,9 @@ pub enum Reply {
     /// Answers a frame of rows. All rows that it does not list were accepted.
     Written {
         rejected: Vec<Rejection>,
+        /// The columns in which a merge replaces a stored value with a plainer type, such as a date with its text.
+        #[serde(default)]
+        retyped: Vec<String>,
     },
 }
 

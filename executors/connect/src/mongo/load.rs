@@ -4,9 +4,11 @@
 //! replacement then renames it, which is atomic. A merge runs `$merge`, which is not, but can be repeated.
 //! An append is a merge that the next load completes after a failure.
 
+use std::collections::{BTreeSet, HashMap};
+
 use berth_connector::{Column, Commit, Error, ErrorKind, Mode, Rejection, Row, Type};
 use bson::oid::ObjectId;
-use bson::{Bson, Document, RawDocumentBuf, Timestamp, doc};
+use bson::{Bson, Document, RawDocument, RawDocumentBuf, Timestamp, doc};
 use mongodb::error::{self, InsertManyError};
 use mongodb::sync::{Collection, Database};
 
@@ -14,7 +16,7 @@ use super::catalog;
 use super::checkpoints::CheckpointStore;
 use super::client::{Databases, failure};
 use super::schema::{CANONICAL, OBJECT_ID};
-use super::{ID, value};
+use super::{ID, drain, json, value};
 use crate::server::{self, Load, Result};
 
 /// A staging collection is named `berth_staging.DESTINATION.OBJECT_ID`.
@@ -37,6 +39,7 @@ pub(super) struct Staging {
     rows: u64,
     /// The IDs of the documents that a merge deletes.
     deleted: Vec<Bson>,
+    retyped: BTreeSet<String>,
     /// The collection does not hold a committed append.
     is_disposable: bool,
 }
@@ -85,6 +88,7 @@ impl Staging {
             mode,
             rows: 0,
             deleted: Vec::new(),
+            retyped: BTreeSet::new(),
             is_disposable: true,
         };
         staging.define(existing.as_ref())?;
@@ -169,6 +173,35 @@ impl Staging {
         Ok(())
     }
 
+    /// Notes the fields in which merging the documents would lose a type that text and plain JSON do not have.
+    fn note_lost_types(&mut self, documents: &[RawDocumentBuf]) -> Result<()> {
+        let is_plain = |column: &&Column| {
+            matches!(column.kind, Type::Text | Type::Json) && !value::is_native(column, CANONICAL)
+        };
+        let names = self.encoder.columns.iter().filter(is_plain).map(|column| &column.name);
+        let names: Vec<&String> = names.filter(|name| *name != ID && !self.retyped.contains(*name)).collect();
+        if self.mode != Mode::Merge || names.is_empty() {
+            return Ok(());
+        }
+        let field = |document: &RawDocument, name: &str| Bson::try_from(document.get(name).ok()??).ok();
+        // The server takes integers of both widths for the same ID, and so does the relaxed form.
+        let key = |document: &RawDocument| field(document, ID).map(|id| json::to_relaxed(id).to_string());
+        let by_id: HashMap<_, _> = documents.iter().map(|document| (key(document), document)).collect();
+        let ids: Vec<Bson> = documents.iter().filter_map(|document| field(document, ID)).collect();
+        let destination = self.databases.own.collection::<RawDocumentBuf>(&self.destination);
+        drain(destination.find(doc! { ID: { "$in": ids } }).run().map_err(failure)?, |stored| {
+            let Some(new) = by_id.get(&key(stored)) else { return Ok(()) };
+            for &name in &names {
+                if let Some((stored, new)) = field(stored, name).zip(field(new, name))
+                    && value::loses_type(&stored, &new)
+                {
+                    self.retyped.insert(name.clone());
+                }
+            }
+            Ok(())
+        })
+    }
+
     /// Inserts documents, and returns those that the server rejects, by their index in `documents`.
     fn insert(&self, documents: &[RawDocumentBuf]) -> Result<Vec<Rejection>> {
         if documents.is_empty() {
@@ -212,10 +245,15 @@ impl Load for Staging {
             }
         }
         self.ensure_same_id_types(&documents)?;
+        self.note_lost_types(&documents)?;
         let refused = self.insert(&documents)?.into_iter();
         rejected.extend(refused.filter_map(|one| Some(Rejection { index: *indexes.get(one.index)?, ..one })));
         self.rows += rows.len().saturating_sub(rejected.len()) as u64;
         Ok(rejected)
+    }
+
+    fn retyped(&self) -> Vec<String> {
+        self.retyped.iter().cloned().collect()
     }
 
     fn delete(&mut self, keys: &[Row]) -> Result<()> {

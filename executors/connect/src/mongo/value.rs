@@ -101,6 +101,31 @@ pub(super) fn lookalikes(id: &Bson) -> Vec<Bson> {
     text.into_iter().map(Bson::String).collect()
 }
 
+/// Returns `true` if `new`, or a value in it, has the type that its counterpart in `stored` gets in a text file.
+pub(super) fn loses_type(stored: &Bson, new: &Bson) -> bool {
+    let is_number = |value: &Bson| {
+        matches!(value, Bson::Int32(_) | Bson::Int64(_) | Bson::Double(_) | Bson::Decimal128(_))
+    };
+    match (stored, new) {
+        (Bson::Document(stored), Bson::Document(new)) => {
+            stored.iter().any(|(name, stored)| new.get(name).is_some_and(|new| loses_type(stored, new)))
+        }
+        (Bson::Array(stored), Bson::Array(new)) => {
+            stored.iter().zip(new).any(|(stored, new)| loses_type(stored, new))
+        }
+        _ if stored.element_type() == new.element_type() => false,
+        (Bson::Boolean(_), Bson::String(new)) => ["t", "f", "true", "false"].contains(&new.as_str()),
+        (_, Bson::String(_)) => lookalikes(new).iter().any(|meant| {
+            meant.element_type() == stored.element_type() || is_number(meant) && is_number(stored)
+        }),
+        // The type of a JSON number follows from its value, so one with another value may rightly have another type.
+        (Bson::Int64(stored), Bson::Int32(_)) => i32::try_from(*stored).is_ok(),
+        (Bson::Double(stored), Bson::Int32(_) | Bson::Int64(_)) => stored.fract() == 0.0,
+        (Bson::Decimal128(_), _) => is_number(new),
+        _ => false,
+    }
+}
+
 fn binary(subtype: BinarySubtype, bytes: Vec<u8>) -> Bson {
     Bson::Binary(Binary { subtype, bytes })
 }

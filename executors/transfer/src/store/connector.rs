@@ -16,7 +16,6 @@ use crate::error::{Error, Kind};
 use crate::spec::Connection;
 use crate::spec::options::{Options, RowsMode};
 use crate::table::column::{Column, Field};
-use crate::table::rejected::RejectedRows;
 use crate::table::rows::{self, Row, Rows};
 use crate::table::split::Splittable;
 use crate::table::{Count, Destination, Export, Import, Layout, Omission, ReadBack, ReadSettings, Table};
@@ -232,21 +231,33 @@ impl Connector {
     }
 
     /// Sends a frame of rows, and records those that the connector rejects.
-    fn write_rows(&mut self, rows: &[Row], log: &mut RejectedRows) -> Result<(), Error> {
-        let rejected = self.exchange("write to", |process| {
+    fn write_rows(&mut self, rows: &[Row], import: &mut Import) -> Result<(), Error> {
+        let (rejected, retyped) = self.exchange("write to", |process| {
             process.send(&Frame::Rows(rows.into()))?;
             match process.receive()? {
-                Frame::Control(Reply::Written { rejected }) => Ok(rejected),
+                Frame::Control(Reply::Written { rejected, retyped }) => Ok((rejected, retyped)),
                 _ => Err(process.unexpected()),
             }
         })?;
+        // In a store of documents, a value has the type that it is meant to have.
+        let is_meant = |column: &Column| column.is_document_field() && column.native_type.is_some();
+        for column in
+            import.columns.iter().filter(|column| retyped.contains(&column.name) && !is_meant(column))
+        {
+            import.report.altered(
+                format_args!("the type of `{}`", column.name),
+                "plain strings or numbers replace stored values of another type; declare it in `types`, or use Extended JSON",
+            );
+        }
         let mut seen = HashSet::new();
         for rejection in &rejected {
             let Some(row) = rows.get(rejection.index).filter(|_| seen.insert(rejection.index)) else {
                 return self
                     .exchange("write to", |process| Err(process.violation("it rejects an unknown row")));
             };
-            log.skip(row, &format!("cannot write to {}: {}", self.display_name, rejection.reason))?;
+            import
+                .rejected
+                .skip(row, &format!("cannot write to {}: {}", self.display_name, rejection.reason))?;
         }
         self.accepted += (rows.len() - rejected.len()) as u64;
         Ok(())
@@ -389,7 +400,7 @@ impl Destination for Connector {
             if rows.is_empty() {
                 return Ok(self.accepted);
             }
-            self.write_rows(&rows, &mut options.rejected)?;
+            self.write_rows(&rows, options)?;
         }
     }
 

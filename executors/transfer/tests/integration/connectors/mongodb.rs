@@ -351,3 +351,29 @@ fn incremental_read_examines_only_the_new_documents() -> Result<()> {
     fixture.python("db.a.insert_one({'at': '2021-01-01'})")?;
     fixture.copy("mongodb://docs/a", "pg://crm/a", "rows merge\nnewer_by at")?.expect(64, "`at`").map(drop)
 }
+
+#[test]
+fn merge_reports_the_types_that_a_file_has_lost() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.python(
+        "for name in 'a', 'original':
+            db[name].insert_one({'_id': 1, 'at': datetime(2026, 1, 31), 'long': Int64(1), 'price': Decimal128('1.50'),
+                'ref': ObjectId('0' * 23 + 'a'), 'nested': {'all': [Int64(1)]}, 'note': '7', 'n': 1})",
+    )?;
+    let merge = |file: &str, options: &str| {
+        fixture.copy(file, "mongodb://docs/a", &format!("rows merge\nexact true\ntypes _id=int32\n{options}"))
+    };
+    for file in ["$DIR/a.ndjson", "$DIR/a.csv"] {
+        fixture.copy("mongodb://docs/a", file, "")?.expect(0, "")?;
+        let run = ["at", "long", "price", "ref", "nested"]
+            .iter()
+            .try_fold(merge(file, "")?, |run, name| run.expect(79, &format!("the type of `{name}`")))?;
+        ensure!(!run.stderr.contains("`note`"), "{run:?}");
+        fixture.python("assert encode(db.a.find_one()) == encode(db.original.find_one())")?;
+    }
+    let declared = "types at=timestamptz\ntypes long=int64\ntypes price=numeric\ndrop ref\ndrop nested";
+    merge("$DIR/a.ndjson", declared)?.expect(0, "")?;
+    fixture
+        .python("assert encode(db.a.find_one()) == encode(db.original.find_one({}, {'ref': 0, 'nested': 0}))")
+        .map(drop)
+}
