@@ -438,10 +438,13 @@ impl Destination for Connector {
             if checkpoints.is_none() {
                 return Ok(());
             }
-            // The rows were exposed, so a merge of no rows carries the checkpoints.
+            // The rows were exposed or are yet to come, so a merge of no rows carries the checkpoints.
             self.begin_load(Mode::Merge)?;
         }
         self.is_loading = false;
+        if let Some(update) = &checkpoints {
+            self.stored_checkpoints = Some(update.next.clone());
+        }
         self.run("write to", Request::Commit(Commit { rows: self.accepted, checkpoints }))
     }
 

@@ -143,6 +143,19 @@ impl Checkpoint {
         }))
     }
 
+    /// Stores that watermarks have ended, before a prepared destination shows new rows. After a crash, those
+    /// would hide that it has lost others. An SQL table needs no such step, because it commits both together.
+    pub(crate) fn commit_ended_watermarks(&mut self, destination: &mut dyn Destination) -> Result<(), Error> {
+        let CheckpointUpdate { previous, next } = &mut self.0;
+        let mut kept = previous.clone();
+        kept.retain(|name, _| next.contains_key(name) || !name.starts_with(Watermark::PREFIX));
+        if kept == *previous || destination.read_back().table().and_then(Table::as_sql).is_some() {
+            return Ok(());
+        }
+        let previous = std::mem::replace(previous, kept.clone());
+        destination.commit(Some(CheckpointUpdate { previous, next: kept }))
+    }
+
     pub(crate) fn into_update(self) -> CheckpointUpdate {
         self.0
     }

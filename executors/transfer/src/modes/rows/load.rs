@@ -35,7 +35,7 @@ const RETRY_HORIZON: i64 = 86_400;
 /// Loads the source into a destination.
 ///
 /// # Errors
-/// If this fails, the checkpoint is unchanged, and so are the rows of a destination that can roll back.
+/// If this fails, the checkpoint has not advanced, and a destination that can roll back has its old rows.
 pub(crate) fn run(spec: &TransferSpec, destination: &mut dyn Destination) -> Result<Summary, Error> {
     let is_new = destination.layout()? == Layout::Missing;
     // If the cleanup fails too, the store or the next attempt does it.
@@ -154,6 +154,7 @@ fn load_increment(
     if !increment.resume(&mut load, destination)? {
         return Ok(Pass::Incomplete("the columns have changed"));
     }
+    checkpoint.iter_mut().try_for_each(|checkpoint| checkpoint.commit_ended_watermarks(destination))?;
     let mut summary = load.write(destination)?;
     load.report()?;
     if let Some(cause) = increment.finish(&mut load.source, destination, &summary)? {

@@ -111,6 +111,7 @@ impl Destination for Elastic<'_> {
         }
         let mut current = self.search.existing_target(self.name)?;
         if !self.spec.options.data_stream
+            && self.written_uuid.is_some()
             && current.index.setting("index.uuid") != self.written_uuid.as_deref()
         {
             return Err(self.search.error(Kind::Conflict, "write to", "it was replaced during the transfer"));

@@ -377,3 +377,23 @@ fn merge_reports_the_types_that_a_file_has_lost() -> Result<()> {
         .python("assert encode(db.a.find_one()) == encode(db.original.find_one({}, {'ref': 0, 'nested': 0}))")
         .map(drop)
 }
+
+#[test]
+fn rows_of_an_interrupted_load_do_not_hide_that_another_source_has_lost_some() -> Result<()> {
+    let Some(fixture) = Fixture::with_mongodb()? else { return Ok(()) };
+    fixture.sql(
+        "CREATE TABLE a AS SELECT n AS _id, n AS version, 1.0 AS amount FROM generate_series(1, 5) n;
+        CREATE TABLE b AS SELECT _id + 10 AS _id, version FROM a",
+    )?;
+    let load =
+        |from: &str| fixture.copy(from, "mongodb://docs/t", "rows merge\nnewer_by version\nlookback 0");
+    load("pg://crm/a")?.expect(0, "")?;
+    load("pg://crm/b")?.expect(0, "")?;
+    fixture.python("db.t.delete_one({'_id': 11})")?;
+    // A bad row stops the load before its checkpoint, and the new document stands for what it has merged by then.
+    fixture.sql("INSERT INTO a VALUES (6, 6, repeat('1', 40)::numeric)")?;
+    load("pg://crm/a")?.expect(79, "amount")?;
+    fixture.python("db.t.insert_one({'_id': 6})")?;
+    load("pg://crm/b")?.expect(0, "")?;
+    fixture.python("assert db.t.find_one(11)").map(drop)
+}
