@@ -13,6 +13,7 @@
 //! symlink in an object store, is reported as skipped. Any other fails the transfer at its end.
 
 use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 
@@ -139,6 +140,10 @@ pub struct Transfer<'a> {
     confirmed: Confirmed,
     /// The source's first listing, which determines the paths to copy and to verify.
     first_listing: OnceLock<SortedListing>,
+    /// A mirror has found files to delete.
+    has_surplus: AtomicBool,
+    /// From then on, the union of the first listing and the next one takes its place.
+    extended_listing: OnceLock<SortedListing>,
 }
 
 /// One comparison of both sides, with the work that results from it.
@@ -175,6 +180,8 @@ impl<'a> Transfer<'a> {
             other_shards: OtherShards::default(),
             confirmed: Confirmed::default(),
             first_listing: OnceLock::new(),
+            has_surplus: AtomicBool::new(false),
+            extended_listing: OnceLock::new(),
         })
     }
 
@@ -191,6 +198,11 @@ impl<'a> Transfer<'a> {
             (summary.files, summary.bytes) = (found.files, found.bytes);
             if tally.pending_parts > 0 && self.options.shard.is_some_and(|share| share.index == 0) {
                 self.other_shards.wait(tally.pending_parts)?;
+                continue;
+            }
+            // A listing can miss a file that is being renamed under both names. Its old copy is only deleted
+            // after another listing has had the chance to find the new name.
+            if found.surplus.files > 0 && !self.has_surplus.swap(true, Relaxed) && tally.failures.is_empty() {
                 continue;
             }
             passes += 1;

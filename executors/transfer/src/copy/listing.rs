@@ -1,7 +1,8 @@
 //! Lists both sides of a transfer, and pairs their entries by path with a merge join.
 //!
 //! The first listing of the source determines which paths the transfer covers. Later listings are joined with it
-//! too, so that a transfer ends even if its source keeps receiving files.
+//! too, so that a transfer ends even if its source keeps receiving files. A mirror that deletes files also covers the
+//! paths of its second listing.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
@@ -117,7 +118,6 @@ impl Transfer<'_> {
         is_first: bool,
         destination: impl FnOnce() -> Entries<'d> + Send,
     ) -> Result<Pairs<'_>, Error> {
-        let first = self.first_listing.get().map(|listing| Lookahead::new(listing.entries()?)).transpose()?;
         let (source, destination) = thread::scope(|scope| {
             let destination = scope.spawn(|| sort::sorted(without_root(destination())));
             (
@@ -126,6 +126,15 @@ impl Transfer<'_> {
             )
         });
         let listing = source?;
+        if let Some(first) = self.first_listing.get()
+            && self.has_surplus.load(Relaxed)
+            && self.extended_listing.get().is_none()
+        {
+            let union = SortedListing::new(first.entries()?.chain(listing.entries()?))?;
+            self.extended_listing.get_or_init(|| union);
+        }
+        let first = self.extended_listing.get().or(self.first_listing.get());
+        let first = first.map(|listing| Lookahead::new(listing.entries()?)).transpose()?;
         let source = Lookahead::new(listing.entries()?)?;
         let destination = Lookahead::new(destination?)?;
         self.first_listing.get_or_init(|| listing);

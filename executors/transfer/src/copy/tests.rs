@@ -462,10 +462,13 @@ fn growing_source_is_complete_as_of_its_first_listing() {
     let source = changing_source(add_new_file);
     let expected = source.contents();
     let sink = Store::default();
+    let (summary, warnings) = mirror_and_verify(&source, &sink, None);
+    assert_eq!((summary.files, warnings.len()), (9, 0));
+    assert_eq!(sink.contents(), expected);
+
     sink.add("surplus", vec![1]);
     let (summary, warnings) = mirror_and_verify(&source, &sink, None);
-    assert_eq!((summary.files, summary.deleted, warnings.len()), (9, 1, 0));
-    assert_eq!(sink.contents(), expected);
+    assert_eq!((summary.deleted, warnings.len()), (1, 0));
 }
 
 #[test]
@@ -508,4 +511,19 @@ fn file_that_is_renamed_during_a_mirror_keeps_its_copy_or_is_reported() {
     assert_eq!((summary.files, summary.deleted), (8, 0));
     assert_eq!(warnings, ["skipped f2: it was deleted or renamed during the transfer"]);
     assert!(sink.contents().contains_key("f1"));
+}
+
+#[test]
+fn mirror_copies_a_file_that_its_first_listing_missed_under_both_names() {
+    let source = changing_source(|store| {
+        if !store.contents().contains_key("a") {
+            store.add("a", content(8, 20_000));
+        }
+    });
+    let sink = Store::default();
+    mirror_and_verify(&Store { after_listing: None, ..source.clone() }, &sink, None);
+    source.state().objects.remove("f8");
+    let (summary, warnings) = mirror_and_verify(&source, &sink, None);
+    assert_eq!((summary.copied, summary.deleted, warnings.len()), (1, 1, 0));
+    assert_eq!(sink.contents(), source.contents());
 }
