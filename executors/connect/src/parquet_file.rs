@@ -17,7 +17,9 @@ use berth_connector::{Capability, Column, Error, ErrorKind, Hello, Mode, Omissio
 use parquet::arrow::arrow_reader::{
     ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder,
 };
+use parquet::basic::Compression;
 use parquet::errors::ParquetError;
+use parquet::file::metadata::RowGroupMetaData;
 
 use crate::infer;
 use crate::server::{Connector, Emit, Load, Result, disk_failure};
@@ -156,6 +158,7 @@ impl Connector for Parquet {
 
     fn read(&self, selection: &Selection, emit: &mut Emit<'_>) -> Result<()> {
         self.each_file(|path, reader| {
+            check_codecs(&reader)?;
             decode::check_int96(path, &reader)?;
             let mut layout = BTreeMap::from_iter(self.layout(path, &reader)?);
             let origin = |column: &Column| layout.remove(&column.name).unwrap_or(Origin::Constant(None));
@@ -253,6 +256,16 @@ fn merge_columns(all: &mut Vec<Found>, own: Vec<Found>) -> Result<(), String> {
     Ok(())
 }
 
+fn check_codecs(reader: &Reader) -> Result<(), String> {
+    let mut chunks = reader.metadata().row_groups().iter().flat_map(RowGroupMetaData::columns);
+    if chunks.any(|chunk| matches!(chunk.compression(), Compression::BROTLI(_) | Compression::LZO)) {
+        return Err(
+            "Brotli and LZO are not supported; write it with Snappy, gzip, LZ4 or Zstandard".to_owned()
+        );
+    }
+    Ok(())
+}
+
 fn damaged(error: impl Display) -> String {
-    format!("{error}; write the file again, without compression or with Snappy, gzip, LZ4 or Zstandard")
+    format!("{error}; the file may be damaged, so restore it or write it again")
 }

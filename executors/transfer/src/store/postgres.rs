@@ -404,6 +404,7 @@ fn convert_error(display_name: &str, error: &postgres::Error) -> Error {
             "; use a role that bypasses the policy, or set `row_security` to read only the visible rows of a source"
                 .to_owned()
         }
+        "23502" => format!("; {}", sql::NULL_REMEDY),
         "42704" => "; create it, or choose another type with `types`".to_owned(),
         _ => String::new(),
     };

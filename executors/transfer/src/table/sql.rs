@@ -151,6 +151,10 @@ pub(crate) fn constraints(table: &mut dyn SqlTable) -> Result<Vec<Omission>, Err
     Ok(indexes.chain(keys).map(omission).collect())
 }
 
+/// The remedy for NULL in a `NOT NULL` column. A default does not apply to a column that a load writes.
+pub(crate) const NULL_REMEDY: &str =
+    "supply a value, allow NULL, or name the column in `drop` so that its default applies";
+
 /// Returns the error for two rows that a table cannot hold side by side.
 pub(crate) fn key_collision(location: &str, one: &str, other: &str) -> Error {
     let cause = if one == other {

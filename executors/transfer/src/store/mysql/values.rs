@@ -5,6 +5,7 @@ use mysql::{Row, Value};
 use super::quoted;
 use crate::table::column::{Column, Kind};
 use crate::table::rows;
+use crate::table::sql::NULL_REMEDY;
 
 /// Returns a `SELECT` expression that reads a column without losing precision. `is_utc` describes the session.
 pub(super) fn select_expression(column: &Column, is_utc: bool) -> String {
@@ -77,7 +78,7 @@ pub(super) fn read(column: &Column, bytes: Vec<u8>) -> Result<String, String> {
 pub(super) fn write(column: &Column, value: Option<&str>, into: &mut String) -> Result<(), String> {
     let Some(value) = value else {
         if column.is_required {
-            return Err(format!("column `{}` cannot be NULL", column.name));
+            return Err(format!("column `{}` cannot be NULL; {NULL_REMEDY}", column.name));
         }
         into.push_str("NULL");
         return Ok(());

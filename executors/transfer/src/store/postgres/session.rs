@@ -4,7 +4,7 @@ use std::error::Error as StdError;
 
 use berth_transfer_spec::Store;
 use bytes::BytesMut;
-use postgres::error::SqlState;
+use postgres::error::{DbError, SqlState};
 use postgres::fallible_iterator::FallibleIterator as _;
 use postgres::types::{Format, FromSql, IsNull, ToSql, Type, to_sql_checked};
 use postgres::{Client, Row, SimpleQueryMessage};
@@ -108,6 +108,13 @@ impl Session {
         let Error { kind, message, .. } = convert_error(&self.display_name, error);
         let remedy = match error.code() {
             Some(&SqlState::READ_ONLY_SQL_TRANSACTION) => return Error::new(Kind::AccessDenied, message),
+            // The remedy for a load does not apply to a statement.
+            Some(&SqlState::NOT_NULL_VIOLATION) => {
+                return Error::new(
+                    kind,
+                    format!("{}: {}", self.display_name, error.as_db_error().map_or("", DbError::message)),
+                );
+            }
             Some(&SqlState::ACTIVE_SQL_TRANSACTION) => "; set `transaction: false`",
             Some(&SqlState::INDETERMINATE_DATATYPE) => {
                 "; remove any quotes around the variable, or add a cast such as `::text`"

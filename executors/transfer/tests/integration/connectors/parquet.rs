@@ -153,13 +153,19 @@ fn wrong_checksum_or_row_count_is_an_error() -> Result<()> {
     let Some(fixture) = Fixture::start()? else { return Ok(()) };
     fixture.python(
         r"pq.write_table(pa.table({'n': [1000, 2000, 3000]}), 'good.parquet', compression='none', write_page_checksum=True)
+        pq.write_table(pa.table({'n': [1]}), 'codec.parquet', compression='brotli')
         data = open('good.parquet', 'rb').read()
         open('page.parquet', 'wb').write(data.replace(b'\xd0\x07\0\0', b'\xd1\x07\0\0'))
         open('footer.parquet', 'wb').write(data.replace(b'\x16\x06\x19\x1c', b'\x16\x00\x19\x1c'))
         assert pq.read_metadata('footer.parquet').num_rows == 0",
     )?;
-    for (name, code, message) in [("good", 0, ""), ("page", 79, "checksum"), ("footer", 79, "counts 0 rows")]
-    {
+    for (name, code, message) in [
+        ("good", 0, ""),
+        ("page", 79, "checksum"),
+        ("page", 79, "may be damaged"),
+        ("codec", 79, "with Snappy"),
+        ("footer", 79, "counts 0 rows"),
+    ] {
         fixture.copy(&format!("$DIR/{name}.parquet"), "pg://crm/t", "exact true")?.expect(code, message)?;
     }
     ensure!(fixture.sql("SELECT sum(n) FROM t")? == "6000");

@@ -14,6 +14,7 @@ fn destination_decides_the_columns() -> Result<()> {
         field_of_an_earlier_load_becomes_null,
         digits_in_a_path_do_not_make_another_source,
         declared_field_becomes_null,
+        required_column_has_a_remedy,
         numbered_feeds_keep_their_own_columns,
         unwritten_column_keeps_its_value_and_default,
         another_source_leaves_the_column_and_warns,
@@ -165,4 +166,23 @@ fn numbered_feeds_keep_their_own_columns(servers: &Servers) -> Result<()> {
     // The field that it used to have does not get in the way of the one that replaces it.
     users.merge("vendor1.ndjson", r#"{"id":1,"email":"ann@y"}"#, "rename email=mail")?;
     users.expect("mail, phone", "ann@y|5")
+}
+
+fn required_column_has_a_remedy(servers: &Servers) -> Result<()> {
+    for (scheme, connection) in [("pg", "b"), ("mysql", "shop")] {
+        let columns = "id int PRIMARY KEY, name text, mail varchar(64) NOT NULL DEFAULT 'none'";
+        servers.sql(connection, &format!("CREATE TABLE required ({columns})"))?;
+        let users = Users { servers, scheme, connection, table: "required" };
+        users.merge("users.ndjson", WITH_MAIL, "")?;
+        servers.write("users.ndjson", r#"{"id":2}"#)?;
+        servers.copy(
+            &format!("users.ndjson -> {scheme}://{connection}/required"),
+            "rows merge",
+            79,
+            "in `drop`",
+        )?;
+        users.merge("users.ndjson", r#"{"id":2}"#, "drop mail")?;
+        users.expect("mail", "ann@x;none")?;
+    }
+    Ok(())
 }
