@@ -27,6 +27,27 @@ pub(crate) fn canonical<'v>(column: &Column, value: &'v str) -> Cow<'v, str> {
     format!("{bounds}{}", array.to_literal()).into()
 }
 
+/// Returns `true` if two values have the same [`canonical`] text. Most conversions only remove the zeros at the end of
+/// a fraction or change the notation of a time, and these are compared without formatting them.
+fn is_same(column: &Column, one: &str, other: &str) -> bool {
+    let is_evident = match column.kind {
+        Kind::Int(_) | Kind::Decimal(_) => without_trailing_zeros(one) == Some(other.as_bytes()),
+        Kind::Date | Kind::DateTime(_) | Kind::TimestampTz(_) => {
+            Moment::parse(one).zip(Moment::parse(other)).is_some_and(|(one, other)| one.utc() == other.utc())
+        }
+        _ => one == other,
+    };
+    is_evident || canonical(column, one) == canonical(column, other)
+}
+
+/// Returns `None` unless the number ends in a fraction.
+fn without_trailing_zeros(number: &str) -> Option<&[u8]> {
+    let bytes = number.as_bytes();
+    let point = bytes.iter().rposition(|byte| !byte.is_ascii_digit()).filter(|at| bytes[*at] == b'.')?;
+    let last = bytes.iter().rposition(|byte| *byte != b'0')?;
+    Some(if last == point { &bytes[..point] } else { &bytes[..=last] })
+}
+
 /// Converts an array to JSON. Returns `None` if it has explicit bounds, which JSON cannot express.
 pub(crate) fn array_to_json(literal: &str, element: Kind) -> Option<String> {
     Item::parse(literal).map(|array| array.to_json(element))
@@ -87,6 +108,9 @@ mod tests {
     fn equal_values_have_one_canonical_form() {
         for (kind, one, same, other) in [
             (Kind::Decimal(None), "1.50", "15e-1", "1.51"),
+            (Kind::Decimal(None), "10.00", "10", "1"),
+            (Kind::Decimal(None), "1.5e10", "15e9", "1.5e1"),
+            (Kind::Int(4), "10", "10.0", "1"),
             (Kind::Float(4), "0.1", "0.10000000149011612", "0.2"),
             (Kind::Char(3), "DE ", "DE", " DE"),
             (Kind::Bool, "t", "TRUE", "2"),
@@ -109,6 +133,7 @@ mod tests {
                 Column { kind, element: (kind == Kind::Array).then_some(Kind::Int(4)), ..Column::text("a") };
             assert_eq!(canonical(&column, one), canonical(&column, same));
             assert_ne!(canonical(&column, one), canonical(&column, other));
+            assert!(is_same(&column, one, same) && !is_same(&column, one, other));
         }
     }
 }

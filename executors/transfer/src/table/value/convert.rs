@@ -11,7 +11,7 @@ use jiff::tz::TimeZone;
 use super::array::{self, Item};
 use super::number::{self, Decimal};
 use super::time::{self, Moment};
-use super::{canonical, json, meaning, parse_bool, parse_uuid};
+use super::{is_same, json, meaning, parse_bool, parse_uuid};
 use crate::error::Error;
 use crate::format::edm;
 use crate::format::json::{read_scalar, to_json};
@@ -134,7 +134,7 @@ impl Converter {
         let result = converted.as_deref().filter(|result| *result != value && !self.is_altered);
         if let Some(result) = result
             && let Some(meant) = meaning::restate(&self.from, &self.to, value)
-            && canonical(&self.to, &meant) != canonical(&self.to, result)
+            && !is_same(&self.to, &meant, result)
         {
             if !self.to.kind.is_number() {
                 return Err(Loss::invalid("would not keep its value"));
