@@ -12,16 +12,18 @@ mod connection;
 pub mod filter;
 pub mod location;
 
+use std::fmt::Debug;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 pub use berth_transfer_spec::options;
 pub use connection::Connection;
 
 use crate::error::{Error, Kind};
-use crate::modes::backup::Snapshot;
 use crate::report::Report;
 use crate::spec::options::{Options, RowsMode};
+use crate::store::Source;
 use crate::store::connector::Batch;
 use crate::task;
 
@@ -40,13 +42,19 @@ pub struct TransferSpec {
     /// The command or search index whose output `from` holds, if any.
     pub staged_from: Option<String>,
     /// The backup generation that `restore` has selected. It is opened in place of its location.
-    pub snapshot: Option<Snapshot>,
+    pub snapshot: Option<Arc<dyn Overlay>>,
     /// The part of a stream that is being loaded. It is opened in place of `from`.
     pub(crate) batch: Option<Batch>,
     /// The spec stands for one table of a schema that is copied.
     pub is_part_of_schema: bool,
     /// Collects what the transfer skips or alters.
     pub report: Report,
+}
+
+/// Files that are read in place of those at a location.
+pub trait Overlay: Debug + Send + Sync {
+    /// Returns `None` for any other location.
+    fn source_at(&self, location: &str) -> Option<Box<dyn Source>>;
 }
 
 impl TransferSpec {

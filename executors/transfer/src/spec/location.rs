@@ -269,9 +269,9 @@ pub(crate) fn check_connection(dir: &Path, name: &str) -> Result<(), Error> {
 
 /// Opens the source.
 pub fn source(spec: &TransferSpec) -> Result<Box<dyn Source>, Error> {
-    match &spec.snapshot {
-        Some(snapshot) if snapshot.location() == spec.from => Ok(Box::new(snapshot.clone())),
-        _ => Location::parse(&spec.from)?.source(spec),
+    match spec.snapshot.as_ref().and_then(|snapshot| snapshot.source_at(&spec.from)) {
+        Some(source) => Ok(source),
+        None => Location::parse(&spec.from)?.source(spec),
     }
 }
 

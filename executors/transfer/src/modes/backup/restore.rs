@@ -16,7 +16,7 @@ use super::repository::Repository;
 use crate::error::{Error, Kind};
 use crate::spec::filter::Filter;
 use crate::spec::options::Options;
-use crate::spec::{TransferSpec, location};
+use crate::spec::{Overlay, TransferSpec, location};
 use crate::store::{Entries, Entry, EntryKind, Prune, Source, sort};
 use crate::task::progress;
 
@@ -53,16 +53,16 @@ impl Snapshot {
         &self.manifest.name
     }
 
-    /// Returns the backup location, with a trailing slash.
-    pub(crate) fn location(&self) -> &str {
-        &self.location
-    }
-
     /// Returns `spec` as an ordinary transfer from this generation.
     pub(crate) fn as_source_of(&self, spec: &TransferSpec) -> TransferSpec {
         let concurrency = super::workers(&spec.options);
         let options = Options { restore: None, concurrency, ..spec.options.clone() };
-        TransferSpec { from: self.location.clone(), options, snapshot: Some(self.clone()), ..spec.clone() }
+        TransferSpec {
+            from: self.location.clone(),
+            options,
+            snapshot: Some(Arc::new(self.clone())),
+            ..spec.clone()
+        }
     }
 
     /// Lists the destination after a restore, and reports the attributes that it did not take.
@@ -91,6 +91,12 @@ impl Snapshot {
             spec.report.altered_many(count, subject, reason);
         }
         Ok(())
+    }
+}
+
+impl Overlay for Snapshot {
+    fn source_at(&self, location: &str) -> Option<Box<dyn Source>> {
+        if self.location == location { Some(Box::new(self.clone())) } else { None }
     }
 }
 
