@@ -168,7 +168,7 @@ impl Connector {
             [(Capability::Replace, "replace"), (Capability::Merge, "merge"), (Capability::Append, "append")];
         let other_mode = modes.iter().find(|(mode, _)| self.capabilities.contains(mode));
         let remedy = match other_mode.filter(|_| modes.iter().any(|(mode, _)| *mode == capability)) {
-            Some((_, name)) => format!("use `rows: {name}`"),
+            Some((_, name)) => format!("use `rows.mode: {name}`"),
             None => "change the transfer".to_owned(),
         };
         let cause = format!("{} does not support {feature}; {remedy}", self.program);
