@@ -47,8 +47,8 @@ fn split_load_starts_over_if_a_field_was_added() -> Result<()> {
     let options = "splits 8\nnew_columns add\n";
     let spec = format!("from mongodb://docs/a\nto pg://crm/a\n{options}max_rate 50000\n");
     let mut load = fixture.workspace.command(&spec)?.stderr(Stdio::null()).spawn()?;
-    let planned =
-        wait_for("the plan", || fixture.sql("TABLE berth_checkpoints").ok().filter(|row| row == "a"));
+    let plan = "SELECT destination FROM berth_checkpoints WHERE name = 'load/plan'";
+    let planned = wait_for("the plan", || fixture.sql(plan).ok().filter(|row| row == "a"));
     load.kill().and_then(|()| load.wait())?;
     planned?;
     fixture.python("db.a.insert_one({'_id': 4000, 'late': 1})")?;
