@@ -34,6 +34,7 @@ fn splits_cover_ids_of_all_types_and_survive_twenty_kills() -> Result<()> {
         fixture.sql("SELECT concat_ws(' ', count(*), count(DISTINCT n), min(n)) FROM a")? == "6400 6400 0"
     );
     for name in ["words", "view"] {
+        fixture.sql(&format!("CREATE TABLE {name} (_id text PRIMARY KEY, n int)"))?;
         let (from, to) = (format!("mongodb://docs/{name}"), format!("pg://crm/{name}"));
         fixture.copy(&from, &to, "splits 8\nexact true\nverify read_back")?.expect(0, "400 rows written")?;
     }
