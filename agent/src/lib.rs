@@ -9,7 +9,8 @@
 //! ```
 //!
 //! [`supervisor`] makes all decisions. It is sans-I/O (no sockets, clocks, disks or threads), so the daemon
-//! ([`runtime`]) and the simulation run the same code.
+//! ([`runtime`]) and the simulation run the same code. So is [`leader_fence`], which decides when the leader of a
+//! service is killed.
 //!
 //! The agent never schedules work itself, never starts an attempt twice, never obeys a stale leader, and
 //! never drops a result.
@@ -21,6 +22,7 @@ pub mod effect;
 pub mod inventory;
 pub mod jitter;
 pub mod journal;
+pub mod leader_fence;
 pub mod logs;
 pub mod protocol;
 pub mod runtime;

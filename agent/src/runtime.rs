@@ -43,7 +43,6 @@ use crate::journal;
 use crate::supervisor::{self, AttemptLocation, Input, LogSources, Recovery, Stats};
 use connection::inspect::InspectHandler;
 use connection::renewal::Renewer;
-pub use connection::renewal::{save_servers, saved_servers};
 pub use connection::secrets::SecretClient;
 use connection::{log_upload, restore};
 use contact::ContactFile;
@@ -51,6 +50,8 @@ use disk_quota::DiskQuotas;
 use driver::Driver;
 use effect_thread::EffectThread;
 use network::ServiceNetwork;
+use server_list::ServerFile;
+pub use server_list::{save_servers, saved_servers};
 
 mod connection;
 mod contact;
@@ -61,6 +62,7 @@ pub mod locks;
 mod metrics;
 pub mod network;
 mod run_dirs;
+mod server_list;
 mod services;
 mod staging;
 
@@ -336,6 +338,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
         run_dirs,
         quotas: Arc::new(Mutex::new(quotas)),
         upload_channel,
+        server_file: ServerFile::spawn(config.keys.as_deref().map(Credentials::dir), tasks),
         renewer: Renewer::new(config.keys.clone(), &deps.registry),
         config,
         inspect_handler: InspectHandler::new(

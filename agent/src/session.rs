@@ -253,6 +253,11 @@ impl Session {
         self.dialing.addresses()
     }
 
+    /// Returns the addresses that the cluster last advertised, with the standbys last.
+    pub fn advertised_servers(&self) -> &[String] {
+        self.dialing.advertised()
+    }
+
     /// Updates the server addresses with those that the cluster advertises.
     pub fn update_servers(&mut self, servers: Vec<ServerAddress>) {
         self.dialing.update(servers);

@@ -242,6 +242,11 @@ impl Supervisor {
         self.session.servers()
     }
 
+    /// Returns the addresses that the cluster last advertised, with the standbys last.
+    pub fn advertised_servers(&self) -> &[String] {
+        self.session.advertised_servers()
+    }
+
     pub fn stats(&self) -> Stats {
         Stats {
             live: self.attempts.live(),

@@ -131,6 +131,11 @@ pub(crate) async fn start_server(config: &config::Server, tasks: &Tasks) -> Resu
     Ok(StartedServer { clients, metrics, promotion })
 }
 
+/// Returns the failure of a background task, if there is one, in place of a later step's failure that it has caused.
+pub(crate) fn first_cause(tasks: &Tasks, failure: Failure) -> Failure {
+    tasks.failure().map_or(failure, |cause| Failure::other(cause.to_string()))
+}
+
 /// Returns an error if another process has locked `data_dir`. Starting the same server twice also causes a
 /// port conflict, but this error is more helpful.
 fn data_dir_in_use(data_dir: &Path) -> Option<Failure> {

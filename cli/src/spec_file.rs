@@ -12,6 +12,7 @@ use std::sync::Arc;
 use berth_client::{Upload, Violation, too_large, with_spec_dir};
 use berth_spec::limits::TEXT_BYTES_MAX;
 use berth_spec::{Code, Diagnostic, Parsed, Report, Severity};
+use berth_types::job_spec::JobSpec;
 use berth_types::name::pluralize;
 
 pub(crate) use self::pins::Pinner;
@@ -148,7 +149,36 @@ impl Loader {
         let mounted = Path::new(Upload::MOUNT_PATH).join(dir.strip_prefix(&root).unwrap_or(Path::new("")));
         let text = with_spec_dir(text, &mounted)?;
         let spec = self.finish(file, parse(&text, name)?)?;
-        Ok(spec.with_upload(&root, self.read_directory(&root)?, &text))
+        let mut upload = self.read_directory(&root)?;
+        if spec.parsed.job.service.is_some() {
+            self.leave_out_specs(&spec.parsed.job, &root, Arc::make_mut(&mut upload))?;
+        }
+        Ok(spec.with_upload(&root, upload, &text))
+    }
+
+    /// Removes the specs from a service's upload, unless the service names them. Any change to the upload replaces all
+    /// instances, which a new `replicas` or an edit to another job must not do.
+    fn leave_out_specs(&self, service: &JobSpec, root: &Path, upload: &mut Upload) -> Result<(), Failure> {
+        let definition = berth_spec::to_yaml(service);
+        let words =
+            BTreeSet::from_iter(definition.split(|c: char| !c.is_alphanumeric() && !"._-".contains(c)));
+        let mut specs = BTreeSet::new();
+        for path in upload.files().iter().map(|file| &file.path) {
+            let name = path.rsplit('/').next().unwrap_or(path);
+            if [".yaml", ".yml", ".json"].iter().any(|end| name.ends_with(end))
+                && !words.contains(name)
+                && berth_spec::is_spec(&read_text(&root.join(path).to_string_lossy())?)
+            {
+                specs.insert(path.clone());
+            }
+        }
+        if !specs.is_empty() {
+            let names = Vec::from_iter(specs.iter().take(FILES_SHOWN).map(String::as_str)).join(", ");
+            self.output.info(&berth_spec::escape(&format!(
+            "note: service `{}` does not get the specs ({names}), so that editing them restarts nothing; to keep one, \
+             name it in `env`", service.name)));
+        }
+        Ok(upload.leave_out(&specs)?)
     }
 
     fn load_python(&mut self, file: &str) -> Result<Vec<Spec>, Failure> {

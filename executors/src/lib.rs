@@ -25,5 +25,6 @@ pub mod networks;
 pub mod policy;
 pub mod secrets;
 mod staging;
+mod volumes;
 
 pub use staging::upload_dir;

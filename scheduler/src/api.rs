@@ -124,3 +124,14 @@ fn failed(error: &ErrorDetail) -> Status {
 fn error_status(error: ErrorCode, message: impl Into<String>) -> Status {
     to_status(&detail(error, message))
 }
+
+/// Reports a missing object of a kind that nodes report after a restore or promotion: a run, its array indexes and
+/// attempts, or a volume. The error is final only once those reports have been adopted.
+fn missing_from(state: &State, error: ErrorCode, message: String) -> Status {
+    if !state.is_frozen() {
+        return error_status(error, message);
+    }
+    let remedy =
+        "the cluster was restored or promoted, and may recover it; retry after `berth operator resume`";
+    error_status(ErrorCode::AwaitingResume, format!("{message}, but {remedy}"))
+}

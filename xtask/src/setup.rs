@@ -5,6 +5,7 @@
 
 mod docker;
 mod image;
+mod nginx;
 mod packages;
 mod remote;
 mod search;
@@ -70,6 +71,7 @@ pub(crate) enum Prerequisite {
     ServiceTools,
     Wrk,
     Haproxy,
+    Nginx,
     /// Builds a Debian image on a host that cannot reach a registry.
     Mmdebstrap,
     Qemu,
@@ -153,6 +155,7 @@ impl Environment {
                 ("BERTH_TEST_SERVICE_TOOLS", "1".into())
             }
             Mmdebstrap => return host.require(&[("mmdebstrap", "mmdebstrap")]),
+            Nginx => ("BERTH_TEST_NGINX", nginx::require(host)?),
             Wrk => return host.require(&[("wrk", "wrk")]),
             Haproxy => return host.require(&[("haproxy", "haproxy")]),
             Strace if !host.is_root => {

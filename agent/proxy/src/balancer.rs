@@ -1,7 +1,6 @@
 //! Finds an instance that takes a connection or a request, and waits if there is none.
 
 use std::io;
-use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -17,6 +16,7 @@ use crate::memory::SocketId;
 use crate::peer::link::Link;
 use crate::server::Proxy;
 use crate::socket::Stream;
+use crate::source::Source;
 
 /// How long a connection or a request waits for an instance.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
@@ -80,7 +80,7 @@ impl Location {
         &self,
         proxy: &Arc<Proxy>,
         target: &Target,
-        source: Option<Ipv4Addr>,
+        source: Source,
     ) -> io::Result<Upstream> {
         let (stream, path) = match self {
             Location::Local => {
@@ -139,7 +139,7 @@ impl Backend {
     }
 
     /// Opens a connection, unless that fails or has failed recently.
-    pub(crate) async fn connect(&self, proxy: &Arc<Proxy>, source: Option<Ipv4Addr>) -> Option<Upstream> {
+    pub(crate) async fn connect(&self, proxy: &Arc<Proxy>, source: Source) -> Option<Upstream> {
         let started = Instant::now();
         if started < *self.retry_at() {
             return None;

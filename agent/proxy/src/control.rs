@@ -48,6 +48,8 @@ pub struct Status {
     pub peer_address: Option<SocketAddr>,
     /// The published ports that cannot be opened, with the reason. The proxy keeps trying.
     pub unavailable_ports: BTreeMap<u16, String>,
+    /// The published ports that have refused a connection in the last minute, because of a limit.
+    pub saturated_ports: BTreeSet<u16>,
     /// The nodes whose proxies have not answered for several seconds.
     pub unreachable_peers: BTreeSet<String>,
 }
@@ -67,7 +69,7 @@ pub struct ServiceCounters {
     pub requests_total: u64,
     /// Connections and requests that no instance took or answered.
     pub failures_total: u64,
-    /// Connections that exceeded the tenant's limit.
+    /// Connections that exceeded a limit.
     pub rejected_total: u64,
 }
 

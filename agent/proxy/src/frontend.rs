@@ -1,6 +1,6 @@
 //! Connections from tasks and on published ports: who is calling, and which name.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,11 +10,12 @@ use tokio::time::{Instant, timeout_at};
 use tokio_util::either::Either;
 
 use crate::balancer::{self, Backend, Location, Upstream, WAIT_MAX};
-use crate::limits::{GaugeGuard, Origin};
+use crate::limits::{Origin, Permit, PortId};
 use crate::local::Target;
 use crate::memory::SocketId;
 use crate::routes::{Destination, Route, Scope, Traffic};
 use crate::server::Proxy;
+use crate::source::{Addresses, Source};
 use crate::table::{Protocol, Task};
 use crate::{http, socket};
 
@@ -27,7 +28,8 @@ pub(crate) struct Caller {
     pub(crate) proxy: Arc<Proxy>,
     pub(crate) traffic: Arc<Traffic>,
     destination: Destination,
-    _permit: GaugeGuard,
+    pub(crate) source: Source,
+    _permit: Permit,
 }
 
 impl Caller {
@@ -39,8 +41,8 @@ impl Caller {
 }
 
 /// Starts serving a connection to a virtual IP address. Its source address selects the names that it can see.
-pub(crate) fn accept_redirected(proxy: &Arc<Proxy>, stream: TcpStream, from: IpAddr) {
-    let (IpAddr::V4(address), Some(SocketAddr::V4(to))) = (from, socket::original_destination(&stream))
+pub(crate) fn accept_redirected(proxy: &Arc<Proxy>, stream: TcpStream, from: SocketAddr) {
+    let (IpAddr::V4(address), Some(SocketAddr::V4(to))) = (from.ip(), socket::original_destination(&stream))
     else {
         return socket::reset(stream);
     };
@@ -81,33 +83,38 @@ fn dispatch(
     proxy: &Arc<Proxy>,
     stream: TcpStream,
     task: &Task,
-    from: IpAddr,
+    from: SocketAddr,
     to: SocketAddrV4,
 ) -> Result<(), TcpStream> {
     let routes = proxy.routes.load();
+    let server = to.into();
+    let source = match task.virtual_ip {
+        Some(address) => Source::Instance(Addresses { client: (address, from.port()).into(), server }),
+        None => Source::Client(Addresses { client: from, server }),
+    };
     for run in [Some(task.run), None] {
         let scope = Scope { tenant: task.tenant.clone(), run };
         let destination = Destination::Virtual(scope.clone(), to);
         if routes.route(&destination).is_some() {
-            accept_balanced(proxy, stream, destination, from, task.virtual_ip);
+            accept_balanced(proxy, stream, destination, source);
             return Ok(());
         }
         if let Some((target, location)) = routes.instance(scope, to) {
-            accept_direct(proxy, stream, task, target, location);
+            accept_direct(proxy, stream, source, target, location);
             return Ok(());
         }
     }
     Err(stream)
 }
 
-/// Starts serving a connection to a service. `virtual_ip` is the caller's, if it is an instance.
-pub(crate) fn accept_balanced(
-    proxy: &Arc<Proxy>,
-    stream: TcpStream,
-    destination: Destination,
-    from: IpAddr,
-    virtual_ip: Option<Ipv4Addr>,
-) {
+/// Starts serving a connection to a published port.
+pub(crate) fn accept_published(proxy: &Arc<Proxy>, stream: TcpStream, client: SocketAddr) {
+    let Ok(server) = stream.local_addr().map(socket::canonical) else { return socket::reset(stream) };
+    let source = Source::Client(Addresses { client, server });
+    accept_balanced(proxy, stream, Destination::Published(server.port()), source);
+}
+
+fn accept_balanced(proxy: &Arc<Proxy>, stream: TcpStream, destination: Destination, source: Source) {
     let Some(route) = proxy.routes.load().route(&destination) else { return socket::reset(stream) };
     let traffic = Arc::clone(&route.traffic);
     let origin = match destination {
@@ -117,23 +124,25 @@ pub(crate) fn accept_balanced(
             Origin::Published
         }
     };
-    let Some(permit) = proxy.limits.admit(&traffic.service.scope.tenant, origin) else {
+    let port = PortId::Service(destination.clone());
+    let Some(permit) = proxy.limits.admit_to(&traffic.service.scope.tenant, origin, port, source) else {
         traffic.rejected.fetch_add(1, Ordering::Relaxed);
         return socket::reset(stream);
     };
     traffic.connections.fetch_add(1, Ordering::Relaxed);
-    let caller = Caller { proxy: Arc::clone(proxy), traffic, destination, _permit: permit };
+    let caller = Caller { proxy: Arc::clone(proxy), traffic, destination, source, _permit: permit };
     match route.protocol {
-        Protocol::Tcp => proxy.spawn_connection(serve_tcp(caller, stream, virtual_ip)),
-        Protocol::Http => {
-            proxy.spawn_connection(http::serve(caller, stream, virtual_ip.map_or(from, IpAddr::V4)))
-        }
+        Protocol::Tcp => proxy.spawn_connection(serve_tcp(caller, stream)),
+        Protocol::Http => proxy.spawn_connection(http::serve(caller, stream)),
     }
 }
 
-fn accept_direct(proxy: &Arc<Proxy>, stream: TcpStream, task: &Task, target: Target, location: Location) {
-    let Some(permit) = proxy.limits.admit(&task.tenant, Origin::Task) else { return socket::reset(stream) };
-    let (shared, source) = (Arc::clone(proxy), task.virtual_ip);
+fn accept_direct(proxy: &Arc<Proxy>, stream: TcpStream, source: Source, target: Target, location: Location) {
+    let port = PortId::Task(target.attempt, target.port.clone());
+    let Some(permit) = proxy.limits.admit_to(&target.tenant, Origin::Task, port, source) else {
+        return socket::reset(stream);
+    };
+    let shared = Arc::clone(proxy);
     proxy.spawn_connection(async move {
         let _permit = permit;
         match location.connect(&shared, &target, source).await {
@@ -146,7 +155,8 @@ fn accept_direct(proxy: &Arc<Proxy>, stream: TcpStream, task: &Task, target: Tar
     });
 }
 
-async fn serve_tcp(caller: Caller, stream: TcpStream, source: Option<Ipv4Addr>) {
+async fn serve_tcp(caller: Caller, stream: TcpStream) {
+    let source = caller.source;
     let (proxy, _active) = (&caller.proxy, caller.traffic.active.hold());
     let open = |backend: Arc<Backend>| async move { backend.connect(proxy, source).await };
     match balancer::acquire(&caller, Instant::now() + WAIT_MAX, open).await {

@@ -2,21 +2,21 @@
 //!
 //! A request goes to another instance only if none of it was written, or once if it has a safe method and no body.
 
+mod body;
 pub(crate) mod pool;
+mod transport;
 
 use std::convert::Infallible;
-use std::net::IpAddr;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::task::{Context, Poll};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{Either, Empty, Full};
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use http_body_util::{Either, Full};
+use hyper::body::{Body, Incoming};
 use hyper::header::{
-    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue,
+    CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, TE,
     TRANSFER_ENCODING, UPGRADE,
 };
 use hyper::server::conn::http1;
@@ -25,9 +25,11 @@ use hyper::upgrade::{self, OnUpgrade};
 use hyper::{Method, Request, Response, StatusCode, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::TcpStream;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use self::pool::{Checkout, RequestBody};
+use self::body::{RequestBody, ResponseBody};
+use self::pool::Checkout;
+use self::transport::{ClientSocket, InstanceSocket};
 use crate::balancer::{self, WAIT_MAX};
 use crate::frontend::Caller;
 use crate::limits::GaugeGuard;
@@ -35,6 +37,10 @@ use crate::socket;
 
 /// Bounds each buffer of a connection, and so the size of a message's headers.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
+/// The maximum number of header fields in a message.
+const HEADERS_MAX: usize = 256;
+/// How long a new connection may take to send the headers of its first request.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longer than the idle timeouts of common clients and load balancers, so that they close first.
 const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 static FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
@@ -68,12 +74,49 @@ impl Error {
     }
 }
 
-pub(crate) async fn serve(caller: Caller, stream: TcpStream, from: IpAddr) {
-    let caller = &Arc::new(caller);
-    let from = &HeaderValue::try_from(from.to_string()).expect("an IP address is printable ASCII");
+/// A client's connection, as its requests see it.
+struct Session {
+    caller: Arc<Caller>,
+    client: ClientSocket,
+    /// The client's entry in `X-Forwarded-For`.
+    from: HeaderValue,
+    has_request: AtomicBool,
+    is_upgraded: AtomicBool,
+}
+
+pub(crate) async fn serve(caller: Caller, stream: TcpStream) {
+    let from = caller.source.addresses().map(|addresses| addresses.client.ip().to_string());
+    let session = Session {
+        caller: Arc::new(caller),
+        client: ClientSocket::new(stream),
+        from: HeaderValue::try_from(from.unwrap_or_default()).expect("an IP address is printable ASCII"),
+        has_request: AtomicBool::new(false),
+        is_upgraded: AtomicBool::new(false),
+    };
+    let stays_silent = async {
+        sleep(FIRST_REQUEST_TIMEOUT).await;
+        !session.has_request.load(Ordering::Relaxed)
+    };
+    let served = tokio::select! {
+        biased;
+        served = serve_requests(&session) => served,
+        () = session.client.failed() => return,
+        true = stays_silent => return,
+    };
+    if !session.is_upgraded.load(Ordering::Relaxed) {
+        if served.is_ok() {
+            session.client.set_reset_on_close(false);
+        }
+        session.client.close().await;
+    }
+}
+
+async fn serve_requests(session: &Session) -> hyper::Result<()> {
+    let caller = &session.caller;
     let service = service_fn(|request| async move {
+        session.has_request.store(true, Ordering::Relaxed);
         caller.traffic.requests.fetch_add(1, Ordering::Relaxed);
-        Ok::<_, Infallible>(forward(caller, from, request).await.unwrap_or_else(|error| {
+        Ok::<_, Infallible>(forward(session, request).await.unwrap_or_else(|error| {
             tracing::debug!(service = caller.traffic.service.name, %error, "cannot forward a request");
             caller.traffic.failures.fetch_add(1, Ordering::Relaxed);
             error.reply()
@@ -84,65 +127,91 @@ pub(crate) async fn serve(caller: Caller, stream: TcpStream, from: IpAddr) {
         .header_read_timeout(CLIENT_IDLE_TIMEOUT)
         .max_buf_size(BUFFER_BYTES_MAX)
         .title_case_headers(true)
+        .preserve_header_case(true)
+        .max_headers(HEADERS_MAX)
+        .auto_date_header(false)
+        .half_close(true)
         .writev(false)
-        .serve_connection(TokioIo::new(stream), service);
+        .serve_connection(TokioIo::new(session.client.clone()), service);
     let mut connection = pin!(connection.with_upgrades());
-    if caller.proxy.retired.child_token().run_until_cancelled(connection.as_mut()).await.is_none() {
-        connection.as_mut().graceful_shutdown();
-        let _ = connection.await;
+    if let Some(served) = caller.proxy.retired.child_token().run_until_cancelled(connection.as_mut()).await {
+        return served;
     }
+    connection.as_mut().graceful_shutdown();
+    connection.await
 }
 
-async fn forward(
-    caller: &Arc<Caller>,
-    from: &HeaderValue,
-    mut request: Request<Incoming>,
-) -> Result<Reply, Error> {
+async fn forward(session: &Session, mut request: Request<Incoming>) -> Result<Reply, Error> {
+    let Session { caller, client, from, .. } = session;
     if request.method() == Method::CONNECT {
         return Err(Error::Connect);
     }
     let active = caller.traffic.active.hold();
     let client_upgrade = request.extensions_mut().remove::<OnUpgrade>();
+    let is_http_10 = request.version() == Version::HTTP_10;
+    let has_body = !request.body().is_end_stream();
     *request.version_mut() = Version::HTTP_11;
     let headers = request.headers_mut();
     remove_hop_by_hop(headers, client_upgrade.is_some());
-    // hyper sends `100 Continue` when the body is first read.
-    headers.remove(EXPECT);
+    // HTTP/1.0 has no interim responses (RFC 9110, section 10.1.1).
+    if is_http_10 {
+        headers.remove(EXPECT);
+    }
     headers.entry(HOST).or_insert(HeaderValue::from_static(""));
     append_forwarded_for(headers, from);
 
-    let (mut response, checkout) = send(caller, request).await?;
+    let (mut response, checkout) = send(session, request).await?;
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+    // The instance may not read the rest of a body that it has rejected, and then no other request can follow it.
+    let rejects_body = has_body && response.status().as_u16() >= 400 && closes_connection(&response);
     *response.version_mut() = Version::HTTP_11;
     remove_hop_by_hop(response.headers_mut(), is_upgrade);
     if is_upgrade {
         let client = client_upgrade.ok_or(Error::UnexpectedUpgrade)?;
+        session.is_upgraded.store(true, Ordering::Relaxed);
         caller.proxy.spawn_connection(relay_upgraded(client, upgrade::on(&mut response), checkout, active));
         return Ok(response.map(|_| Either::Right(Full::default())));
     }
-    // Unlike closing an idle connection, this cannot cross the client's next request.
-    if caller.proxy.replaced.is_cancelled() {
+    // Without chunks, closing marks the end of the body, so only a reset can show that it is incomplete.
+    let ends_by_closing = is_http_10 && response.body().size_hint().exact().is_none();
+    if ends_by_closing {
+        client.set_reset_on_close(true);
+    }
+    // Unlike closing an idle connection of a replaced proxy, this cannot cross the client's next request.
+    if ends_by_closing || rejects_body || caller.proxy.replaced.is_cancelled() {
+        // hyper would otherwise announce keep-alive to an HTTP/1.0 client that has asked for it.
+        if is_http_10 {
+            *response.version_mut() = Version::HTTP_10;
+        }
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
-    Ok(response.map(|body| Either::Left(ResponseBody { body, checkout: Some(checkout), _active: active })))
+    Ok(response.map(|body| Either::Left(ResponseBody::new(body, checkout, active))))
+}
+
+fn closes_connection(response: &Response<Incoming>) -> bool {
+    let lists = response.headers().get_all(CONNECTION).iter().filter_map(|list| list.to_str().ok());
+    response.version() == Version::HTTP_10
+        || lists.flat_map(|list| list.split(',')).any(|option| option.trim().eq_ignore_ascii_case("close"))
 }
 
 async fn send(
-    caller: &Arc<Caller>,
+    Session { caller, client, .. }: &Session,
     request: Request<Incoming>,
 ) -> Result<(Response<Incoming>, Checkout), Error> {
     let (head, body) = request.into_parts();
     let is_repeatable = head.method.is_safe() && body.is_end_stream();
-    let mut copy = is_repeatable.then(|| Request::from_parts(head.clone(), RequestBody::Right(Empty::new())));
-    let mut request = Request::from_parts(head, RequestBody::Left(body));
+    let mut copy = is_repeatable.then(|| RequestBody::attach(head.clone(), None));
+    let mut request = RequestBody::attach(head, Some(body));
     let deadline = Instant::now() + WAIT_MAX;
     loop {
-        let checkout = balancer::acquire(caller, deadline, |backend| Checkout::open(caller, backend));
+        let checkout = balancer::acquire(caller, deadline, |backend| Checkout::open(caller, client, backend));
         let mut checkout = checkout.await.ok_or(Error::Unavailable)?;
         match checkout.send(request).await {
             Ok(response) => return Ok((response, checkout)),
             Err(mut error) => {
-                let again = error.take_message().or_else(|| copy.take());
+                // An instance may take a half-close to mean that the request is cancelled.
+                let again =
+                    error.take_message().or_else(|| copy.take().filter(|_| !checkout.is_half_closed()));
                 request = again.ok_or_else(|| Error::Instance(error.into_error()))?;
             }
         }
@@ -150,9 +219,13 @@ async fn send(
 }
 
 async fn relay_upgraded(client: OnUpgrade, instance: OnUpgrade, mut checkout: Checkout, _active: GaugeGuard) {
-    if let (Ok(instance), Ok(client)) = (checkout.drive_until(instance).await, client.await) {
-        let _ = socket::copy(&mut TokioIo::new(client), &mut TokioIo::new(instance), checkout.lease().lost())
-            .await;
+    let Ok(mut instance) = checkout.drive_until(instance).await.map(TokioIo::new) else { return };
+    let Ok(mut client) = client.await.map(TokioIo::new) else { return };
+    if socket::copy(&mut client, &mut instance, checkout.lease().lost()).await.is_err() {
+        checkout.client.set_reset_on_close(true);
+        if let Ok(parts) = instance.into_inner().downcast::<TokioIo<InstanceSocket>>() {
+            parts.io.into_inner().abort();
+        }
     }
 }
 
@@ -167,7 +240,10 @@ fn remove_hop_by_hop(headers: &mut HeaderMap, is_upgrade: bool) {
         return;
     }
     for name in options.iter().filter_map(|list| list.to_str().ok()).flat_map(|list| list.split(',')) {
-        headers.remove(name.trim());
+        // Trailers and transfer codings pass through, so the instance must know which the client accepts.
+        if TE != name.trim() {
+            headers.remove(name.trim());
+        }
     }
     for name in [&CONNECTION, &KEEP_ALIVE, &UPGRADE] {
         headers.remove(name);
@@ -185,49 +261,11 @@ fn append_forwarded_for(headers: &mut HeaderMap, from: &HeaderValue) {
     headers.insert(&FORWARDED_FOR, value);
 }
 
-/// Drives the instance's connection while the body is read, and then returns it to its pool.
-struct ResponseBody {
-    body: Incoming,
-    checkout: Option<Checkout>,
-    _active: GaugeGuard,
-}
-
-impl Body for ResponseBody {
-    type Data = Bytes;
-    type Error = hyper::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
-        if let Some(checkout) = &mut self.checkout {
-            checkout.drive(context);
-        }
-        Pin::new(&mut self.body).poll_frame(context)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
-    }
-}
-
-impl Drop for ResponseBody {
-    fn drop(&mut self) {
-        if let Some(checkout) = self.checkout.take() {
-            checkout.release();
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Cursor;
 
-    use http_body_util::BodyExt as _;
+    use http_body_util::{BodyExt as _, Empty};
 
     use super::*;
 

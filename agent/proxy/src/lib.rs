@@ -27,6 +27,7 @@ mod peer;
 mod routes;
 mod server;
 mod socket;
+mod source;
 mod table;
 
 pub use builtin::Builtin;
@@ -34,4 +35,5 @@ pub use config::{CONNECTIONS_PER_TENANT, Config, PortGrant};
 pub use control::{Client, Counters, ServiceCounters, Status, TaskCounters};
 pub use peer::ReadSerial;
 pub use server::{Error, Server};
+pub use source::Addresses;
 pub use table::{AttemptId, Endpoint, Instance, Peer, Port, Protocol, Service, Table, Task};

@@ -1,10 +1,20 @@
 //! Counts what is in progress, and limits each tenant's connections. A connection over the limit is reset.
+//!
+//! Within a tenant's limit, a port or a client may hold a multiple of what remains free (ADR 149). One that is alone gets
+//! most of the limit, as a load balancer needs, but never all of it.
 
 use std::collections::{BTreeSet, HashMap};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::net::{IpAddr, Ipv6Addr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
 use rustix::process::{Resource, getrlimit};
+
+use crate::local::TargetPort;
+use crate::routes::Destination;
+use crate::source::Source;
+use crate::table::AttemptId;
 
 /// A connection has two descriptors and three origins are relayed, so this leaves other tenants about half of them.
 const OPEN_FILES_PER_CONNECTION: u64 = 12;
@@ -12,6 +22,8 @@ const OPEN_FILES_PER_CONNECTION: u64 = 12;
 const OPEN_FILES_PER_SHARED_CONNECTION: u64 = 3;
 /// The size of a connection's two buffers in the proxy.
 const BYTES_PER_CONNECTION: u64 = 32 << 10;
+/// How long a published port is reported after it has refused a connection.
+const SATURATED_FOR: Duration = Duration::from_secs(60);
 
 /// Counts its live [`GaugeGuard`]s.
 #[derive(Debug, Default)]
@@ -42,11 +54,52 @@ pub(crate) enum Origin {
     Builtin,
 }
 
+/// What a connection leads to.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum PortId {
+    Service(Destination),
+    Task(AttemptId, TargetPort),
+}
+
+/// A subset of a tenant's connections from one origin.
+#[derive(Debug, PartialEq, Eq, Hash)]
+enum Share {
+    Port(PortId),
+    Client(IpAddr),
+    ClientOnPort(IpAddr, PortId),
+}
+
+impl Share {
+    /// Returns how many connections the share may hold for each one that remains free.
+    fn factor(&self) -> u64 {
+        match self {
+            Share::Port(_) | Share::Client(_) => 7,
+            // This is lower, so that a flood through a load balancer leaves it room on the other ports.
+            Share::ClientOnPort(..) => 3,
+        }
+    }
+}
+
+/// A tenant's connections from one origin.
+#[derive(Debug, Default)]
+struct Usage {
+    all: Gauge,
+    shares: HashMap<Share, Gauge>,
+}
+
+/// Counts a connection toward its limits until it is dropped.
+#[derive(Debug)]
+pub(crate) struct Permit {
+    _holds: Vec<GaugeGuard>,
+}
+
 #[derive(Debug)]
 pub(crate) struct Limits {
     per_tenant: u64,
     total: u64,
-    open: Mutex<HashMap<(String, Origin), Gauge>>,
+    open: Mutex<HashMap<(String, Origin), Usage>>,
+    /// When each published port last refused a connection.
+    refused_at: Mutex<HashMap<u16, Instant>>,
     /// The tenants that get no new connections, because they are over their share of [`crate::memory`].
     pub(crate) suspended: ArcSwap<BTreeSet<String>>,
 }
@@ -64,36 +117,124 @@ impl Limits {
             );
         }
         let total = (open_files / OPEN_FILES_PER_SHARED_CONNECTION).min(memory_bytes / BYTES_PER_CONNECTION);
-        Limits { per_tenant, total, open: Mutex::default(), suspended: ArcSwap::default() }
+        Limits {
+            per_tenant,
+            total,
+            open: Mutex::default(),
+            refused_at: Mutex::default(),
+            suspended: ArcSwap::default(),
+        }
+    }
+
+    /// Admits a connection that the proxy itself answers or holds.
+    pub(crate) fn admit(&self, tenant: &str, origin: Origin) -> Option<Permit> {
+        self.admit_within(tenant, origin, Vec::new())
+    }
+
+    /// Admits a connection that is forwarded to a port.
+    pub(crate) fn admit_to(
+        &self,
+        tenant: &str,
+        origin: Origin,
+        port: PortId,
+        source: Source,
+    ) -> Option<Permit> {
+        let client = source.addresses().map(|addresses| client_of(addresses.client.ip()));
+        let mut shares = vec![Share::Port(port.clone())];
+        if let Some(client) = client {
+            shares.extend([Share::Client(client), Share::ClientOnPort(client, port.clone())]);
+        }
+        let permit = self.admit_within(tenant, origin, shares);
+        if permit.is_none()
+            && let PortId::Service(Destination::Published(port)) = port
+            && lock(&self.refused_at).insert(port, Instant::now()).is_none()
+        {
+            tracing::warn!(tenant, port, ?client, "refusing connections that exceed a limit");
+        }
+        permit
     }
 
     /// A tenant may not hold more connections than remain free, so the heaviest users are refused first.
-    pub(crate) fn admit(&self, tenant: &str, origin: Origin) -> Option<GaugeGuard> {
+    fn admit_within(&self, tenant: &str, origin: Origin, shares: Vec<Share>) -> Option<Permit> {
         // A leader that cannot renew its lock is killed, and these connections hold little memory.
         if origin != Origin::Builtin && self.suspended.load().contains(tenant) {
             return None;
         }
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        let free = self.total.saturating_sub(open.values().map(Gauge::get).sum());
-        let held = |origin| open.get(&(tenant.to_owned(), origin)).map_or(0, Gauge::get);
-        let has_room = match origin {
+        let mut open = lock(&self.open);
+        let free = self.total.saturating_sub(open.values().map(|usage| usage.all.get()).sum());
+        let held = |origin| open.get(&(tenant.to_owned(), origin)).map_or(0, |usage| usage.all.get());
+        let must_stay_free = match origin {
             // Anyone can connect to the published ports of all tenants, so they never get the last third.
-            Origin::Published => held(origin) + self.total / 3 < free,
-            Origin::Task | Origin::Peer => held(Origin::Task) + held(Origin::Peer) + self.total / 16 < free,
-            Origin::Builtin => held(origin) < free,
+            Origin::Published => held(origin) + self.total / 3,
+            Origin::Task | Origin::Peer => held(Origin::Task) + held(Origin::Peer) + self.total / 16,
+            Origin::Builtin => held(origin),
         };
-        let gauge = open.entry((tenant.to_owned(), origin)).or_default();
-        (has_room && gauge.get() < self.per_tenant).then(|| gauge.hold())
+        // Each further connection both takes a free one and adds one to those that must stay free.
+        let room =
+            free.saturating_sub(must_stay_free).div_ceil(2).min(self.per_tenant.saturating_sub(held(origin)));
+        let usage = open.entry((tenant.to_owned(), origin)).or_default();
+        let is_full = |share: &Share| {
+            usage.shares.get(share).map_or(0, Gauge::get) >= room.saturating_mul(share.factor())
+        };
+        if room == 0 || shares.iter().any(is_full) {
+            return None;
+        }
+        let holds = shares.into_iter().map(|share| usage.shares.entry(share).or_default().hold());
+        Some(Permit { _holds: holds.chain([usage.all.hold()]).collect() })
     }
 
-    pub(crate) fn forget_idle_tenants(&self) {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner).retain(|_, gauge| gauge.get() > 0);
+    pub(crate) fn saturated_ports(&self) -> BTreeSet<u16> {
+        lock(&self.refused_at).keys().copied().collect()
     }
+
+    pub(crate) fn forget_idle(&self) {
+        lock(&self.refused_at).retain(|_, at| at.elapsed() < SATURATED_FOR);
+        lock(&self.open).retain(|_, usage| {
+            usage.shares.retain(|_, gauge| gauge.get() > 0);
+            usage.all.get() > 0
+        });
+    }
+}
+
+/// An IPv6 host can use any address of its /64 network (RFC 8981), so that network is one client.
+fn client_of(address: IpAddr) -> IpAddr {
+    match address {
+        IpAddr::V4(_) => address,
+        IpAddr::V6(address) => Ipv6Addr::from_bits(address.to_bits() & (u128::MAX << 64)).into(),
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::source::Addresses;
+
+    #[test]
+    fn neither_a_client_nor_a_port_exhausts_its_tenant() {
+        // The tenant's own limit binds first in one case, and the proxy's capacity in the other.
+        for (per_tenant, total) in [(400, 100_000), (4_096, 1_200)] {
+            let limits = Limits { per_tenant, total, ..Limits::new(1, u64::MAX) };
+            let admit = |network: u16, port: u16| {
+                let client = (Ipv6Addr::new(0x2001, 0xdb8, 0, network, 0, 0, 0, port), 1).into();
+                let source = Source::Client(Addresses { client, server: client });
+                limits.admit_to("a", Origin::Published, PortId::Service(Destination::Published(port)), source)
+            };
+            let flood = |network, port| Vec::from_iter(std::iter::from_fn(|| admit(network, port)));
+            let held = flood(0, 0);
+            assert_eq!(held.len(), 300);
+            assert!(admit(0, 1).is_some() && admit(1, 0).is_some());
+            assert_eq!(limits.saturated_ports(), [0].into());
+            let on_all_ports = Vec::from_iter((0..50).map(|port| flood(0, port)));
+            assert_eq!(flood(1, 1).len(), 38);
+            drop(on_all_ports);
+            let _from_all_clients = Vec::from_iter((0..50).map(|network| flood(network, 0)));
+            assert_eq!(flood(99, 1).len(), 38);
+        }
+    }
 
     #[test]
     fn flooding_tenants_leave_room_for_others() {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use nix::sys::socket::{setsockopt, sockopt};
 use serde::{Deserialize, Serialize};
 use socket2::SockRef;
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -18,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use crate::control::TaskCounters;
 use crate::limits::{Gauge, GaugeGuard};
 use crate::socket;
+use crate::source::Source;
 use crate::table::{AttemptId, Task};
 
 /// Allows for two retransmissions of the SYN when a task's accept queue is full.
@@ -88,6 +90,7 @@ struct Entry {
 struct Admission {
     address: SocketAddr,
     source: Option<Ipv4Addr>,
+    needs_header: bool,
     hold: Option<GaugeGuard>,
     address_released: CancellationToken,
 }
@@ -185,18 +188,26 @@ impl LocalTasks {
         self.read().by_attempt.values().filter(|entry| !entry.task.ports.is_empty()).map(count).collect()
     }
 
-    /// Connects to a task, from the caller's virtual IP address `source` if possible. A drain waits for the hold.
+    /// Connects to a task, from the caller's virtual IP address if possible. A drain waits for the hold.
     pub(crate) async fn connect(
         &self,
         target: &Target,
-        source: Option<Ipv4Addr>,
+        source: Source,
     ) -> Result<(TcpStream, Option<GaugeGuard>), Refusal> {
-        let Admission { address, source, hold, address_released } = self.admit(target, source)?;
+        let Admission { address, source: from, needs_header, hold, address_released } =
+            self.admit(target, source.virtual_ip())?;
+        let opening = async {
+            let mut stream = open(address, from).await?;
+            if needs_header {
+                stream.write_all(&source.proxy_header()?).await?;
+            }
+            io::Result::Ok(stream)
+        };
         tokio::select! {
             biased;
             // A retransmitted SYN must not reach the next owner of the address.
             () = address_released.cancelled() => Err(Refusal::Unknown),
-            opened = open(address, source) => Ok((opened.map_err(|error| Refusal::Connect(error.to_string()))?, hold)),
+            opened = opening => Ok((opened.map_err(|error| Refusal::Connect(error.to_string()))?, hold)),
         }
     }
 
@@ -226,6 +237,7 @@ impl LocalTasks {
             address: (task.address.unwrap_or(Ipv4Addr::LOCALHOST), port).into(),
             // A task would drop a packet that comes from its own address.
             source: source.filter(|source| task.address.is_some() && task.virtual_ip != Some(*source)),
+            needs_header: task.proxy_protocol.contains(&port),
             hold,
             address_released: entry.address_released.clone(),
         })

@@ -7,7 +7,6 @@ pub(crate) mod link;
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,11 +19,12 @@ use tokio::time::timeout;
 use tokio_util::either::Either;
 
 use crate::frame;
-use crate::limits::{GaugeGuard, Origin};
+use crate::limits::{Origin, Permit, PortId};
 use crate::local::{Refusal, Target};
 use crate::memory::SocketId;
 use crate::server::Proxy;
 use crate::socket::{self, Stream};
+use crate::source::Source;
 use crate::table::AttemptId;
 
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,7 +41,7 @@ struct Hello {
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Purpose {
-    Tunnel { target: Target, source: Option<Ipv4Addr> },
+    Tunnel { target: Target, source: Source },
     Link,
 }
 
@@ -149,9 +149,9 @@ async fn serve_tunnel(
     mut stream: Stream,
     remote: &Remote,
     target: &Target,
-    source: Option<Ipv4Addr>,
+    source: Source,
 ) -> io::Result<()> {
-    let opened: Result<(GaugeGuard, _), Refusal> = async {
+    let opened: Result<(Permit, _), Refusal> = async {
         if !remote.may_call(proxy, target) {
             return Err(Refusal::Unknown);
         }
@@ -159,7 +159,9 @@ async fn serve_tunnel(
         if proxy.routes.load().is_deposed(target) {
             return Err(Refusal::Deposed);
         }
-        let permit = proxy.limits.admit(&target.tenant, Origin::Peer).ok_or(Refusal::Limit)?;
+        let port = PortId::Task(target.attempt, target.port.clone());
+        let permit =
+            proxy.limits.admit_to(&target.tenant, Origin::Peer, port, source).ok_or(Refusal::Limit)?;
         Ok((permit, proxy.tasks.connect(target, source).await?))
     }
     .await;

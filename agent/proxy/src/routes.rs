@@ -182,11 +182,15 @@ impl Builder<'_> {
             let route = Arc::new(Route {
                 protocol: port.protocol,
                 traffic: Arc::clone(&traffic),
-                ready: service.ready.iter().map(|endpoint| self.backend(service, port, endpoint)).collect(),
+                ready: service
+                    .ready
+                    .iter()
+                    .filter_map(|endpoint| self.backend(service, port, endpoint))
+                    .collect(),
                 fallback: service
                     .fallback
                     .iter()
-                    .map(|endpoint| self.backend(service, port, endpoint))
+                    .filter_map(|endpoint| self.backend(service, port, endpoint))
                     .collect(),
                 turn: AtomicUsize::new(turn),
             });
@@ -197,25 +201,27 @@ impl Builder<'_> {
                     self.next.contested_ports.insert(published);
                 }
             }
-            self.next.routes.insert(destination, route);
+            self.next.routes.entry(destination).or_insert(route);
         }
         self.next.terms.extend(service.term.map(|term| (id.clone(), term)));
         self.next.traffic.insert(id, traffic);
     }
 
-    fn backend(&mut self, service: &Service, port: &Port, endpoint: &Endpoint) -> Arc<Backend> {
+    /// Returns `None` if the instance lacks the port.
+    fn backend(&mut self, service: &Service, port: &Port, endpoint: &Endpoint) -> Option<Arc<Backend>> {
+        let name = port.other_names.get(&endpoint.attempt).map_or(Some(&port.name), Option::as_ref)?;
         let target = Target {
             tenant: service.tenant.clone(),
             run: service.run,
             attempt: endpoint.attempt,
-            port: TargetPort::Balanced(port.name.clone()),
+            port: TargetPort::Balanced(name.clone()),
             term: service.term.map(|number| Term { service: service.name.clone(), number }),
         };
         let location = self.locate(endpoint);
         let backend = self.next.backends.get(&target).or(self.previous.backends.get(&target)).cloned();
         let backend = backend.unwrap_or_else(|| Arc::new(Backend::new(target.clone(), location)));
         self.next.backends.insert(target, Arc::clone(&backend));
-        backend
+        Some(backend)
     }
 
     fn locate(&mut self, endpoint: &Endpoint) -> Location {

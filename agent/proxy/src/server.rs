@@ -217,7 +217,7 @@ impl Server {
     }
 
     fn keep_house(&mut self) -> io::Result<Next> {
-        self.proxy.limits.forget_idle_tenants();
+        self.proxy.limits.forget_idle();
         self.listeners.update_published();
         // Without the socket, nothing could update or stop this process.
         let is_reachable = self.proxy.config.dir.join(control::SOCKET).try_exists()?;
@@ -265,6 +265,7 @@ impl Server {
             redirect_address: ports.redirect,
             peer_address: ports.peer,
             unavailable_ports: self.listeners.unavailable.clone().into_iter().chain(contested).collect(),
+            saturated_ports: self.proxy.limits.saturated_ports(),
             unreachable_peers: routes.unreachable_peers(),
         }
     }

@@ -53,11 +53,13 @@ pub struct Service {
 pub struct Port {
     /// The key in each instance's [`Task::ports`].
     pub name: String,
-    /// The port on the virtual IP address.
+    /// The port on the virtual IP address, unless an earlier port of the service has this number.
     pub port: u16,
     pub protocol: Protocol,
     /// The port for clients outside the cluster. Only nodes that allow it listen on it.
     pub publish: Option<u16>,
+    /// The instances whose versions have another name for the port, or `None` if they lack it.
+    pub other_names: BTreeMap<AttemptId, Option<String>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,6 +101,8 @@ pub struct Task {
     pub virtual_ip: Option<Ipv4Addr>,
     /// The ports that it listens on, by name.
     pub ports: BTreeMap<String, u16>,
+    /// The numbers of the ports on which it expects a PROXY protocol header.
+    pub proxy_protocol: BTreeSet<u16>,
     /// What the [`Builtin`](crate::Builtin) service must know about it. The proxy does not interpret this.
     pub context: serde_json::Value,
 }

@@ -20,6 +20,7 @@ use super::contact::ContactFile;
 use super::disk_quota::DiskQuotas;
 use super::metrics::Metrics;
 use super::run_dirs::RunDirs;
+use super::server_list::ServerFile;
 use super::services::Monitors;
 use super::staging::Stager;
 use super::{AgentHandle, Cancel, Config, Request, duration_until};
@@ -48,6 +49,7 @@ pub(super) struct Deps {
     pub(super) quotas: Arc<Mutex<Option<DiskQuotas>>>,
     pub(super) upload_channel: UploadChannel,
     pub(super) config: Config,
+    pub(super) server_file: ServerFile,
     pub(super) renewer: Renewer,
     pub(super) inspect_handler: InspectHandler,
     pub(super) monitors: Monitors,
@@ -172,6 +174,7 @@ impl Driver {
                 inputs.extend(self.apply_output(output));
             }
         }
+        self.deps.server_file.update(self.deps.supervisor.advertised_servers());
         self.dispatch_effects();
     }
 

@@ -30,6 +30,7 @@ use berth_proxy::{AttemptId, Client, Counters, PortGrant};
 use berth_shim::process::Process;
 use berth_types::assignment::{Discovery, VirtualIp};
 use berth_types::id::AttemptHandle;
+use berth_types::job_spec::ServiceTask;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -49,10 +50,6 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a task waits for the names that it expects before it starts without them.
 const NAMES_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long the connections to an instance may delay its stop signal, if another instance is ready.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// Like [`DRAIN_TIMEOUT`] for the last instance, during whose drain the service is unavailable.
-const LAST_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Clone)]
@@ -128,6 +125,7 @@ struct Task {
     instance_dir: Option<PathBuf>,
     virtual_ip: Option<VirtualIp>,
     endpoint: Endpoint,
+    service: Option<Arc<ServiceTask>>,
     /// `None` in the host's network, and for a container that has not been linked.
     address: Option<Ipv4Addr>,
     /// Whether the proxy may know the task.
@@ -301,15 +299,18 @@ impl ServiceNetwork {
 
     /// Stops new traffic to an attempt, and waits until the traffic in progress has ended or has taken too long.
     pub(super) async fn drain(&self, attempt: AttemptHandle) {
+        let Some(service) = lock(&self.state).task(attempt).and_then(|task| task.service.clone()) else {
+            return;
+        };
         let started = Instant::now();
         loop {
             let client = self.client.clone();
             let Ok(Ok(1..)) = spawn_blocking(move || client.drain(AttemptId(attempt.0))).await else {
                 return;
             };
-            let is_last =
-                lock(&self.state).routes.as_ref().is_some_and(|routes| !routes.has_alternative(attempt));
-            let limit = if is_last { LAST_DRAIN_TIMEOUT } else { DRAIN_TIMEOUT };
+            let has_alternative =
+                lock(&self.state).routes.as_ref().is_none_or(|routes| routes.has_alternative(attempt));
+            let limit: Duration = service.drain_limit(has_alternative).into();
             if started.elapsed() >= limit {
                 return;
             }
@@ -342,6 +343,7 @@ impl ServiceNetwork {
             (Discovery::PROXY_ATTRIBUTE, state.peer_address.map(|address| address.to_string())),
             (Discovery::UNREACHABLE_ATTRIBUTE, state.findings.unreachable_nodes.clone()),
             (Discovery::OCCUPIED_ATTRIBUTE, state.findings.occupied_ports.clone()),
+            (Discovery::SATURATED_ATTRIBUTE, state.findings.saturated_ports.clone()),
         ] {
             has_changed |= attributes.remove(name) != value;
             attributes.extend(value.map(|value| (name.to_owned(), value)));
@@ -372,6 +374,7 @@ impl Registry for ServiceNetwork {
             instance_dir,
             virtual_ip,
             endpoint,
+            service: launch.params.service.clone(),
             address,
             is_announced: false,
         };
@@ -418,6 +421,8 @@ impl Task {
             TaskNetwork::Host | TaskNetwork::Private(_) => None,
         };
         let location = self.instance_dir.clone().map(|dir| Location { dir, container });
+        let declared = self.service.iter().flat_map(|service| &service.ports);
+        let with_header = declared.filter(|port| port.proxy_protocol);
         (self.is_announced && is_reachable).then(|| berth_proxy::Task {
             attempt: AttemptId(self.attempt.0),
             tenant: self.scope.tenant.clone(),
@@ -425,6 +430,9 @@ impl Task {
             address: self.address,
             virtual_ip: self.virtual_ip.map(VirtualIp::address),
             ports: self.endpoint.ports.clone(),
+            proxy_protocol: with_header
+                .filter_map(|port| self.endpoint.ports.get(&port.name).copied())
+                .collect(),
             context: serde_json::to_value(location).unwrap_or_default(),
         })
     }

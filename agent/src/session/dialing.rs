@@ -19,6 +19,8 @@ pub struct ServerSelector {
     /// The configured servers, followed by the advertised ones.
     servers: Vec<String>,
     configured: usize,
+    /// Those of `servers` that the cluster advertises. Only these are saved, so that removed servers are forgotten.
+    advertised: Vec<String>,
     /// Those of `servers` that belong to the standby site.
     standbys: Vec<String>,
     next: usize,
@@ -37,6 +39,7 @@ impl ServerSelector {
         ServerSelector {
             servers,
             configured,
+            advertised: Vec::new(),
             standbys: Vec::new(),
             next: 0,
             round: 0,
@@ -57,6 +60,7 @@ impl ServerSelector {
         }
         self.servers.truncate(self.configured);
         self.standbys.clear();
+        self.advertised = advertised.iter().map(|server| server.address.clone()).collect();
         for ServerAddress { address, standby } in advertised {
             if standby {
                 self.standbys.push(address.clone());
@@ -65,7 +69,13 @@ impl ServerSelector {
                 self.servers.push(address);
             }
         }
+        self.advertised.sort_by_key(|address| self.standbys.contains(address));
         self.next %= self.servers.len().max(1);
+    }
+
+    /// Returns the addresses that the cluster last advertised, with the standbys last.
+    pub fn advertised(&self) -> &[String] {
+        &self.advertised
     }
 
     /// Returns all servers, with the standbys last.
@@ -183,6 +193,7 @@ mod tests {
         dialing.update(Vec::new());
         let order: Vec<String> = (0..3).map(|_| dialing.next_address()).collect();
         assert_eq!(order, ["a", "c", "a"]);
+        assert_eq!(dialing.advertised(), ["c", "a"]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_client::api::{
-    MemberRole, NodeState, NodeView, NotificationState, NotificationView, PoolView, StatusReply,
+    MemberRole, NodeState, NodeView, NotificationState, NotificationView, PoolView, ServiceView, StatusReply,
 };
 use berth_scheduler::metrics::ABANDONED_WINDOW_MS;
 use berth_types::assignment::Discovery;
@@ -46,9 +46,22 @@ pub(crate) fn run_checks(survey: &Survey) -> Vec<Finding> {
         certificates::check(survey, status.time_ms, &mut findings);
     }
     findings.extend(survey.pools.iter().filter_map(broken_pool));
+    findings.extend(survey.leader_services.iter().filter_map(leaderless_service));
     findings.extend(survey.errors.iter().map(|(what, gap)| not_examined(what, gap)));
     findings.sort_by_key(|finding| finding.severity);
     findings
+}
+
+fn leaderless_service(service: &ServiceView) -> Option<Finding> {
+    let name = format!("{}/{}", service.tenant, service.name);
+    let cause = match service.instances.iter().find(|instance| instance.leader) {
+        Some(leader) if leader.state == "ready" => return None,
+        Some(leader) => format!("{} is {}", leader.name, leader.state),
+        None => "no instance holds its lock".to_owned(),
+    };
+    let text = format!("service {name} has no ready leader: {cause}");
+    let remedy = format!("run `berth service show {name}`, and check the logs of its instances");
+    Some(Finding::problem("service_without_leader", text, remedy))
 }
 
 fn broken_pool(pool: &PoolView) -> Option<Finding> {
@@ -187,7 +200,16 @@ fn absent_nodes(nodes: &[NodeView], findings: &mut Vec<Finding>) {
             admit NODE` or `berth operator join-token agent --node NODE`, and then `berth node undrain NODE`";
         findings.push(Finding::problem("node_revoked", format!("revoked: {revoked}"), remedy));
     }
-    if let Some(drained) = nodes_where(&|node| node.drain.is_some() && !is_revoked(node)) {
+    let is_draining = |node: &NodeView| {
+        is_ready(node) && node.attempts > 0 && node.drain.as_ref().is_some_and(|drain| !drain.cordon)
+    };
+    if let Some(draining) = nodes_where(&is_draining) {
+        let remedy = "do not shut the host down yet; `berth node drain NODE --wait` shows what remains, and `--deadline` stops it";
+        findings.push(Finding::note("node_draining", format!("still draining: {draining}"), remedy));
+    }
+    if let Some(drained) =
+        nodes_where(&|node| node.drain.is_some() && !is_draining(node) && !is_revoked(node))
+    {
         findings.push(Finding::note(
             "node_drained",
             format!("drained: {drained}"),
@@ -239,6 +261,13 @@ fn proxies(nodes: &[NodeView], findings: &mut Vec<Finding>) {
             let remedy =
                 format!("allow TCP connections to {address}, or correct `agent.proxy_advertise` on {peer}");
             Finding::problem("proxy_unreachable", text, &remedy)
+        }));
+    }
+    for (port, reporters) in reported(Discovery::SATURATED_ATTRIBUTE) {
+        findings.extend(format_names("node", reporters).map(|reporters| {
+            let text = format!("{reporters} refused connections to the published port {port} in the last minute");
+            let remedy = "block the client that the agent's log names, or raise `agent.proxy_connections` and `agent.reserved_memory`";
+            Finding::problem("port_saturated", text, remedy)
         }));
     }
     for (port, reporters) in reported(Discovery::OCCUPIED_ATTRIBUTE) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use berth_client::api::{
-    MemberView, NodeView, NotificationView, PoolView, StatusReply, TokenView, UpgradeStatusReply,
+    MemberView, NodeView, NotificationView, PoolView, ServiceView, StatusReply, TokenView, UpgradeStatusReply,
 };
 use berth_client::{Client, Config, Error, NotificationFilter, Pages};
 use futures_util::future::join_all;
@@ -25,6 +25,8 @@ pub(crate) struct Survey {
     pub(crate) nodes: Option<Vec<NodeView>>,
     /// The node pools, or an empty list if the request failed.
     pub(crate) pools: Vec<PoolView>,
+    /// The unhealthy services that have a leader lock, with their instances.
+    pub(crate) leader_services: Vec<ServiceView>,
     pub(crate) upgrade: Option<UpgradeStatusReply>,
     pub(crate) failed_notifications: Vec<NotificationView>,
     pub(crate) tokens: Vec<TokenView>,
@@ -99,7 +101,19 @@ impl Survey {
         let failed =
             reader.notifications(NotificationFilter { failed_only: true, ..NotificationFilter::default() });
         survey.failed_notifications = survey.read_prefix("the notifications", failed).await;
+        Box::pin(survey.query_leader_services(&reader)).await;
         Ok(survey)
+    }
+
+    async fn query_leader_services(&mut self, client: &Client) {
+        for service in self.read_prefix("the services", client.services(None, None)).await {
+            if service.leader.is_some()
+                && matches!(service.status.as_str(), "degraded" | "failing" | "paused")
+            {
+                // The service may have been deleted since it was listed.
+                self.leader_services.extend(client.service(&service.tenant, &service.name).await.ok());
+            }
+        }
     }
 
     /// The status of the most up-to-date server.

@@ -50,6 +50,10 @@ impl From<Error> for Failure {
 }
 
 impl Failure {
+    pub(crate) fn is_awaiting_resume(&self) -> bool {
+        self.code == Code::AwaitingResume.as_str()
+    }
+
     /// The failure of a write that may have been applied. `notes` say what each server did.
     pub(super) fn outcome_unknown(key: IdempotencyKey, notes: Vec<String>) -> Failure {
         let message = "no leader confirmed the request; it may or may not have been applied";
@@ -78,6 +82,9 @@ fn classify(error: &Error) -> (Exit, Option<&'static str>) {
         // No generic help here, because this error gets its own help text with the idempotency key.
         Error::OutcomeUnknown { .. } => (Exit::Unavailable, None),
         Error::Overloaded { .. } => (Exit::Unavailable, Some("it is safe to retry")),
+        Error::AwaitingResume(_) => {
+            (Exit::Unavailable, Some("do not submit the work again, because it may still be running"))
+        }
         Error::LogsUnavailable(_) => {
             (Exit::Unavailable, Some("the node that holds the logs may be down; check `berth node list`"))
         }

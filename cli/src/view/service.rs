@@ -185,16 +185,14 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Instances that are ready in the first view are left out.
+    /// Instances that are ready in the first view are left out, unless their replacement is held up.
     pub(crate) fn lines(&mut self, service: &ServiceView) -> Vec<String> {
         let (mut current, mut lines) = (BTreeMap::new(), Vec::new());
         for view in &service.instances {
             let now = (view.state.clone(), view.message.clone());
-            if self
-                .previous
-                .as_ref()
-                .map_or(view.state != "ready", |previous| previous.get(&view.run) != Some(&now))
-            {
+            if self.previous.as_ref().map_or(view.state != "ready" || !view.message.is_empty(), |previous| {
+                previous.get(&view.run) != Some(&now)
+            }) {
                 lines.push(escape(&instance(view)));
             }
             current.insert(view.run.clone(), now);

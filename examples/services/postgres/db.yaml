@@ -16,12 +16,33 @@ resources: { cpu: 1, memory: 1Gi }
 volumes: ["db-${instance.index}:/data"]
 ports: { pg: 5432, api: 8008 }
 leader: { lock: service/db/leader }
-# A replica is ready while it streams and is at most 1 MiB behind. Cloning and catching up can take long.
-health: { http: /readiness, port: api, start_timeout: 1h, replace_after: 30m }
+# The primary is ready while it can commit, and a replica while it streams and is at most 1 MiB behind.
+# Cloning and catching up can take long.
+health: { command: [/usr/bin/python3, check.py], timeout: 10s, start_timeout: 1h, replace_after: 30m }
 # Only Patroni gets the stop signal. It shuts PostgreSQL down, and then releases the lock.
 stop_scope: main
 stop_grace: 2m
 files:
+  check.py: |
+    import json, sys
+    from http.client import HTTPConnection
+
+    def get(path):
+        api = HTTPConnection("127.0.0.1", 8008)
+        api.request("GET", path)
+        return api.getresponse()
+
+    sys.tracebacklimit = 0
+    if get("/readiness").status != 200:
+        sys.exit("PostgreSQL is not running, or is a replica that lags or does not stream")
+    status = json.load(get("/patroni"))
+    # A replica that still clones or catches up is unready itself, and a restart of the primary would interrupt it.
+    has_replica = any(
+        replica.get("sync_state") in ("sync", "quorum") or replica.get("state") in ("backup", "catchup")
+        for replica in status.get("replication", [])
+    )
+    if status["role"] == "primary" and not has_replica and json.load(get("/config")).get("synchronous_mode_strict"):
+        sys.exit("commits block, because the primary has no synchronous replica")
   patroni.yml: |
     scope: db
     name: db-${instance.index}

@@ -47,6 +47,7 @@ pub mod venv;
 pub use entry::{PROBE, VOLUME, is_shim, main};
 pub use launch::{DEFAULT_PATH, INPUTS_DIR, OUTPUT_FILE, WORK_DIR};
 pub use progress::socket::{PROGRESS_SOCKET, SOCKET_IN_SANDBOX, bind as hear_at, drain_datagrams};
+pub use sandbox::idmap::VOLUME_OWNER;
 pub use sandbox::probe::{KERNEL_MIN, Probe};
 pub use sandbox::rootfs::{TASK_DIR, TMP_DIR};
 

@@ -165,8 +165,12 @@ fn rejects_fifo_that_would_hang_engine() {
     let image = Image::new(&fixture, "mkdir data; touch data/group; ln -s /data/group etc/group", "ENV A=b");
     for path in ["/data", "/etc"] {
         let mut launch = image.script("true");
-        launch.params.volumes =
-            vec![Volume { dir: "acme.data.1".to_owned(), path: path.to_owned(), read_only: false }];
+        launch.params.volumes = vec![Volume {
+            dir: "acme.data.1".to_owned(),
+            path: path.to_owned(),
+            read_only: false,
+            exists: false,
+        }];
         assert!(agent.rejection(&launch).contains("leads into the mount"), "{path}");
     }
 }

@@ -612,8 +612,12 @@ fn volume_persists_across_users() {
         let text = "cat /srv/data/users 2>/dev/null; set -e; umask 077; id -u >> /srv/data/users; test -O /srv/data/users";
         let mut launch = fixture.script(text);
         launch.params.user = Some(user);
-        launch.params.volumes =
-            vec![Volume { dir: "acme.data.1".to_owned(), path: "/srv/data".to_owned(), read_only: false }];
+        launch.params.volumes = vec![Volume {
+            dir: "acme.data.1".to_owned(),
+            path: "/srv/data".to_owned(),
+            read_only: false,
+            exists: false,
+        }];
         let end = agent.run_to_completion(&launch);
         assert_eq!(
             end.reason,
@@ -625,7 +629,7 @@ fn volume_persists_across_users() {
     }
     let left: Vec<_> = fs::read_dir(fixture.path().join("places")).unwrap().flatten().collect();
     assert!(left.is_empty(), "{left:?}");
-    assert!(fixture.path().join("volumes/acme.data.1/users").exists());
+    assert!(fixture.path().join("volumes/acme.data.1/files/users").exists());
 }
 
 #[test]

@@ -325,8 +325,12 @@ fn common_programs_work_in_sandbox() {
 #[test]
 fn volume_persists_and_is_mapped_to_each_run() {
     let Some((fixture, mut agent)) = privileged_fixture() else { return };
-    let volume =
-        |read_only| Volume { dir: "acme.data.1".to_owned(), path: "/var/lib/data".to_owned(), read_only };
+    let volume = |read_only| Volume {
+        dir: "acme.data.1".to_owned(),
+        path: "/var/lib/data".to_owned(),
+        read_only,
+        exists: false,
+    };
     let with_volume = |user: u32, read_only: bool, text: &str| {
         let mut launch = script(&fixture, user, text);
         launch.params.volumes = vec![volume(read_only)];
@@ -352,10 +356,10 @@ fn volume_persists_and_is_mapped_to_each_run() {
     assert_eq!(agent.run_to_completion(&reader).reason, EndReason::Succeeded);
     assert_eq!(fixture.read_log(&reader, Stream::Stdout), b"2\n");
 
-    let on_disk = fs::metadata(fixture.path().join("volumes/acme.data.1/file")).unwrap();
+    let on_disk = fs::metadata(fixture.path().join("volumes/acme.data.1/files/file")).unwrap();
     assert!(![0, A, B].contains(&on_disk.uid()), "{on_disk:?}");
     let text =
-        format!("cat {} 2>&1 | head -c 300", fixture.path().join("volumes/acme.data.1/file").display());
+        format!("cat {} 2>&1 | head -c 300", fixture.path().join("volumes/acme.data.1/files/file").display());
     let seen = run(&fixture, &mut agent, A, &text);
     assert!(!seen.contains("one"), "{seen}");
 }
@@ -425,6 +429,7 @@ fn tenant_symlink_cannot_redirect_volume_mount() {
             dir: number.to_string(),
             path: (*path).into(),
             read_only: false,
+            exists: false,
         };
         launch.params.volumes = paths.iter().enumerate().map(volume).collect();
         launch
@@ -450,6 +455,7 @@ fn volume_mount_error_names_the_path() {
         dir: "acme.data.1".to_owned(),
         path: "/usr/no/such/place".to_owned(),
         read_only: false,
+        exists: false,
     }];
     agent.executor.start(launch.clone());
     match agent.wait_ended(&launch).reason {

@@ -241,8 +241,13 @@ fn semaphores(permits: &Permits) -> String {
 }
 
 fn volume(volume: &VolumeMount) -> String {
-    let VolumeMount { name, path, read_only } = volume;
-    format!("{{ name: {}, path: {}, read_only: {read_only} }}", double_quote(name), double_quote(path))
+    let VolumeMount { name, path, read_only, shared } = volume;
+    let shared = if *shared { ", shared: true" } else { "" };
+    format!(
+        "{{ name: {}, path: {}, read_only: {read_only}{shared} }}",
+        double_quote(name),
+        double_quote(path)
+    )
 }
 
 fn retry(retry: &Retry) -> String {

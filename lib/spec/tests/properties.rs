@@ -269,7 +269,7 @@ fn random_task(rng: &mut Rng, index: u16) -> TaskSpec {
         volumes: rng
             .maybe(|rng| {
                 let (path, read_only) = ("/var/lib/data".to_owned(), rng.index(2) == 0);
-                vec![VolumeMount { name: "data".to_owned(), path, read_only }]
+                vec![VolumeMount { name: "data".to_owned(), path, read_only, shared: false }]
             })
             .unwrap_or_default(),
         files: rng.maybe(|rng| vec![random_file(rng, is_exec)]).unwrap_or_default(),

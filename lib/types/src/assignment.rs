@@ -154,6 +154,8 @@ impl Discovery {
     pub const UNREACHABLE_ATTRIBUTE: &'static str = "berth.unreachable_nodes";
     /// The node attribute that lists the published ports that the proxy cannot open, separated by commas.
     pub const OCCUPIED_ATTRIBUTE: &'static str = "berth.occupied_ports";
+    /// The node attribute that lists the published ports that have recently been at a connection limit, separated by commas.
+    pub const SATURATED_ATTRIBUTE: &'static str = "berth.saturated_ports";
 
     /// Returns the items of one of the attributes that hold lists.
     pub fn listed<'a>(
@@ -268,9 +270,11 @@ pub struct Volume {
     /// The mount point inside the task.
     pub path: String,
     pub read_only: bool,
+    /// Whether the volume has been created. If so, the task must not start without it.
+    pub exists: bool,
 }
 
-canonical!(Volume { 1: dir, 2: path, 3: read_only });
+canonical!(Volume { 1: dir, 2: path, 3: read_only, 4: exists });
 
 /// The workload of an attempt, with all variables substituted.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -193,6 +193,9 @@ codes! {
     /// There is too little disk space to accept new work. Running tasks can still finish.
     DiskFull = "E506", "server disk almost full",
         "Free up disk space on the server named in the message.";
+    /// The object is unknown, but the resume after a restore or promotion may recover it.
+    AwaitingResume = "E507", "the cluster has not resumed",
+        "Retry after `berth operator resume`. Do not submit the work again, because it may still be running.";
     /// The command failed or did not start.
     TaskFailed = "E601", "task failed",
         "Run `berth run show RUN` for the reason and the last log lines, and `berth run retry RUN` \

@@ -25,3 +25,4 @@ pub mod model;
 pub mod assignment;
 
 pub mod fixtures;
+pub mod injected_bugs;

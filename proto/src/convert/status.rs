@@ -12,6 +12,8 @@ use crate::v1::{ErrorCode, ErrorDetail, FieldViolation, Severity};
 pub const RETRY_NO_LEADER_MS: u64 = 500;
 /// Suggested retry delay when a queue is full.
 pub const RETRY_OVERLOADED_MS: u64 = 200;
+/// Suggested retry delay while a restored cluster awaits its resume.
+pub const RETRY_AWAITING_RESUME_MS: u64 = 1_000;
 
 // A status travels in HTTP/2 trailers, which gRPC clients limit to 8 KiB after percent and base64 encoding.
 const TEXT_BYTES_MAX: usize = 1_000;
@@ -19,11 +21,14 @@ const DETAIL_BYTES_MAX: usize = 3_500;
 
 /// Creates an `ErrorDetail`, deriving the user-facing code and the retry delay from `error`.
 pub fn detail(error: ErrorCode, message: impl Into<String>) -> ErrorDetail {
-    let leaderless = matches!(error, ErrorCode::NoLeader | ErrorCode::NotLeader | ErrorCode::StaleTerm);
-    let busy =
-        matches!(error, ErrorCode::Overloaded | ErrorCode::OutcomeUnknown | ErrorCode::LogsUnavailable);
-    let retry_after_ms =
-        leaderless.then_some(RETRY_NO_LEADER_MS).or_else(|| busy.then_some(RETRY_OVERLOADED_MS));
+    let retry_after_ms = match error {
+        ErrorCode::NoLeader | ErrorCode::NotLeader | ErrorCode::StaleTerm => Some(RETRY_NO_LEADER_MS),
+        ErrorCode::Overloaded | ErrorCode::OutcomeUnknown | ErrorCode::LogsUnavailable => {
+            Some(RETRY_OVERLOADED_MS)
+        }
+        ErrorCode::AwaitingResume => Some(RETRY_AWAITING_RESUME_MS),
+        _ => None,
+    };
     ErrorDetail {
         error: error.into(),
         code: codes(error).0.to_string(),
@@ -161,6 +166,7 @@ fn codes(error: ErrorCode) -> (Code, Grpc) {
         ErrorCode::Overloaded => (Code::Overloaded, Grpc::ResourceExhausted),
         ErrorCode::OutcomeUnknown => (Code::OutcomeUnknown, Grpc::Unknown),
         ErrorCode::LogsUnavailable => (Code::LogsUnavailable, Grpc::Unavailable),
+        ErrorCode::AwaitingResume => (Code::AwaitingResume, Grpc::Unavailable),
         ErrorCode::DiskFull => (Code::DiskFull, Grpc::ResourceExhausted),
     }
 }

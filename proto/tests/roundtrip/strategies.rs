@@ -276,13 +276,17 @@ fn sample_file() -> LaunchFile {
 }
 
 fn sample_volume() -> Volume {
-    Volume { dir: "acme.data.7".to_owned(), path: "/data".to_owned(), read_only: true }
+    Volume { dir: "acme.data.7".to_owned(), path: "/data".to_owned(), read_only: true, exists: false }
 }
 
 /// Returns no volumes for the first task, one for the second, and so on.
 fn volumes(index: u16) -> Vec<VolumeMount> {
-    let volume =
-        |n: u16| VolumeMount { name: format!("v{n}"), path: format!("/data/{n}"), read_only: n == 1 };
+    let volume = |n: u16| VolumeMount {
+        name: format!("v{n}"),
+        path: format!("/data/{n}"),
+        read_only: n == 1,
+        shared: false,
+    };
     (0..index).take(3).map(volume).collect()
 }
 

@@ -93,10 +93,10 @@ struct Samples {
 #[derive(Default)]
 struct Measurement {
     load: u64,
-    /// The number of ready instances whose load is known.
+    /// The number of instances that have been ready, and whose load is known.
     measured: u32,
-    /// The number of other live instances.
-    unmeasured: u32,
+    /// The number of live instances whose load is unknown, or too low because they get no traffic.
+    uncertain: u32,
     is_busy: bool,
 }
 
@@ -222,13 +222,13 @@ impl History {
         }
         let load = self.loads.iter().copied().fold(0, u64::saturating_add) / AVERAGED as u64;
         let for_load = u32::try_from(load.div_ceil(AT_TARGET)).unwrap_or(u32::MAX).min(scaling.max);
-        if measurement.is_busy || measurement.unmeasured > 0 || for_load > 1 {
+        if measurement.is_busy || measurement.uncertain > 0 || for_load > 1 {
             self.busy = now;
         } else if scaling.min == 0 && now >= self.busy + scaling.idle {
             self.needed.clear();
             return 0;
         }
-        // An unmeasured instance counts as idle for scaling up, and as at its target for scaling down.
+        // For scaling down, an instance with an uncertain load counts as at its target.
         let needed = if scaling.target.is_none() {
             1
         } else if measurement.measured == 0 {
@@ -236,7 +236,7 @@ impl History {
         } else if load > u64::from(self.replicas) * TOLERATED {
             for_load
         } else {
-            (for_load + measurement.unmeasured).clamp(1, self.replicas)
+            (for_load + measurement.uncertain).clamp(1, self.replicas)
         };
         self.needed.insert(needed, now);
         self.needed.retain(|_, at| now < *at + STABILIZATION);
@@ -267,14 +267,19 @@ impl Samples {
             Measurement { is_busy: connections.is_some() || is_updating, ..Measurement::default() };
         let steps = state.index().active_runs_of(job).map(|run| state.step(state.run(run).step(0)));
         for attempt in steps.filter(|step| step.live > 0).filter_map(|step| state.latest_attempt(step, 0)) {
-            let sample = self.instances.get(&attempt).filter(|_| state.is_ready(attempt));
-            match sample.and_then(|sample| load_of(state, sample, target)) {
-                Some(load) => {
-                    measurement.load = measurement.load.saturating_add(load);
-                    measurement.measured += 1;
-                }
-                None => measurement.unmeasured += u32::from(!state.index().stopping.contains(&attempt)),
+            if state.index().stopping.contains(&attempt) {
+                continue;
             }
+            // The load of a start says nothing. An overloaded instance may fail its check, however, and must still count.
+            let was_ready = state.tables().health.get(&attempt).is_some_and(|health| health.was_ready);
+            let load = self
+                .instances
+                .get(&attempt)
+                .filter(|_| was_ready)
+                .and_then(|sample| load_of(state, sample, target));
+            measurement.load = measurement.load.saturating_add(load.unwrap_or(0));
+            measurement.measured += u32::from(load.is_some());
+            measurement.uncertain += u32::from(load.is_none() || !state.is_ready(attempt));
         }
         match target {
             Some(ScaleTarget::Connections(target)) => {

@@ -23,7 +23,7 @@ use tracing::Span;
 use tracing::field::display;
 
 use super::tasks::broker::ExecBroker;
-use super::{UsageStore, error_status, failed};
+use super::{UsageStore, error_status, failed, missing_from};
 use crate::auth::known_agents::KnownAgents;
 use crate::auth::sso::{SignIn, Sso};
 use crate::auth::vault::Vault;
@@ -224,7 +224,12 @@ impl Authorized<'_> {
         span.record("key", key.map(display));
         let key = key.map(|key| self.scoped_key(key));
         let written = self.grant.write(&self.server.log, self.deadlines, key, command).await;
-        let (index, reply) = written.map_err(|error| failed(&error))?;
+        let (index, reply) = written.map_err(|error| match error.error() {
+            code @ (ErrorCode::UnknownRun | ErrorCode::UnknownVolume) => {
+                missing_from(&self.server.log.latest().state, code, error.message)
+            }
+            _ => failed(&error),
+        })?;
         span.record("run", run_logging::run_of_reply(&reply).map(display));
         Ok((index, reply))
     }

@@ -12,6 +12,7 @@ use berth_proto::convert::status::from_invalid;
 use berth_proto::v1::jobs_server::Jobs;
 use berth_proto::v1::{self, ErrorCode};
 use berth_state::State;
+use berth_state::services::with_current_scale;
 use berth_types::command::reply::Reply;
 use berth_types::command::{Command, PauseRequest, Submit};
 use berth_types::id::JobHandle;
@@ -51,7 +52,11 @@ impl Jobs for Api {
         let spec = {
             let view = admitted.read(false).await?;
             let handle = find_job(&view.state, admitted.scope(), &job)?;
-            Some(job_spec::to_proto(&versions::find_spec(&view.state, handle, version)?))
+            let earlier = versions::find_spec(&view.state, handle, version)?;
+            Some(job_spec::to_proto(&with_current_scale(
+                &earlier,
+                view.state.spec(view.state.job(handle).spec),
+            )))
         };
         let note = format!("rollback to version {version}");
         submit(

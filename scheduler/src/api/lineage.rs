@@ -104,7 +104,8 @@ fn resolve_subject<'a>(
         );
     }
     match (found.len(), run) {
-        (0, None) => Err(error_status(
+        (0, None) => Err(super::missing_from(
+            state,
             ErrorCode::UnknownRun,
             format!("`{name}` is neither a job nor a run that materialized a dataset window"),
         )),

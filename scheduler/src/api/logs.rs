@@ -170,7 +170,7 @@ pub(super) fn find_attempt(
     if request.index >= step.size {
         let message =
             format!("task `{}` has {} indexes, starting at 0", state.task_spec(step).name, step.size);
-        return Err(error_status(ErrorCode::UnknownTask, message));
+        return Err(super::missing_from(state, ErrorCode::UnknownTask, message));
     }
     if state.task_spec(step).control().is_some() {
         let (name, id) = (&state.task_spec(step).name, state.run(run).id);
@@ -180,8 +180,16 @@ pub(super) fn find_attempt(
     let requested = (request.attempt > 0).then_some(request.attempt);
     let (attempt, number, node) =
         state.attempt_numbered(step, request.index, requested).ok_or_else(|| match requested {
-            Some(number) => error_status(ErrorCode::UnknownTask, format!("the task has no attempt {number}")),
-            None => error_status(ErrorCode::LogsUnavailable, "the task has not started yet"),
+            Some(number) => super::missing_from(
+                state,
+                ErrorCode::UnknownTask,
+                format!("the task has no attempt {number}"),
+            ),
+            None => super::missing_from(
+                state,
+                ErrorCode::LogsUnavailable,
+                "the task has not started yet".to_owned(),
+            ),
         })?;
     let node = state.tables().nodes.get(node).map(|node| node.name.clone());
     let locator = v1::LogLocator {

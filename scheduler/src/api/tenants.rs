@@ -140,6 +140,7 @@ impl Tenants for Api {
                 name: name.clone(),
                 node: node.unwrap_or_default(),
                 created_ms: volume.created.0,
+                owner: volume.owner.map(|job| view.state.job(job).name.clone()).unwrap_or_default(),
             })
         });
         let mut volumes: Vec<v1::VolumeView> = volumes.collect();

@@ -166,7 +166,7 @@ impl<'a> Change<'a> {
             Command::RegisterNode(registration) => self.register_node(registration),
             Command::MarkNodeLost { node, epoch } => self.lose_node(node, epoch),
             Command::CordonNode { node } => self.cordon_node(&node),
-            Command::DrainNode { node, drain } => self.drain_node(&node, drain),
+            Command::DrainNode { node, drain } => self.request_drain(&node, drain),
             Command::RemoveNode { node, dead: false } => self.remove_node(&node),
             Command::RemoveNode { node, dead: true } => self.declare_dead(&node),
             Command::Place(placements) => Ok(self.place_all(&placements)),

@@ -5,16 +5,21 @@
 //! such as `web` has the first address, followed by `web-0`, `web-1` and so on. A service has two more in between,
 //! for `web-leader` and `web-replicas` (ADR 125).
 
+mod ports;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::assignment::{Discovery, InstanceName, VirtualIp};
 use berth_types::command::reply::Rejection;
 use berth_types::encoding::hash;
-use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunId, TenantHandle};
+use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunId, SpecHandle, TenantHandle};
 use berth_types::job_spec::{Count, JobSpec, Leader, Permission, REPLICAS_MAX, ServicePort, TaskSpec};
 use berth_types::model::{AttemptState, Leadership, Node, NodeState, Run, Step};
 
+pub use ports::RoutedPort;
+
 use crate::State;
+use crate::services::has_same_task;
 use crate::shares::SharedResource;
 
 /// The number of addresses in each half of the range.
@@ -36,17 +41,16 @@ pub struct Route<'a> {
     pub name: &'a str,
     /// `None` for a step that is not a service.
     pub virtual_ip: Option<VirtualIp>,
-    pub ports: Vec<&'a ServicePort>,
+    pub ports: Vec<RoutedPort>,
     /// The address of each index, whether or not it is running.
     pub instance_ips: Vec<VirtualIp>,
     pub targets: Vec<Target>,
-    pub leader: Option<LeaderRoute<'a>>,
+    pub leader: Option<LeaderRoute>,
 }
 
 /// The names that follow a service's lock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LeaderRoute<'a> {
-    pub spec: &'a Leader,
+pub struct LeaderRoute {
     pub leadership: Leadership,
     pub leader_ip: VirtualIp,
     pub replicas_ip: VirtualIp,
@@ -85,7 +89,8 @@ impl State {
         }
         let instance_ips =
             (0..count).map_while(|index| block_address(blocks, FIRST_INSTANCE + index)).collect();
-        let (ports, targets) = (self.routed_ports(job), self.route_targets(attempts));
+        let targets = self.route_targets(attempts);
+        let ports = ports::merge(self, &Vec::from_iter(self.declared_specs(job)), &targets);
         Some(Route {
             tenant,
             run: None,
@@ -98,9 +103,9 @@ impl State {
         })
     }
 
-    fn leader_route(&self, job: JobHandle, blocks: &[u16]) -> Option<LeaderRoute<'_>> {
+    fn leader_route(&self, job: JobHandle, blocks: &[u16]) -> Option<LeaderRoute> {
+        self.leader_spec(job)?;
         Some(LeaderRoute {
-            spec: self.spec(self.job(job).spec).leader()?,
             leadership: self.service(job)?.leadership,
             leader_ip: block_address(blocks, LEADER)?,
             replicas_ip: block_address(blocks, REPLICAS)?,
@@ -116,7 +121,7 @@ impl State {
                 run: Some(run.id),
                 name: &task.name,
                 virtual_ip: task.service.as_ref().and(run_address(first)),
-                ports: ports_of(task).collect(),
+                ports: ports_of(task).iter().map(RoutedPort::from).collect(),
                 instance_ips: (1..=count).map_while(|position| run_address(first + position)).collect(),
                 targets: self.route_targets(self.indexed_attempts(step).collect()),
                 leader: None,
@@ -155,18 +160,29 @@ impl State {
         attempts.into_iter().map(target).collect()
     }
 
-    /// Returns a service's current spec, followed by the one to which it may still revert.
+    /// Returns the versions whose ports and names a service holds: the stable one, the current one, and any other release that an
+    /// instance still runs. Those with a ready instance are first. Each release has its latest settings.
     fn declared_specs(&self, job: JobHandle) -> impl Iterator<Item = &JobSpec> {
+        let mut running = BTreeMap::new();
+        for (_, run, _) in self.instances_of(job) {
+            let run = self.run(run);
+            *running.entry(run.spec).or_default() |=
+                self.task_of_instance(run).is_some_and(|task| self.is_ready(task.latest));
+        }
         let stable = self.service(job).and_then(|service| service.stable).map(|stable| stable.spec);
-        let specs = std::iter::once(self.job(job).spec).chain(stable);
-        specs.map(|spec| &**self.spec(spec))
-    }
-
-    /// Returns the ports that a service accepts. Those that an update removes stay open until it has finished.
-    fn routed_ports(&self, job: JobHandle) -> Vec<&ServicePort> {
-        let mut numbers = BTreeSet::new();
-        let ports = self.declared_specs(job).filter_map(JobSpec::instance_task).flat_map(ports_of);
-        ports.filter(|port| numbers.insert(port.port)).collect()
+        let declared = std::iter::once(self.job(job).spec).chain(stable).map(|spec| (spec, false));
+        let mut versions: Vec<(SpecHandle, bool)> = declared.collect();
+        for (spec, is_ready) in running {
+            match versions
+                .iter_mut()
+                .find(|(other, _)| *other == spec || has_same_task(self.spec(*other), self.spec(spec)))
+            {
+                Some((_, is_serving)) => *is_serving |= is_ready,
+                None => versions.push((spec, is_ready)),
+            }
+        }
+        versions.sort_by_key(|(spec, is_serving)| (!is_serving, Some(*spec) != stable));
+        versions.into_iter().map(|(spec, _)| &**self.spec(spec))
     }
 
     /// Returns the part that a task has in service discovery, or `None` if it sees no services.
@@ -220,7 +236,7 @@ impl State {
     pub(crate) fn check_leader_lock(&self, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
         let name = &spec.name;
         if let Some(job) = self.job_named(tenant, name)
-            && let Some((current, new)) = self.spec(self.job(job).spec).leader().zip(spec.leader())
+            && let Some((current, new)) = self.leader_spec(job).zip(spec.leader())
             && current.lock != new.lock
             && self.kv_entry(job, &current.lock).is_some_and(|entry| entry.session.is_some())
         {
@@ -363,8 +379,8 @@ pub(crate) fn names_of_run(spec: &JobSpec) -> u64 {
     spec.tasks.iter().map(|task| u64::from(address_count(task))).sum()
 }
 
-fn ports_of(task: &TaskSpec) -> impl Iterator<Item = &ServicePort> {
-    task.service.iter().flat_map(|service| &service.ports)
+fn ports_of(task: &TaskSpec) -> &[ServicePort] {
+    task.service.as_ref().map_or(&[], |service| &service.ports)
 }
 
 fn is_instance_of(name: &str, service: &str) -> bool {

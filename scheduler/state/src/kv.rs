@@ -126,8 +126,7 @@ impl State {
 
     /// Returns the session with which an attempt holds its service's `leader.lock`, for which its node must fence it.
     pub fn leader_session(&self, job: JobHandle, attempt: AttemptHandle) -> Option<SessionId> {
-        self.service(job)?;
-        let leader = self.spec(self.job(job).spec).leader()?;
+        let leader = self.leader_spec(job)?;
         self.kv_entry(job, &leader.lock)?.session.filter(|id| self.own_session(job, attempt, *id).is_some())
     }
 

@@ -9,11 +9,13 @@ mod attempts;
 pub(crate) mod replacement;
 mod survey;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 
 use berth_types::command::reply::Rejection;
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle};
-use berth_types::job_spec::{JobSpec, Replicas};
+use berth_types::job_spec::{JobSpec, Leader, Replicas};
 use berth_types::model::{
     NodeState, Release, ReplaceCause, RolloutState, Run, RunState, Service, ServiceInstance, Task, TaskState,
 };
@@ -25,6 +27,8 @@ use crate::State;
 
 /// The number of consecutive crashes that count as a crash loop.
 pub const CRASH_LOOP: u32 = 5;
+/// After this many consecutive crashes, an instance is stalled, and fails its update.
+pub(crate) const CRASHES_MAX: u32 = 3;
 /// An attempt that is ready for this long resets its task's crash count.
 pub(crate) const BACKOFF_RESET: Millis = Millis::from_secs(60);
 
@@ -38,6 +42,10 @@ pub struct ServiceStatus {
     pub updated: u32,
     /// True if all desired instances are ready, and nothing is left to start, replace or stop.
     pub settled: bool,
+    /// Like `settled`, but apart from the indexes that wait for a node that is out of service. One instance must be ready.
+    pub at_rest: bool,
+    /// The number of indexes that have no ready instance and wait for a node that is out of service.
+    pub absent: u32,
     /// What keeps instances from being created, if anything.
     pub blocked: Option<String>,
     /// The unfinished instances, by index and then by age.
@@ -67,10 +75,14 @@ pub struct InstanceStatus {
     pub due: Option<ReplaceCause>,
     /// Whether it has been ready for `min_healthy`.
     pub healthy: bool,
-    /// See [`ServiceInstance::holds_budget`].
-    pub holds_budget: bool,
-    /// Whether updates go on without it, because it is a `per_node` instance on an unschedulable node.
-    pub deferred: bool,
+    /// Why it keeps running although it is due.
+    pub hold: Option<Hold>,
+    /// Whether it cannot start, stop or be replaced until a node that is out of service returns.
+    pub(crate) stranded: bool,
+    /// Whether it is not about to become ready: it is lost, cannot be placed, keeps crashing or is overdue.
+    pub(crate) stalled: bool,
+    /// See [`ServiceInstance::replaces_ready_on`].
+    pub(crate) replaces_ready_on: Option<NodeHandle>,
     /// See [`ServiceInstance::proven`].
     pub(crate) proven: bool,
     /// Whether it has taken too long to be placed or to become ready.
@@ -93,6 +105,26 @@ impl InstanceStatus {
     pub fn is_draining(&self) -> bool {
         self.phase == Phase::Draining
     }
+
+    /// Returns true if stopping the instance is a disruption. The members of a cluster may all fail their checks for a moment
+    /// while one of them restarts, so they get `replace_after` to recover.
+    pub(crate) fn is_working(&self) -> bool {
+        let may_recover = self.phase == Phase::Unready && !self.overdue;
+        self.is_ready() || (may_recover && (self.leader || (self.proven && !self.may_overlap)))
+    }
+}
+
+/// Why an instance that is due for replacement is not stopped yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hold {
+    /// Its successor, or the replacement of another instance, has to finish first.
+    Turn,
+    /// The replacement of this index uses the budget, and is not making progress.
+    Stalled(u32),
+    /// This many other indexes have no healthy instance, and they use up `max_parallel`.
+    Unavailable(usize),
+    /// It is the last ready instance, and there is no room for its successor.
+    LastReady,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -145,9 +177,38 @@ pub(crate) fn is_singleton(spec: &JobSpec) -> bool {
     })
 }
 
-/// Returns true if an instance of one spec can stand in for an instance of the other.
+/// Returns true if two specs have the same release, so that an instance of one can stand in for an instance of the other.
+/// Everything else is a setting of the service, which takes effect without restarts.
 pub fn has_same_task(a: &JobSpec, b: &JobSpec) -> bool {
-    a.upload == b.upload && a.tasks == b.tasks && is_singleton(a) == is_singleton(b)
+    let unpublished = |spec: &JobSpec| {
+        let mut tasks = spec.tasks.clone();
+        let processes = tasks.iter_mut().filter_map(|task| task.service.as_mut());
+        processes.flat_map(|process| &mut Arc::make_mut(process).ports).for_each(|port| port.publish = None);
+        tasks
+    };
+    a.upload == b.upload
+        && is_singleton(a) == is_singleton(b)
+        && (a.tasks == b.tasks
+            || (a.published_ports().ne(b.published_ports()) && unpublished(a) == unpublished(b)))
+}
+
+/// Returns the spec for going back to an earlier release. A service keeps its current scale and disruption budget.
+pub fn with_current_scale(earlier: &JobSpec, current: &JobSpec) -> JobSpec {
+    let mut spec = earlier.clone();
+    if let Some((service, current)) = spec.service.as_mut().zip(current.service.as_ref()) {
+        let service = Arc::make_mut(service);
+        service.replicas = current.replicas.clone();
+        service.update.max_parallel = current.update.max_parallel;
+        service.update.canary = service.update.canary.min(service.replicas.max());
+    }
+    spec
+}
+
+fn describe_stranded(service: &str, slots: &[&[InstanceStatus]]) -> Option<String> {
+    let first = slots.first()?[0].index;
+    let more = if slots.len() > 1 { format!(" and {} more", slots.len() - 1) } else { String::new() };
+    let until = "until a drained, cordoned, unhealthy or lost node returns";
+    Some(format!("{service}-{first}{more} cannot start or be replaced {until}"))
 }
 
 pub(crate) fn is_per_node(spec: &JobSpec) -> bool {
@@ -167,9 +228,15 @@ impl State {
         self.tables.services.get(&job)
     }
 
+    /// Returns a service's `leader`. One that an update removes stays until the update has finished.
+    pub(crate) fn leader_spec(&self, job: JobHandle) -> Option<&Leader> {
+        let stable = self.service(job)?.stable;
+        self.spec(self.job(job).spec).leader().or_else(|| self.spec(stable?.spec).leader())
+    }
+
     /// Returns the attempt that holds the lock that a service's `leader` names.
     pub(crate) fn leader_lock_holder(&self, job: JobHandle) -> Option<AttemptHandle> {
-        self.lock_holder(job, &self.spec(self.job(job).spec).leader()?.lock)
+        self.lock_holder(job, &self.leader_spec(job)?.lock)
     }
 
     /// Returns a service's unfinished instances with their indexes, by index and then by age.
@@ -250,40 +317,91 @@ impl State {
 
     /// Summarizes a service. Returns `None` if the job is not one.
     pub fn service_status(&self, job: JobHandle) -> Option<ServiceStatus> {
-        let survey = Survey::of(self, job, self.time())?;
+        let mut survey = Survey::of(self, job, self.time())?;
+        let plan = replacement::plan(&survey);
+        survey
+            .instances
+            .iter_mut()
+            .for_each(|instance| instance.hold = plan.holds.get(&instance.run).copied());
         let narrow = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
         let count = |test: fn(&&InstanceStatus) -> bool| narrow(survey.instances.iter().filter(test).count());
         let is_rolling = self.job(job).enabled
             && matches!(self.service(job)?.rollout.state, RolloutState::Rolling | RolloutState::Reverting);
         let is_settled = |instance: &InstanceStatus| {
-            instance.is_ready() && instance.due.is_none() && !instance.holds_budget
+            instance.is_ready()
+                && instance.due.is_none()
+                && (instance.proven || instance.replaces_ready_on.is_none())
         };
         let settled = !is_rolling && survey.is_complete() && survey.instances.iter().all(is_settled);
-        let deferred = count(|instance| instance.deferred && instance.outdated && !instance.is_draining());
+        let (stranded, others): (Vec<_>, Vec<_>) =
+            survey.by_index().partition(|slot| slot.iter().any(|instance| instance.stranded));
+        let at_rest = settled
+            || (!is_rolling
+                && plan.actions.is_empty()
+                && !others.is_empty()
+                && others.iter().all(|slot| matches!(slot, [only] if is_settled(only))));
+        let absent = stranded.iter().filter(|slot| {
+            survey.slots.contains_key(&slot[0].index) && !slot.iter().any(InstanceStatus::is_ready)
+        });
         let blocked = if survey.nodes_left_out > 0 {
             Some(format!(
                 "{} nodes have no instance, because the service has the maximum number",
                 survey.nodes_left_out
             ))
         } else {
-            self.check_room_for_run_of(job).err().filter(|_| !settled).map(|error| error.to_string()).or_else(
-                || {
-                    (deferred > 0).then(|| {
-                        format!(
-                            "{deferred} of the instances cannot be updated until their nodes are schedulable"
-                        )
-                    })
-                },
-            )
+            let lacks_room = self.check_room_for_run_of(job).err().filter(|_| !settled);
+            lacks_room
+                .map(|error| error.to_string())
+                .or_else(|| describe_stranded(&self.job(job).name, &stranded))
         };
         Some(ServiceStatus {
             desired: narrow(survey.slots.len() + survey.nodes_left_out),
             ready: count(|instance| instance.is_ready()),
             updated: count(|instance| !instance.outdated && !instance.is_draining()),
             settled,
+            at_rest,
+            absent: narrow(absent.count()),
             blocked,
             instances: survey.instances,
         })
+    }
+
+    /// Rejects a drain without a deadline that could never finish, because it would have to stop more instances that cannot
+    /// leave their volumes than the disruption budget allows.
+    pub(crate) fn check_drain_can_finish(&self, node: NodeHandle) -> Result<(), Rejection> {
+        let mut tied: BTreeMap<JobHandle, BTreeSet<u32>> = BTreeMap::new();
+        for step in self
+            .index
+            .attempts_on(node)
+            .filter(|attempt| self.is_ready(*attempt))
+            .map(|attempt| self.step_of_attempt(attempt))
+        {
+            if let Some((job, index)) = slot_of(self.run(step.run))
+                && !self.task_spec(step).volumes.is_empty()
+            {
+                tied.entry(job).or_default().insert(index);
+            }
+        }
+        for (job, indexes) in tied {
+            let job = self.job(job);
+            let count = indexes.len();
+            if self
+                .spec(job.spec)
+                .service
+                .as_ref()
+                .is_some_and(|service| count > service.update.max_parallel as usize)
+            {
+                return Err(Rejection::InUse(format!(
+                    "cannot drain node `{}`: {count} instances of service `{}/{}` have their volumes on it, and its disruption \
+                 budget does not allow stopping them all; pass `--deadline` to stop them anyway, or raise its \
+                 `update.max_parallel` to {count}",
+                    self.node(node).name,
+                    self.tenant(job.tenant).name,
+                    job.name
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Rejects a spec that would turn a job into a service or back, or change what the indexes of a service mean.

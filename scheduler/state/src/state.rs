@@ -208,9 +208,10 @@ impl State {
                 let spec = self.task_spec(self.step(self.task(attempt.task).step));
                 // Allow for 0.1% clock drift between hosts.
                 let drift = disconnect_timeout.0 / 1000;
-                Some(Millis(
-                    disconnect_timeout.0.saturating_add(drift).saturating_add(spec.runtime.stop_grace.0),
-                ))
+                // An instance of a service is drained before its grace period begins.
+                let drain = spec.service.as_ref().map_or(0, |service| service.drain_limit(true).0);
+                let stopping = drain.saturating_add(spec.runtime.stop_grace.0);
+                Some(Millis(disconnect_timeout.0.saturating_add(drift).saturating_add(stopping)))
             }
             OnDisconnect::KeepRunning => None,
         }

@@ -1,6 +1,7 @@
 import asyncio
 import signal
 from collections.abc import AsyncIterator, Iterator
+from typing import Any
 
 import pytest
 from cluster import Cluster, fake, free_address, shell, wait_until
@@ -142,6 +143,27 @@ def test_reports_gap_of_unknown_size(client: berth.Client, monkeypatch: pytest.M
 def grpc_error(error: str, leader: str = "", after_ms: int = 0) -> GRPCError:
     detail = ErrorDetail(error=f"ERROR_CODE_{error}", leader_address=leader, retry_after_ms=after_ms)
     return GRPCError(Status.UNAVAILABLE, error, detail)
+
+
+def test_only_waiting_calls_wait_for_the_resume(
+    client: berth.Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run = client.run(shell("recovered", "echo done"))
+    attempt = Pool._attempt
+    errors: list[GRPCError] = []
+
+    def restored(*arguments: Any) -> object:
+        if errors:
+            raise errors.pop()
+        return attempt(*arguments)
+
+    monkeypatch.setattr(Pool, "_attempt", restored)
+    errors.extend(grpc_error("AWAITING_RESUME", after_ms=1) for _ in range(3))
+    with pytest.raises(berth.Unavailable):
+        client.get(run.id)
+    assert client.wait(run.id).id == run.id
+    errors.append(grpc_error("AWAITING_RESUME", after_ms=1))
+    assert [line.text for line in client.logs(run, follow=True)] == ["done"]
 
 
 def test_tries_leader_hint_first_and_all_servers_before_backoff() -> None:

@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use berth_proto::bearer::Bearer;
+use berth_proto::convert::status::RETRY_AWAITING_RESUME_MS;
 use tokio::time::Instant;
 use tonic::{Response, Status};
 
@@ -57,6 +58,7 @@ pub(crate) use call;
 pub struct Client {
     pool: Arc<EndpointPool>,
     stale_ok: bool,
+    waits_for_resume: bool,
     /// The credentials of the caller whose requests this client forwards.
     relayed: Option<Arc<Bearer>>,
 }
@@ -68,7 +70,12 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Endpoint`] if an address is invalid or none is configured.
     pub fn connect(config: Config) -> Result<Client, Error> {
-        Ok(Client { pool: Arc::new(EndpointPool::new(config)?), stale_ok: false, relayed: None })
+        Ok(Client {
+            pool: Arc::new(EndpointPool::new(config)?),
+            stale_ok: false,
+            waits_for_resume: false,
+            relayed: None,
+        })
     }
 
     /// Returns a client that allows stale reads. Any member can serve them from its local state, even without
@@ -76,6 +83,12 @@ impl Client {
     #[must_use]
     pub fn with_stale_reads(&self) -> Client {
         Client { stale_ok: true, ..self.clone() }
+    }
+
+    /// Returns a client whose reads wait for the resume, however long it takes, instead of failing with
+    /// [`Error::AwaitingResume`].
+    pub(crate) fn waiting_for_resume(&self) -> Client {
+        Client { waits_for_resume: true, ..self.clone() }
     }
 
     /// Returns a client that sends requests on behalf of a caller at address `from`, using the caller's
@@ -199,7 +212,17 @@ impl Client {
                     Verdict::no_response(format!("no response within {} ms", timeout.as_millis()), true)
                 }
             };
-            state.handle_failure(verdict).await?;
+            let may_wait = self.waits_for_resume && state.key.is_none();
+            if may_wait
+                && matches!(&verdict, Verdict::Rejected(error) if matches!(**error, Error::AwaitingResume(_)))
+            {
+                self.pool.prefer(&endpoint);
+                tokio::time::sleep(Duration::from_millis(RETRY_AWAITING_RESUME_MS)).await;
+                // The deadline limits outages, and this server has responded.
+                state.started = Instant::now();
+            } else {
+                state.handle_failure(verdict).await?;
+            }
         }
     }
 }

@@ -61,6 +61,10 @@ pub enum Error {
     /// The logs, or the node that stores them, are unreachable.
     #[error("{}", .0.message)]
     LogsUnavailable(Rejection),
+    /// The object is unknown, but the cluster awaits its resume after a restore or promotion, which may recover it.
+    /// Waiting for a run, watching it and following its logs wait for the resume instead of failing.
+    #[error("{}", .0.message)]
+    AwaitingResume(Rejection),
     /// An internal server error. The message contains an ID for finding the details in the server's log.
     #[error("{}", .0.message)]
     Internal(Rejection),
@@ -157,6 +161,7 @@ impl Error {
             Error::AmbiguousRun(rejection) => (rejection, Code::AmbiguousRun),
             Error::Full(rejection) => (rejection, Code::Full),
             Error::LogsUnavailable(rejection) => (rejection, Code::LogsUnavailable),
+            Error::AwaitingResume(rejection) => (rejection, Code::AwaitingResume),
             Error::Internal(rejection) => (rejection, Code::Internal),
         };
         if rejection.code.is_empty() { default.as_str() } else { &rejection.code }
@@ -172,6 +177,7 @@ impl Error {
                 | Error::OutcomeUnknown { .. }
                 | Error::Overloaded { .. }
                 | Error::LogsUnavailable(_)
+                | Error::AwaitingResume(_)
         )
     }
 }

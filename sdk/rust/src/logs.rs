@@ -100,6 +100,7 @@ impl LogReader {
             follow: query.follow,
             times: query.times,
         };
+        let client = if request.follow { client.waiting_for_resume() } else { client };
         LogReader { client, request, stream, open: None, ended: false, outage: Outage::default() }
     }
 

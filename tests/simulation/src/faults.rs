@@ -302,7 +302,7 @@ impl Simulation {
         }
     }
 
-    fn change_random_health(&mut self) {
+    pub(crate) fn change_random_health(&mut self) {
         let number = self.faults.pick_agent();
         let (agent, random) = (&self.agents[number], &mut self.faults.random);
         let mut attempts = agent.world.running();

@@ -1,21 +1,23 @@
 //! An application whose instances compete for their service's leader lock, and the nodes that fence them.
 //!
 //! Instances reach the servers without their agents, and sometimes freeze. Two things are checked: a running instance
-//! that believes it leads holds the lock, and the history of all calls is linearizable.
+//! that believes it leads holds the lock, and the history of all calls is linearizable. The production
+//! [`berth_agent::leader_fence`] decides which replies an instance may believe, and when it is killed.
 
+mod proxy;
 mod server;
 
 use std::collections::BTreeMap;
 
+use berth_agent::leader_fence::Deadline;
 use berth_linearizability::{Action, Key, Operation, Outcome};
 use berth_types::id::{AttemptHandle, JobHandle, SessionId};
-use berth_types::kv::{fence_timeout, session_lifetime};
+use berth_types::kv::session_lifetime;
 use berth_types::time::{Millis, Timestamp};
 
 use crate::runtime::events::{Event, Generation};
 use crate::runtime::network::Endpoint;
 use crate::runtime::random::Random;
-use crate::server::SERVERS;
 use crate::simulation::{EPOCH, Simulation};
 
 pub(crate) const LOCK: &str = "leader";
@@ -47,6 +49,10 @@ struct Instance {
     leads: bool,
     idle_until: u64,
     pending: Option<Call>,
+    /// When the watchdog kills it.
+    fence: Option<Deadline>,
+    /// This is set while the pending call is a renewal that the fence has asked for.
+    withheld: Option<proxy::Withheld>,
 }
 
 /// The span in which a session may end.
@@ -101,14 +107,19 @@ pub(crate) enum LockEvent {
         term: u64,
         index: u64,
     },
-    Response(Call, Response),
+    Response {
+        call: Call,
+        response: Response,
+        /// The caller's session that holds the lock.
+        holder: Option<SessionId>,
+    },
 }
 
 impl LockEvent {
     pub(crate) fn server(&self) -> Option<u64> {
         match self {
             LockEvent::Request(call) | LockEvent::Confirmed { call, .. } => Some(call.server),
-            LockEvent::Tick | LockEvent::Response(..) => None,
+            LockEvent::Tick | LockEvent::Response { .. } => None,
         }
     }
 }
@@ -164,15 +175,9 @@ impl Locks {
         }
     }
 
-    /// Records the response to a call, unless its instance has stopped waiting for it.
-    fn complete(&mut self, call: Call, response: Response, now: u64) {
+    /// Records the response to a call that the application has made.
+    fn record(&mut self, call: Call, response: Response, now: u64) {
         let Some(instance) = self.instances.get_mut(&call.attempt) else { return };
-        if instance.pending.take_if(|pending| pending.id == call.id).is_none() {
-            return;
-        }
-        if matches!(response, Response::Unavailable | Response::Written(Outcome::Unknown)) {
-            instance.server = instance.server % SERVERS + 1;
-        }
         if let (_, Response::Created(id)) | (Request::Renew(id), Response::Renewed { is_valid: true }) =
             (call.request, response)
         {
@@ -182,7 +187,6 @@ impl Locks {
         }
         let action = match (call.request, response) {
             (Request::Acquire(id), Response::Written(outcome)) => {
-                instance.leads = outcome == Outcome::Applied;
                 Action::Acquire { session: id.0, value: call.id, outcome }
             }
             (Request::Release(id), Response::Written(outcome)) => {
@@ -224,11 +228,11 @@ impl Simulation {
             LockEvent::Confirmed { call, generation, term, index } => {
                 self.on_lock_confirmed(call, generation, term, index);
             }
-            LockEvent::Response(call, response) => {
+            LockEvent::Response { call, response, holder } => {
                 self.counts.lock_calls += u64::from(!matches!(response, Response::Unavailable));
                 self.history.lock().log_event(|| format!("{call:?}: {response:?}"));
                 if self.agents[call.agent].world.running().contains(&call.attempt) {
-                    self.locks.complete(call, response, self.now);
+                    self.on_lock_response(call, response, holder);
                 }
             }
         }
@@ -272,6 +276,8 @@ impl Simulation {
                     leads: false,
                     idle_until: 0,
                     pending: None,
+                    fence: None,
+                    withheld: None,
                 });
             }
         }
@@ -279,8 +285,8 @@ impl Simulation {
 
     fn run_instance(&mut self, attempt: AttemptHandle) {
         let now = self.now;
-        let Instance { agent, leads, renewed, pending, .. } = self.locks.instances[&attempt];
-        if leads && now >= renewed + fence_timeout(TTL).0 {
+        let Instance { agent, fence, pending, .. } = self.locks.instances[&attempt];
+        if fence.is_some_and(|deadline| deadline.at_ms <= now) {
             self.counts.fenced_leaders += 1;
             self.agents[agent].world.advance(Timestamp(EPOCH + now));
             self.agents[agent].world.stop(attempt);
@@ -288,18 +294,22 @@ impl Simulation {
         }
         let has_exited = !self.agents[agent].world.running().contains(&attempt);
         if let Some(call) = pending.filter(|call| has_exited || now >= call.sent + TIMEOUT_MS) {
-            self.locks.complete(call, Response::Written(Outcome::Unknown), now);
+            self.on_lock_response(call, Response::Written(Outcome::Unknown), None);
         }
         if has_exited {
             self.locks.give_up_session(attempt, now - TICK_MS);
             self.locks.instances.remove(&attempt);
         } else if let Some(call) = self.locks.next_call(attempt, now, !self.quiet) {
-            self.send_lock_event(
-                Endpoint::Agent(agent),
-                Endpoint::Server(call.server),
-                LockEvent::Request(call),
-            );
+            self.send_lock_call(call);
         }
+    }
+
+    fn send_lock_call(&mut self, call: Call) {
+        self.send_lock_event(
+            Endpoint::Agent(call.agent),
+            Endpoint::Server(call.server),
+            LockEvent::Request(call),
+        );
     }
 
     fn send_lock_event(&mut self, from: Endpoint, to: Endpoint, event: LockEvent) {

@@ -265,11 +265,11 @@ pub(super) const SUITES: &[Suite] = &[
     },
     Suite {
         name: "service-examples",
-        about: "the examples of services: a web application, an OpenSearch cluster and Spark",
+        about: "the examples of services: a web application, nginx, an OpenSearch cluster and Spark",
         steps: &[tests(
             "service-examples",
             5,
-            &[ServiceTools, OpenSearch, Spark, Uv],
+            &[ServiceTools, Nginx, OpenSearch, Spark, Uv],
             "cluster",
             &["services::examples::"],
         )

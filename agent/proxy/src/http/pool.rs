@@ -5,22 +5,25 @@
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{Either, Empty};
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use tokio::time::{Instant, sleep};
 
-use super::BUFFER_BYTES_MAX;
+use super::body::RequestBody;
+use super::transport::{ClientSocket, InstanceSocket};
+use super::{BUFFER_BYTES_MAX, HEADERS_MAX};
 use crate::balancer::{Backend, Lease, Upstream};
 use crate::frontend::Caller;
+use crate::limits::Gauge;
 use crate::server::Proxy;
+use crate::source::Source;
 
 /// Shorter than the keep-alive timeouts of common servers (Gunicorn's is 2 s), because a POST that crosses the
 /// server's FIN cannot be retried.
@@ -29,8 +32,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 const IDLE_MAX: usize = 256;
 /// Also the longest that an idle connection delays a drain.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
-
-pub(super) type RequestBody = Either<Incoming, Empty<Bytes>>;
 
 #[derive(Debug, Default)]
 pub(crate) struct Pool(Mutex<Idle>);
@@ -68,6 +69,10 @@ struct Connection {
     sender: http1::SendRequest<RequestBody>,
     driver: Driver,
     lease: Arc<Lease>,
+    /// Counts the request that hyper has not yet taken completely.
+    sending: Gauge,
+    /// Shared with the [`InstanceSocket`].
+    half_close: Arc<AtomicBool>,
     /// `None` until the first response has ended.
     idle_since: Option<Instant>,
 }
@@ -76,6 +81,9 @@ impl Connection {
     async fn new(Upstream { stream, lease }: Upstream) -> hyper::Result<Connection> {
         let mut builder = http1::Builder::new();
         builder.max_buf_size(BUFFER_BYTES_MAX).title_case_headers(true).writev(false);
+        builder.max_headers(HEADERS_MAX).preserve_header_case(true);
+        let half_close = Arc::default();
+        let stream = InstanceSocket::new(stream, Arc::clone(&half_close));
         let (sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
         let lease = Arc::new(lease);
         let watched = Arc::clone(&lease);
@@ -87,7 +95,7 @@ impl Connection {
                 () = watched.lost() => {}
             }
         })));
-        Ok(Connection { sender, driver, lease, idle_since: None })
+        Ok(Connection { sender, driver, lease, sending: Gauge::default(), half_close, idle_since: None })
     }
 
     fn is_reusable(&self) -> bool {
@@ -131,36 +139,57 @@ pub(super) struct Checkout {
     connection: Connection,
     backend: Arc<Backend>,
     caller: Arc<Caller>,
+    pub(super) client: ClientSocket,
 }
 
 impl Checkout {
-    pub(super) async fn open(caller: &Arc<Caller>, backend: Arc<Backend>) -> Option<Checkout> {
+    pub(super) async fn open(
+        caller: &Arc<Caller>,
+        client: &ClientSocket,
+        backend: Arc<Backend>,
+    ) -> Option<Checkout> {
         let idle = backend.pool.lock().connections.pop();
         let connection = match idle.filter(Connection::is_reusable) {
             Some(connection) => connection,
-            // Callers share the connection, so it has the address of none.
-            None => Box::pin(Connection::new(backend.connect(&caller.proxy, None).await?)).await.ok()?,
+            None => {
+                Box::pin(Connection::new(backend.connect(&caller.proxy, Source::Pool).await?)).await.ok()?
+            }
         };
-        Some(Checkout { connection, backend, caller: Arc::clone(caller) })
+        Some(Checkout { connection, backend, caller: Arc::clone(caller), client: client.clone() })
     }
 
     /// Sends a request. The error contains the request if none of it was written.
     pub(super) async fn send(
         &mut self,
-        request: Request<RequestBody>,
+        mut request: Request<RequestBody>,
     ) -> Result<Response<Incoming>, Box<TrySendError<Request<RequestBody>>>> {
-        let Connection { sender, driver, idle_since, .. } = &mut self.connection;
-        driver.run_until(sender.try_send_request(request)).await.map_err(|error| {
+        request.body_mut().sending = Some(self.connection.sending.hold());
+        let mut response = pin!(self.connection.sender.try_send_request(request));
+        let response = poll_fn(|context| {
+            self.drive(context);
+            response.as_mut().poll(context)
+        });
+        response.await.map_err(|error| {
             // An instance that closes every new connection would otherwise be retried in a busy loop.
-            if idle_since.is_none() && error.message().is_some() {
+            if self.connection.idle_since.is_none() && error.message().is_some() {
                 self.backend.back_off(Duration::ZERO);
             }
             Box::new(error)
         })
     }
 
+    /// Performs the connection's I/O. A client that has left looks like one that has only finished sending, so the
+    /// instance gets the same half-close, and decides.
     pub(super) fn drive(&mut self, context: &mut Context<'_>) {
         self.connection.driver.poll(context);
+        if !self.is_half_closed() && self.connection.sending.get() == 0 && self.client.has_ended(context) {
+            self.connection.half_close.store(true, Ordering::Relaxed);
+            self.connection.driver.poll(context);
+        }
+    }
+
+    pub(super) fn is_half_closed(&self) -> bool {
+        self.connection.half_close.load(Ordering::Relaxed)
     }
 
     pub(super) async fn drive_until<T>(&mut self, future: impl Future<Output = T>) -> T {
@@ -173,6 +202,9 @@ impl Checkout {
 
     /// Returns the connection to its pool once the exchange has finished. An upload can outlast its response.
     pub(super) fn release(mut self) {
+        if self.is_half_closed() {
+            return;
+        }
         if self.connection.sender.is_ready() {
             self.put_back();
         } else if !self.connection.sender.is_closed() {
@@ -186,7 +218,7 @@ impl Checkout {
     }
 
     fn put_back(self) {
-        let Checkout { mut connection, backend, caller } = self;
+        let Checkout { mut connection, backend, caller, client: _ } = self;
         connection.idle_since = Some(Instant::now());
         let mut idle = backend.pool.lock();
         if idle.connections.len() < IDLE_MAX {

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
-use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -19,6 +18,7 @@ use crate::frame;
 use crate::local::{CONNECT_TIMEOUT, Refusal, Target};
 use crate::server::Proxy;
 use crate::socket::Stream;
+use crate::source::Source;
 use crate::table::AttemptId;
 
 /// A peer that is silent for this long gets no new traffic.
@@ -102,7 +102,7 @@ impl Link {
         &self,
         proxy: &Arc<Proxy>,
         target: &Target,
-        source: Option<Ipv4Addr>,
+        source: Source,
     ) -> io::Result<Stream> {
         self.start_monitor(proxy);
         let open = async {

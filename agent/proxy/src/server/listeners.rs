@@ -16,7 +16,6 @@ use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{Error, Proxy};
-use crate::routes::Destination;
 use crate::socket::{self, BACKLOG};
 use crate::{frontend, peer};
 
@@ -243,19 +242,16 @@ impl Acceptor {
     }
 
     fn dispatch(&self, stream: TcpStream, from: SocketAddr) {
-        let (proxy, from) = (&self.proxy, from.ip().to_canonical());
+        let proxy = &self.proxy;
+        let from = socket::canonical(from);
         match &self.role {
             Role::Redirect => frontend::accept_redirected(proxy, stream, from),
-            Role::Peer(limiter) => {
-                proxy.spawn_connection(peer::serve(Arc::clone(proxy), stream, limiter.admit(from.into())))
-            }
-            Role::Published => frontend::accept_balanced(
-                proxy,
+            Role::Peer(limiter) => proxy.spawn_connection(peer::serve(
+                Arc::clone(proxy),
                 stream,
-                Destination::Published(self.address.port()),
-                from,
-                None,
-            ),
+                limiter.admit(from.ip().into()),
+            )),
+            Role::Published => frontend::accept_published(proxy, stream, from),
         }
     }
 }

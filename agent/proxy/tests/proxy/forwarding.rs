@@ -1,13 +1,14 @@
 //! What arrives at the other end, byte for byte.
 
-use std::io::ErrorKind;
-use std::net::{Shutdown, TcpListener};
+use std::io::{ErrorKind, Read as _};
+use std::net::{Shutdown, SocketAddr, TcpListener};
 use std::time::Duration;
 
 use berth_proxy::Protocol::{self, Http, Tcp};
+use berth_proxy::{Endpoint, Task};
 use socket2::SockRef;
 
-use crate::harness::{Cluster, TENANT, Wire, wait_until};
+use crate::harness::{Cluster, PORT, TENANT, Wire, wait_until};
 
 /// Runs `test` with an instance on the caller's node, and with one on another node.
 fn on_both_paths(protocol: Protocol, test: impl Fn(&Cluster, &TcpListener)) {
@@ -38,47 +39,6 @@ fn only_safe_requests_are_repeated_after_a_crash() {
 }
 
 #[test]
-fn upgrades_pass_with_the_bytes_that_follow_the_response() {
-    on_both_paths(Http, |cluster, listener| {
-        let mut client = cluster.near.connect_published();
-        client.send("GET / HTTP/1.1\r\nHost: web\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n");
-        let mut server = Wire::accept(listener);
-        let head = server.head();
-        assert!(head.contains("connection: upgrade") && head.contains("upgrade: websocket"), "{head}");
-        server.send(
-            "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\nhello\n",
-        );
-        assert!(client.head().contains("upgrade: websocket"));
-        assert_eq!(client.read_through("\n"), "hello\n");
-        client.send("bye");
-        drop(client);
-        assert_eq!(server.rest().unwrap(), "bye");
-    });
-}
-
-#[test]
-fn bodies_stream_in_both_directions_and_truncation_shows() {
-    on_both_paths(Http, |cluster, listener| {
-        let mut client = cluster.near.connect_published();
-        client.send(
-            "POST / HTTP/1.1\r\nHost: web\r\nExpect: 100-continue\r\nTransfer-Encoding: chunked\r\n\r\n",
-        );
-        assert!(client.head().starts_with("http/1.1 100"));
-        let mut server = Wire::accept(listener);
-        server.head();
-        server.send("HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n");
-        for _ in 0..2 {
-            client.send("4\r\nping\r\n");
-            server.read_through("ping\r\n");
-            server.send("4\r\npong\r\n");
-            client.read_through("pong\r\n");
-        }
-        drop(server);
-        assert_eq!(client.rest().unwrap(), "", "there must be no last chunk");
-    });
-}
-
-#[test]
 fn connection_options_stay_on_their_side() {
     on_both_paths(Http, |cluster, listener| {
         let mut client = cluster.near.connect_published();
@@ -98,21 +58,50 @@ fn connection_options_stay_on_their_side() {
 }
 
 #[test]
-fn a_client_that_leaves_cancels_its_request() {
-    on_both_paths(Http, |cluster, listener| {
-        for response in ["", "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\n"] {
-            let mut client = cluster.near.connect_published();
-            client.send("GET / HTTP/1.1\r\nHost: web\r\n\r\n");
-            let mut server = Wire::accept(listener);
-            server.head();
-            if !response.is_empty() {
-                server.send(response);
-                client.head();
-            }
-            drop(client);
-            assert_ne!(server.rest().map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
-        }
-    });
+fn every_connection_to_a_port_with_the_proxy_protocol_names_its_client() {
+    let cluster = Cluster::start();
+    let caller = cluster.near.add_task(TENANT);
+    for node in [&cluster.near, &cluster.far] {
+        let task = Task { proxy_protocol: [PORT].into(), ..node.add_task(TENANT) };
+        node.client.add_task(task.clone()).unwrap();
+        let listener = TcpListener::bind((task.address.unwrap(), PORT)).unwrap();
+        let endpoint = Endpoint { attempt: task.attempt, node: node.config.node.clone() };
+        let check = |mut client: Wire, from: [u8; 4]| {
+            let SocketAddr::V4(to) = client.0.get_ref().peer_addr().unwrap() else { panic!("not IPv4") };
+            let port = client.0.get_ref().local_addr().unwrap().port();
+            let start = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c";
+            let expected =
+                [&start[..], &from, &to.ip().octets(), &port.to_be_bytes(), &to.port().to_be_bytes()];
+            let mut server = Wire::accept(&listener);
+            let mut header = [0; 28];
+            server.0.read_exact(&mut header).unwrap();
+            assert_eq!(header[..], expected.concat());
+            client.send("data\n");
+            assert_eq!(server.read_through("\n"), "data\n");
+        };
+        cluster.route(Tcp, &[&endpoint]);
+        check(cluster.near.connect_published(), [127, 0, 0, 1]);
+        check(cluster.near.connect(&caller), caller.virtual_ip.unwrap().octets());
+        cluster.route_direct(TENANT, None, &endpoint);
+        check(cluster.near.connect(&caller), caller.virtual_ip.unwrap().octets());
+    }
+}
+
+#[test]
+fn a_request_outlasts_the_replacement_of_its_proxies_and_holds_up_a_drain() {
+    let mut cluster = Cluster::start();
+    let (endpoint, listener) = cluster.far.listen();
+    cluster.route(Http, &[&endpoint]);
+    let mut client = cluster.near.connect_published();
+    client.send("GET / HTTP/1.1\r\nHost: web\r\n\r\n");
+    let mut server = Wire::accept(&listener);
+    server.head();
+    let _replaced = [cluster.near.replace(), cluster.far.replace()];
+    // A successor answers only after its predecessor has retired.
+    cluster.near.client.status().unwrap();
+    assert_eq!(cluster.far.client.drain(endpoint.attempt).unwrap(), 1);
+    server.send("HTTP/1.1 204 No Content\r\n\r\n");
+    assert!(client.head().starts_with("http/1.1 204"));
 }
 
 #[test]

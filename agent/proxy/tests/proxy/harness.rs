@@ -98,7 +98,13 @@ impl Cluster {
             run: None,
             name: "web".into(),
             virtual_ip: self.near.address,
-            ports: vec![Port { name: "http".into(), port: PORT, protocol, publish: Some(PUBLISHED) }],
+            ports: vec![Port {
+                name: "http".into(),
+                other_names: Default::default(),
+                port: PORT,
+                protocol,
+                publish: Some(PUBLISHED),
+            }],
             ready: ready.iter().copied().cloned().collect(),
             fallback: Vec::new(),
             term: None,
@@ -190,6 +196,7 @@ impl Node {
             address: Some(address),
             virtual_ip: Some(new_address()),
             ports: [("http".into(), PORT)].into(),
+            proxy_protocol: Default::default(),
             context: Default::default(),
         };
         self.client.add_task(task.clone()).unwrap();
@@ -304,6 +311,14 @@ impl Wire {
     #[track_caller]
     pub(crate) fn head(&mut self) -> String {
         self.read_through("\r\n\r\n").to_lowercase()
+    }
+
+    pub(crate) fn half_close(&self) {
+        self.0.get_ref().shutdown(std::net::Shutdown::Write).unwrap();
+    }
+
+    pub(crate) fn reset(self) {
+        socket2::SockRef::from(self.0.get_ref()).set_linger(Some(Duration::ZERO)).unwrap();
     }
 
     pub(crate) fn rest(&mut self) -> io::Result<String> {

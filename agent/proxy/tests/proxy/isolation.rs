@@ -167,13 +167,28 @@ fn a_tenant_at_its_limit_affects_neither_others_nor_its_published_ports() {
     });
     let (caller, other) = (near.add_task(TENANT), near.add_task("other"));
     let _flood = [(); CONNECTIONS_MAX + 1].map(|()| near.connect(&other));
-    let mut held = [(); CONNECTIONS_MAX].map(|()| near.connect(&caller));
+    let mut held = [(); CONNECTIONS_MAX * 3 / 4].map(|()| near.connect(&caller));
     assert!(held.iter_mut().all(Wire::is_answered));
     assert!(!near.connect(&caller).is_answered());
     assert_eq!(near.counters().rejected_total, 1);
     assert!(near.connect_published().is_answered());
     drop(held);
     wait_until(|| near.connect(&caller).is_answered());
+}
+
+#[test]
+fn idle_connections_of_one_client_leave_room_are_reported_and_time_out() {
+    let cluster = Cluster::start();
+    let near = &cluster.near;
+    let app = near.serve();
+    cluster.route(Http, &[&app.endpoint]);
+    let mut used = near.connect_published();
+    assert!(used.is_answered());
+    let mut flood = [(); CONNECTIONS_MAX + 4].map(|()| near.connect_published());
+    assert!(Wire::open(new_address(), (near.address, PUBLISHED).into()).is_answered());
+    assert_eq!(near.client.status().unwrap().saturated_ports, [PUBLISHED].into());
+    assert_eq!(flood[0].rest().unwrap(), "");
+    assert!(used.is_answered());
 }
 
 #[test]
@@ -237,7 +252,8 @@ fn a_tenant_that_does_not_read_holds_only_its_share_of_memory() {
     let open = |_| {
         [near.connect(&caller), Wire::accept(&listener), near.connect_published(), Wire::accept(&listener)]
     };
-    let mut flood = Vec::from_iter((0..CONNECTIONS_MAX).flat_map(open).map(|wire| wire.0.into_inner()));
+    let mut flood =
+        Vec::from_iter((0..CONNECTIONS_MAX * 3 / 4).flat_map(open).map(|wire| wire.0.into_inner()));
     let opened = flood.len();
     for stream in &flood {
         stream.set_nonblocking(true).unwrap();

@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "the harness fails the test by panicking")]
 
 mod availability;
+mod conformance;
 mod forwarding;
 mod harness;
 mod isolation;

@@ -2,10 +2,8 @@
 //! server decides when a certificate is due, so the node's own clock does not matter.
 
 use std::error::Error;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fs, io};
 
 use berth_daemon::metrics::{Gauge, Registry};
 use berth_proto::v1::join_client::JoinClient;
@@ -16,31 +14,11 @@ use tokio::time::sleep;
 
 use super::ServerChannel;
 
-/// The file, next to the certificate, with the addresses of the servers for the agent's next start.
-const SERVERS: &str = "servers";
 /// The pause between two requests. The server holds each request until something may have changed.
 const POLL_PAUSE: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(15);
 
-/// Returns the server addresses that were last saved in a credentials directory.
-pub fn saved_servers(keys: &Credentials) -> Vec<String> {
-    servers_in(keys.dir()).unwrap_or_default()
-}
-
-pub(crate) fn servers_in(dir: &Path) -> io::Result<Vec<String>> {
-    Ok(fs::read_to_string(dir.join(SERVERS))?.lines().map(str::to_owned).collect())
-}
-
-/// Saves the server addresses in the directory of the credentials or of the proxy.
-///
-/// # Errors
-/// Fails if the file cannot be written.
-pub fn save_servers(dir: &Path, servers: &[String]) -> io::Result<()> {
-    berth_durable::create_private_dir(dir)?;
-    berth_durable::write_private_file(&dir.join(SERVERS), servers.join("\n").as_bytes())
-}
-
-/// Keeps a node's certificate and its saved server addresses up to date. Cheap to clone.
+/// Keeps a node's certificate up to date. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Renewer {
     keys: Option<Arc<Credentials>>,
@@ -88,12 +66,9 @@ impl Renewer {
             .renew_node(request)
             .await
             .map_err(|status| status.message().to_owned())?;
-        let RenewNodeReply { issued, servers } = reply.into_inner();
+        let RenewNodeReply { issued } = reply.into_inner();
         let (renewer, keys) = (self.clone(), Arc::clone(keys));
         let store = move || -> Result<bool, Box<dyn Error + Send + Sync>> {
-            if !servers.is_empty() && servers != saved_servers(&keys) {
-                save_servers(keys.dir(), &servers)?;
-            }
             let Some(issued) = issued else { return Ok(false) };
             let (certificate, keyring) = (issued.certificate.to_vec(), Keyring::decode(&issued.keyring)?);
             keys.renew_node(&key, &CredentialBundle { certificate, keyring, signed_epoch: None })?;

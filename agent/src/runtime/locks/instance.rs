@@ -1,7 +1,4 @@
-//! Makes calls for one instance, and keeps its fence armed exactly while it may believe that it is the leader.
-//!
-//! Every reply says which of the instance's sessions holds the leader lock. Replies can be reordered, so one that
-//! disagrees with the fence only triggers a renewal. That is made under the fence's lock, and decides.
+//! Makes calls for one instance, and performs the steps of [`crate::leader_fence`] before it returns a reply.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,15 +8,14 @@ use std::time::Duration;
 use berth_proto::agent::kv_put::Condition;
 use berth_proto::agent::kv_write_request::Write;
 use berth_proto::agent::{
-    KvOutcome, KvPut, KvReadReply, KvReadRequest, KvWriteReply, KvWriteRequest, LeaderLock, SessionOptions,
+    KvPut, KvReadReply, KvReadRequest, KvWriteReply, KvWriteRequest, LeaderLock, SessionOptions,
 };
 use berth_proxy::Task;
 use berth_shim::clock;
 use berth_shim::fence::{Deadline, Fence, FenceGuard};
 use berth_shim::process::Process;
 use berth_shim::record::{RUN_FILE, Record, RunRecord};
-use berth_types::kv::fence_timeout;
-use berth_types::time::Millis;
+use berth_types::time::{BootTime, Millis};
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 use tokio::task::spawn_blocking;
@@ -27,6 +23,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Error;
 use super::servers::{Connections, Renewal};
+use crate::leader_fence::{Renewed, Step, Verdict, WriteKind};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a request waits for the shim to record a task that has just started.
@@ -72,46 +69,34 @@ impl Instance {
         request: KvReadRequest,
     ) -> Result<KvReadReply, Error> {
         let reply = servers.read(KvReadRequest { attempt: self.task.attempt.0, ..request }).await?;
-        self.reconcile(servers, reply.leader).await?;
+        self.drive(servers, Step::after_read(holder(reply.leader)?)).await?;
         Ok(reply)
     }
 
     pub(super) async fn write(&self, servers: &Connections<'_>, write: Write) -> Result<KvWriteReply, Error> {
+        let kind = match write {
+            Write::Put(KvPut { condition: Some(Condition::Acquire(session)), .. }) => {
+                WriteKind::Acquire(session)
+            }
+            Write::DestroySession(session) => WriteKind::DestroySession(session),
+            _ => WriteKind::Other,
+        };
         // An instance must not get a lock for which it cannot be fenced.
-        if matches!(write, Write::Put(KvPut { condition: Some(Condition::Acquire(_)), .. })) {
+        if matches!(kind, WriteKind::Acquire(_)) {
             let fence = self.fence().await?.clone();
             blocking(move || fence.check_share()).await?;
         }
-        let (attempt, requested_ms) = (self.task.attempt.0, clock::boot_ms());
-        let reply =
-            servers.write(KvWriteRequest { attempt, write: Some(write.clone()), requested_ms }).await?;
-        match self.fence_after_write(servers, write, &reply).await {
+        let reply = servers.write(self.write_request(write)).await?;
+        let step = Step::after_write(kind, reply.outcome(), holder(reply.leader)?);
+        match self.drive(servers, step).await {
             Ok(()) => Ok(reply),
             Err(Error::Unavailable(cause)) => Err(Error::OutcomeUnknown(cause)),
             Err(error) => Err(error),
         }
     }
 
-    async fn fence_after_write(
-        &self,
-        servers: &Connections<'_>,
-        write: Write,
-        reply: &KvWriteReply,
-    ) -> Result<(), Error> {
-        match (write, reply.outcome()) {
-            (_, KvOutcome::InvalidSession) => return Err(Error::InvalidSession),
-            // The session may have expired right after it got the lock, in which case `leader` no longer names it.
-            (Write::Put(KvPut { condition: Some(Condition::Acquire(session)), .. }), KvOutcome::Applied) => {
-                self.renew(servers, session).await?.ok_or(Error::InvalidSession)?;
-            }
-            (Write::DestroySession(session), _) => {
-                if let Some(guard) = self.lock_if_armed_for(session).await? {
-                    self.set(guard, None).await?;
-                }
-            }
-            _ => self.reconcile(servers, reply.leader).await?,
-        }
-        Ok(())
+    fn write_request(&self, write: Write) -> KvWriteRequest {
+        KvWriteRequest { attempt: self.task.attempt.0, write: Some(write), requested_ms: clock::boot_ms() }
     }
 
     /// Returns `None` if the instance has no such session.
@@ -121,44 +106,36 @@ impl Instance {
         session: u64,
     ) -> Result<Option<SessionOptions>, Error> {
         let renewal = servers.renew(self.task.attempt.0, session).await?;
-        let Some(extended) = deadline(session, &renewal) else { return Ok(None) };
-        if let Some(guard) = self.lock_if_armed_for(session).await?
-            && guard.deadline().is_some_and(|current| current.at_ms < extended.at_ms)
-        {
-            self.set(guard, Some(extended)).await?;
+        let step = Step::after_renewal(parse_renewal(session, &renewal)?);
+        match self.drive(servers, step).await {
+            Ok(()) => Ok(renewal.reply.session),
+            Err(Error::InvalidSession) => Ok(None),
+            Err(error) => Err(error),
         }
-        self.reconcile(servers, renewal.reply.leader).await?;
-        Ok(renewal.reply.session)
     }
 
-    /// Arms or disarms the fence. The instance may see the reply that contained `observed` only if this succeeds.
-    async fn reconcile(&self, servers: &Connections<'_>, observed: Option<LeaderLock>) -> Result<(), Error> {
-        let held = holder(observed)?;
-        if held.is_none() && !self.fence().await?.exists() {
-            return Ok(());
-        }
-        let guard = match (self.lock().await, held) {
-            // Another instance took the tenant's last watchdog during the request, so the lock must be given back.
-            (Err(error), Some(session)) if error.kind() == io::ErrorKind::QuotaExceeded => {
-                let write = Some(Write::DestroySession(session));
-                let attempt = self.task.attempt.0;
-                servers.write(KvWriteRequest { attempt, write, requested_ms: clock::boot_ms() }).await?;
-                return Err(error.into());
-            }
-            (result, _) => result?,
-        };
-        let armed = guard.deadline().map(|deadline| deadline.session);
-        let Some(session) = held.or(armed).filter(|_| held != armed) else { return Ok(()) };
-        let renewal = servers.renew(self.task.attempt.0, session).await?;
-        match (deadline(session, &renewal), holder(renewal.reply.leader)?) {
-            (Some(deadline), Some(holder)) if holder == session && deadline.at_ms > clock::boot_ms() => {
-                self.set(guard, Some(deadline)).await
-            }
-            // Only the instance itself can take a lock from a live session.
-            (Some(_), None) if held.is_none() => self.set(guard, None).await,
-            // The instance has lost the lock without giving it up, and may not have noticed. It stays fenced.
-            (None, _) if held.is_none() => Ok(()),
-            _ => Err(Error::Unconfirmed),
+    /// Performs the steps that follow a reply. The instance may see that reply only if this succeeds.
+    async fn drive(&self, servers: &Connections<'_>, mut step: Step) -> Result<(), Error> {
+        let mut guard = None;
+        loop {
+            step = match step {
+                Step::Lock(locking) => {
+                    guard = self.lock_for(servers, locking.holder).await?;
+                    locking.on_locked(guard.as_ref().and_then(FenceGuard::deadline))
+                }
+                Step::Renew(renewing) => {
+                    let renewal = servers.renew(self.task.attempt.0, renewing.session).await?;
+                    renewing
+                        .on_renewed(parse_renewal(renewing.session, &renewal)?, BootTime(clock::boot_ms()))
+                }
+                Step::Store(storing) => {
+                    self.set(guard.take().ok_or(Error::Unconfirmed)?, storing.deadline).await?;
+                    storing.on_stored()
+                }
+                Step::Finish(Verdict::Deliver) => return Ok(()),
+                Step::Finish(Verdict::SessionEnded) => return Err(Error::InvalidSession),
+                Step::Finish(Verdict::Unconfirmed) => return Err(Error::Unconfirmed),
+            };
         }
     }
 
@@ -176,12 +153,23 @@ impl Instance {
         Ok(())
     }
 
-    async fn lock_if_armed_for(&self, session: u64) -> io::Result<Option<FenceGuard>> {
-        if !self.fence().await?.exists() {
+    /// Locks the fence. Returns `None` if the instance has never been the leader, and so needs no watchdog.
+    async fn lock_for(
+        &self,
+        servers: &Connections<'_>,
+        holder: Option<u64>,
+    ) -> Result<Option<FenceGuard>, Error> {
+        if holder.is_none() && !self.fence().await?.exists() {
             return Ok(None);
         }
-        let guard = self.lock().await?;
-        Ok(guard.deadline().is_some_and(|deadline| deadline.session == session).then_some(guard))
+        match (self.lock().await, holder) {
+            // Another instance took the tenant's last watchdog during the request, so the lock must be given back.
+            (Err(error), Some(session)) if error.kind() == io::ErrorKind::QuotaExceeded => {
+                servers.write(self.write_request(Write::DestroySession(session))).await?;
+                Err(error.into())
+            }
+            (result, _) => Ok(Some(result?)),
+        }
     }
 
     /// Polls for the lock, because waiting for it would let tenants occupy threads.
@@ -214,10 +202,9 @@ fn holder(lock: Option<LeaderLock>) -> Result<Option<u64>, Error> {
     Ok(lock.ok_or(Error::Unconfirmed)?.session)
 }
 
-/// Returns how long a renewal lets a leader run, or `None` if the session has ended.
-fn deadline(session: u64, renewal: &Renewal) -> Option<Deadline> {
-    let ttl = Millis(renewal.reply.session.as_ref()?.ttl_ms);
-    Some(Deadline { session, at_ms: (renewal.sent + fence_timeout(ttl)).0 })
+fn parse_renewal(session: u64, renewal: &Renewal) -> Result<Renewed, Error> {
+    let ttl = renewal.reply.session.as_ref().map(|options| Millis(options.ttl_ms));
+    Ok(Renewed { session, sent: renewal.sent, ttl, holder: holder(renewal.reply.leader)? })
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {

@@ -29,6 +29,7 @@ pub(super) struct Findings {
     /// The values of the node attributes for these lists, which are absent if the lists are empty.
     pub(super) unreachable_nodes: Option<String>,
     pub(super) occupied_ports: Option<String>,
+    pub(super) saturated_ports: Option<String>,
 }
 
 struct Checker {
@@ -60,13 +61,15 @@ impl Checker {
         let status = proxy.as_ref().ok().and_then(Option::as_ref);
         let unreachable_nodes = list(status.iter().flat_map(|status| &status.unreachable_peers));
         let occupied_ports = list(status.iter().flat_map(|status| status.unavailable_ports.keys()));
+        let saturated_ports = list(status.iter().flat_map(|status| &status.saturated_ports));
         let error = firewall.and(proxy).err();
         self.failures = if error.is_some() { self.failures.saturating_add(1) } else { 0 };
         if (1..=FAILURES_MAX).contains(&self.failures) {
             tracing::warn!(error, "the check of the node's network has failed");
         }
         let problem = error.filter(|_| self.failures >= FAILURES_MAX);
-        lock(&self.network.state).findings = Findings { problem, unreachable_nodes, occupied_ports };
+        lock(&self.network.state).findings =
+            Findings { problem, unreachable_nodes, occupied_ports, saturated_ports };
         self
     }
 

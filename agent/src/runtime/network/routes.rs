@@ -174,6 +174,11 @@ fn port(port: &RoutePort, publish: Option<u32>) -> Option<Port> {
         port: port.port.try_into().ok()?,
         protocol: if port.http { Protocol::Http } else { Protocol::Tcp },
         publish: publish.and_then(|port| port.try_into().ok()),
+        other_names: port
+            .other_names
+            .iter()
+            .map(|(attempt, name)| (AttemptId(*attempt), (!name.is_empty()).then(|| name.clone())))
+            .collect(),
     })
 }
 

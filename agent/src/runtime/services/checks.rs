@@ -21,7 +21,9 @@ pub(super) async fn run(instance: &Instance, since: BootTime) -> Option<Result<(
     match &instance.service.health.check {
         HealthCheck::Running => Some(Ok(())),
         HealthCheck::Tcp { port } => Some(within(limit, instance.connect(port)).await.map(drop)),
-        HealthCheck::Http { port, path } => Some(within(limit, http(instance, port, path)).await),
+        HealthCheck::Http { port, path, host, status } => {
+            Some(within(limit, http(instance, port, path, host.as_deref(), *status)).await)
+        }
         HealthCheck::Command(words) => command(instance, words.clone(), limit).await,
         HealthCheck::Notify { watchdog } => {
             let now = Now::read().boot;
@@ -39,12 +41,19 @@ pub(super) async fn within<T>(
     timeout(limit.into(), work).await.unwrap_or_else(|_| Err(format!("timed out after {limit}")))
 }
 
-async fn http(instance: &Instance, port: &str, path: &str) -> Result<(), String> {
-    let status = instance.get(port, path, |response| ready(Ok(response.status()))).await?;
-    if status.is_success() || status.is_redirection() {
-        Ok(())
-    } else {
-        Err(format!("GET {path} returned {status}"))
+async fn http(
+    instance: &Instance,
+    port: &str,
+    path: &str,
+    host: Option<&str>,
+    expected: Option<u16>,
+) -> Result<(), String> {
+    let status = instance.get(port, path, host, |response| ready(Ok(response.status()))).await?;
+    match expected {
+        Some(expected) if status.as_u16() == expected => Ok(()),
+        Some(expected) => Err(format!("GET {path} returned {status} instead of {expected}")),
+        None if status.is_success() || status.is_redirection() => Ok(()),
+        None => Err(format!("GET {path} returned {status}")),
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use berth_executors::inspect::{AttemptRef, Inspector};
+use berth_proxy::Addresses;
 use berth_shim::cgroup::LiveUsage;
 use berth_shim::progress::Progress;
 use berth_types::id::AttemptHandle;
@@ -12,6 +13,7 @@ use hyper::client::conn::http1;
 use hyper::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 
@@ -42,7 +44,15 @@ impl Instance {
         let stream = TcpStream::connect(find()?).await;
         // If the task has ended meanwhile, its address may belong to another one.
         find()?;
-        stream.map_err(|error| format!("cannot connect to port `{port}`: {}", error.kind()))
+        let failed = |error: std::io::Error| format!("cannot connect to port `{port}`: {}", error.kind());
+        let mut stream = stream.map_err(failed)?;
+        if self.service.port(port).is_some_and(|port| port.proxy_protocol) {
+            let client = stream.local_addr().map_err(failed)?;
+            let server = stream.peer_addr().map_err(failed)?;
+            let header = Addresses { client, server }.proxy_header().map_err(failed)?;
+            stream.write_all(&header).await.map_err(failed)?;
+        }
+        Ok(stream)
     }
 
     /// Sends a GET request, and keeps the connection open until `read` returns. Redirects are not followed.
@@ -50,11 +60,12 @@ impl Instance {
         &self,
         port: &str,
         path: &str,
+        host: Option<&str>,
         read: impl FnOnce(Response<Incoming>) -> F,
     ) -> Result<T, String> {
         let failed = |error: hyper::Error| format!("cannot GET {path}: {error}");
         let request = Request::get(path)
-            .header(HOST, "localhost")
+            .header(HOST, host.unwrap_or("localhost"))
             .header(USER_AGENT, "berth-agent")
             .header(ACCEPT, "text/plain;version=0.0.4, */*;q=0.1")
             .header(CONNECTION, "close")

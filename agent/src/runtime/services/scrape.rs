@@ -21,7 +21,7 @@ const PREFIX: &str = "berth_instance_";
 pub(super) async fn scrape(instance: &Instance, counters: impl Future<Output = Option<Counters>>) -> String {
     let application = async {
         let endpoint = instance.service.metrics.as_ref()?;
-        Some(within(TIMEOUT, instance.get(&endpoint.port, &endpoint.path, read_text)).await)
+        Some(within(TIMEOUT, instance.get(&endpoint.port, &endpoint.path, None, read_text)).await)
     };
     let (usage, counters, reported, application) = tokio::join!(
         timeout(TIMEOUT.into(), instance.usage()),

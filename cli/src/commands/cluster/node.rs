@@ -1,7 +1,8 @@
 //! `berth node list | show | cordon | drain | undrain | remove | revoke | admit | bind | unbind`
 
+use std::collections::BTreeSet;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use berth_client::api::{NodeBinding, NodeView};
 use berth_client::{Client, Error};
@@ -23,6 +24,9 @@ use crate::view::node as view;
 
 /// Poll interval while waiting for a drain to finish.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How often a drain that has not finished looks for the reasons.
+const DRAIN_EXPLAIN_INTERVAL: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Node {
@@ -218,7 +222,7 @@ async fn warn_about_volumes(session: &Session, client: &Client, node: &str) {
     let names = volumes_on(client, node).await.join(", ");
     if !names.is_empty() {
         session.output.warn(&format!(
-            "tasks that use these volumes will wait until the node is undrained: {names}; to move the \
+            "new tasks that use these volumes will wait until the node is undrained: {names}; to move the \
              files, undrain the node and copy them with a job"
         ));
     }
@@ -245,6 +249,24 @@ fn status_line(node: &NodeView) -> String {
     berth_spec::escape(&format!("{}: {}, {tasks}{deadline}", node.name, labels::node(node)))
 }
 
+/// Describes the service instances that are still on a node, and the unready ones for which they may be waiting.
+async fn remaining_instances(client: &Client, node: &str) -> Result<BTreeSet<String>, Error> {
+    let mut lines = BTreeSet::new();
+    for listed in client.services(None, None).collect().await?.iter().filter(|service| !service.settled) {
+        let instances = client.service(&listed.tenant, &listed.name).await?.instances;
+        if instances.iter().any(|instance| instance.node == node) {
+            let relevant =
+                instances.iter().filter(|instance| instance.node == node || instance.state != "ready");
+            lines.extend(
+                relevant.map(|instance| {
+                    format!("{}/{}", listed.tenant, crate::view::service::instance(instance))
+                }),
+            );
+        }
+    }
+    Ok(lines)
+}
+
 /// Waits until no task runs on a node. Prints the number of remaining tasks whenever it changes.
 async fn wait_until_drained(
     session: &Session,
@@ -254,6 +276,8 @@ async fn wait_until_drained(
 ) -> Result<Exit, Failure> {
     let mut deadline = pin!(tokio::time::sleep(limit.map_or(Duration::MAX, DurationArg::get)));
     let mut last_reported = None;
+    let mut reasons = BTreeSet::new();
+    let mut next_explanation = Instant::now() + DRAIN_EXPLAIN_INTERVAL;
     loop {
         match client.node(name).await {
             Ok(node) if node.attempts == 0 => return print_status(session, &node),
@@ -264,6 +288,15 @@ async fn wait_until_drained(
             Ok(node) => {
                 if last_reported.replace(node.attempts) != Some(node.attempts) {
                     session.output.info(&status_line(&node));
+                }
+                if Instant::now() >= next_explanation {
+                    // The reasons are only a help, so the wait goes on without them.
+                    let current = Box::pin(remaining_instances(client, name)).await.unwrap_or_default();
+                    current
+                        .difference(&reasons)
+                        .for_each(|line| session.output.info(&berth_spec::escape(line)));
+                    reasons = current;
+                    next_explanation = Instant::now() + DRAIN_EXPLAIN_INTERVAL;
                 }
             }
             Err(error) if error.is_retryable() => {

@@ -58,7 +58,8 @@ impl Agent {
             TaskLifetime::OutliveAgent,
             &tasks,
         )
-        .await?;
+        .await
+        .map_err(|failure| daemons::first_cause(&tasks, failure))?;
         for missing in &started.missing {
             tracing::warn!(missing, "task isolation is reduced on this node");
         }

@@ -98,7 +98,10 @@ impl Dev {
         daemons::unmount_secrets(&dir.path().join("agent"));
         let path = dir.path().to_owned();
         dir.close().unwrap_or_else(|error| warn(&format!("cannot remove {}: {error}", path.display())));
-        result
+        result.map_err(|failure| match failure.exit() {
+            Exit::Ok | Exit::Interrupted => failure,
+            _ => daemons::first_cause(&tasks, failure),
+        })
     }
 
     fn log(&self) -> telemetry::Config {

@@ -109,8 +109,14 @@ impl Server {
         let tasks = Tasks::new();
         shutdown::on_signals(&tasks)?;
         let ui = ServerUi::prepare(&loaded.server)?;
-        let started = daemons::start_server(&loaded.server, &tasks).await?;
-        ui.start(&tasks).await?;
+        let started = daemons::start_server(&loaded.server, &tasks)
+            .await
+            .map_err(|failure| daemons::first_cause(&tasks, failure))?;
+        if let Err(failure) = ui.start(&tasks).await {
+            // A server that must stop closes its socket first, and reports why only once it has shut down.
+            let _ = tasks.shutdown(SHUTDOWN_TIMEOUT).await;
+            return Err(daemons::first_cause(&tasks, failure));
+        }
         tracing::info!(clients = %started.clients, metrics = %started.metrics, "server started");
         if started.promotion.run_until_cancelled(tasks.stopping()).await.is_some() {
             return wait_for_shutdown(&tasks).await;

@@ -50,13 +50,14 @@ impl Volume {
 }
 
 fn table(volumes: &[VolumeView]) -> String {
-    let mut table = Table::new(["VOLUME", "NODE", "CREATED"]);
+    let mut table = Table::new(["VOLUME", "NODE", "CREATED", "OWNER"]);
     for volume in volumes {
         let node = if volume.node.is_empty() { "removed" } else { &volume.node };
         table.row([
             format!("{}/{}", volume.tenant, volume.name),
             node.to_owned(),
             units::timestamp(volume.created_ms),
+            volume.owner.clone(),
         ]);
     }
     table.render()

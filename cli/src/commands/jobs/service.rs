@@ -71,7 +71,7 @@ pub(crate) enum Service {
     },
     /// Stop all instances, until the service is applied again
     Stop(Change),
-    /// Stop a service and delete it; its volumes are kept
+    /// Stop a service and delete it; its volumes are kept, and with them its keys
     Delete {
         #[command(flatten)]
         service: ServiceArg,

@@ -74,7 +74,11 @@ enum StreamFilter {
 impl Logs {
     pub(crate) async fn run(mut self, session: &Session) -> Result<Exit, Failure> {
         let client = session.client()?;
-        let mut named = self.run.resolve(&client).await?;
+        let mut named = if self.follow {
+            Box::pin(self.run.resolve_waiting(session, &client)).await?
+        } else {
+            self.run.resolve(&client).await?
+        };
         if let Named::Service(selection) = &mut named {
             selection.index = selection.index.or_else(|| self.index.take());
             if self.task.is_some() || self.index.is_some() {

@@ -100,8 +100,7 @@ impl Run {
             Run::Show { run, tasks, .. } => Box::pin(show(session, &client, &run, tasks)).await,
             Run::Wait { run, wait_timeout } => {
                 let timeout = wait_timeout.map(DurationArg::get);
-                let run = run.find(&client).await?.id;
-                Box::pin(wait(session, &client, &run, timeout, &[])).await
+                Box::pin(wait::find_and_wait(session, &client, &run, timeout)).await
             }
             Run::Cancel(cancel) => Box::pin(cancel.run(session, &client)).await,
             Run::Retry(retry) => Box::pin(retry.run(session, &client)).await,

@@ -122,7 +122,8 @@ impl Why {
         let parts = slash.map(|at| (&self.target[..at], &self.target[at + 1..]));
         match (resolve(client, &self.target, &self.tenant).await, parts) {
             (Err(failure), Some((run, task))) if failure.exit() != Exit::Unavailable => {
-                let run = resolve(client, run, &self.tenant).await.map_err(|_| failure)?;
+                let run = resolve(client, run, &self.tenant).await;
+                let run = run.map_err(|second| if second.is_awaiting_resume() { second } else { failure })?;
                 Ok((run, Some(task)))
             }
             (found, _) => Ok((found?, None)),

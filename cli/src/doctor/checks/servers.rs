@@ -40,6 +40,12 @@ const METRIC_CHECKS: &[MetricCheck] = &[
         alert: "BerthSearchIndexLag",
     },
     MetricCheck {
+        check: "standby_lag",
+        is_failing: |server| server.metric("berth_scheduler_standby_lag_seconds") > 60,
+        text: "a standby lacks entries or blobs from more than a minute ago; see `berth operator standby`",
+        alert: "BerthStandbyLagging",
+    },
+    MetricCheck {
         check: "schedules_late",
         is_failing: |server| {
             server.metric("berth_scheduler_timer_lag_seconds") > 60

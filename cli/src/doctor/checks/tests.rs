@@ -1,6 +1,7 @@
 use berth_client::api::{
     AlarmKind, CertificateView, DrainView, ExecutorStatus, MemberView, NodeBinding, NodeFacts, NodeRelease,
-    PoolSpec, Release, RetentionView, Scaling, TokenView, UnhealthyView, UpgradeStatusReply,
+    PoolSpec, Release, RetentionView, Scaling, ServiceInstanceView, TokenView, UnhealthyView,
+    UpgradeStatusReply,
 };
 
 use super::*;
@@ -72,6 +73,8 @@ fn checks_metrics_of_each_server() {
         ("berth_logs_unindexed_bytes 90000000", "search_index_lag"),
         ("berth_scheduler_timer_lag_seconds 90", ""),
         ("berth_scheduler_timer_lag_seconds 90\nberth_scheduler_leading_servers 1", "schedules_late"),
+        ("berth_scheduler_standby_lag_seconds 60", ""),
+        ("berth_scheduler_standby_lag_seconds 61", "standby_lag"),
         ("berth_raft_recent_fsync_milliseconds 600", "disk_slow"),
         ("berth_scheduler_nearly_full_tenants 1\nberth_scheduler_leading_servers 1", "tenant_near_share"),
         ("berth_raft_election_backoff_level 3", "elections_failing"),
@@ -87,6 +90,10 @@ fn lost_node_is_a_problem_unless_drained() {
     let with = |other| checks(|survey| survey.nodes = Some(vec![node("a"), other]));
     let drained = NodeView { drain: Some(DrainView::default()), ..lost("b") };
     assert_eq!(with(drained.clone()), "node_drained");
+    assert_eq!(
+        with(NodeView { attempts: 1, state: NodeState::Ready.into(), ..drained.clone() }),
+        "node_draining"
+    );
     let certificate = Some(CertificateView { revoked: true, ..CertificateView::default() });
     assert_eq!(with(NodeView { attempts: 1, certificate, ..drained.clone() }), "node_revoked");
     assert_eq!(with(NodeView { attempts: 1, ..drained }), "node_lost node_drained");
@@ -98,6 +105,7 @@ fn lost_node_is_a_problem_unless_drained() {
     };
     assert_eq!(with(reporting("berth.unreachable_nodes", "gone,b")), "proxy_unreachable");
     assert_eq!(with(reporting("berth.occupied_ports", "443")), "port_occupied");
+    assert_eq!(with(reporting("berth.saturated_ports", "443")), "port_saturated");
     let weak = ExecutorStatus { ready: true, missing: vec![1], ..ExecutorStatus::default() };
     let facts = NodeFacts { executors: vec![ExecutorStatus::default(), weak], ..NodeFacts::default() };
     assert_eq!(with(NodeView { facts: Some(facts), ..node("b") }), "executor_off weak_isolation");
@@ -201,5 +209,18 @@ fn autoscaled_pool_needs_working_provider() {
             Some(PoolSpec { scaling: Some(Scaling { max, ..Scaling::default() }), ..PoolSpec::default() });
         let pool = PoolView { spec, error: error.map(str::to_owned), ..PoolView::default() };
         assert_eq!(checks(|survey| survey.pools.push(pool)), check);
+    }
+}
+
+#[test]
+fn reports_a_service_without_a_ready_leader() {
+    for (leader, state, check) in [
+        (true, "ready", ""),
+        (true, "unready", "service_without_leader"),
+        (false, "ready", "service_without_leader"),
+    ] {
+        let instance = ServiceInstanceView { leader, state: state.into(), ..ServiceInstanceView::default() };
+        let service = ServiceView { instances: vec![instance], ..ServiceView::default() };
+        assert_eq!(checks(|survey| survey.leader_services.push(service)), check);
     }
 }

@@ -2,40 +2,42 @@
 //! process runs as, and each task sees them as its own. See mount_setattr(2).
 
 use std::ffi::{CStr, CString};
-use std::fs::{self, DirBuilder, File};
+use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::waitpid;
-use nix::unistd::{Gid, Pid, Uid, chown, pause};
+use nix::unistd::{Pid, pause};
 
 use crate::record::VolumeSpec;
 use crate::sys::{self, MountAttributes, Namespaces};
 
 /// The on-disk owner of volume files. It is outside the default UID range for runs, and no process runs as
 /// it.
-const OWNER: u32 = 0x7000_0000 - 1;
+pub const VOLUME_OWNER: u32 = 0x7000_0000 - 1;
 
 /// A bind mount that is not yet attached to the mount tree. See open_tree(2).
 #[derive(Debug)]
 pub(crate) struct DetachedMount(OwnedFd);
 
 impl DetachedMount {
-    /// Creates a mount of a volume in which its files appear to belong to `user` and `group`. Creates the
-    /// volume's directory if necessary.
+    /// Creates a mount of a volume in which its files appear to belong to `user` and `group`.
     ///
     /// # Errors
-    /// Returns an error if the directory cannot be created, or its file system does not support ID-mapped
+    /// Returns an error if the directory does not exist, or its file system does not support ID-mapped
     /// mounts.
     pub(crate) fn volume(spec: &VolumeSpec, user: u32, group: u32) -> io::Result<DetachedMount> {
-        create_volume_dir(&spec.source)?;
         let attributes = if spec.read_only { MountAttributes::READ_ONLY } else { MountAttributes::NONE };
-        DetachedMount::new(&spec.source, attributes, Some(&IdMapping::single(OWNER, user, group)?), false)
+        DetachedMount::new(
+            &spec.source,
+            attributes,
+            Some(&IdMapping::single(VOLUME_OWNER, user, group)?),
+            false,
+        )
     }
 
     /// Creates a recursive bind mount of a host directory, with an ID mapping.
@@ -80,21 +82,6 @@ pub(crate) fn mount_for_user(spec: &VolumeSpec, user: u32, group: u32, owner: Op
         None => DetachedMount::volume(spec, user, group)?,
     };
     Ok(mount.attach(&CString::new(spec.target.as_os_str().as_bytes())?)?)
-}
-
-fn create_volume_dir(dir: &Path) -> io::Result<()> {
-    if dir.is_dir() {
-        return Ok(());
-    }
-    if let Some(parent) = dir.parent() {
-        DirBuilder::new().recursive(true).mode(0o700).create(parent)?;
-    }
-    // Another task may create the same volume concurrently. Both set the same owner.
-    match DirBuilder::new().mode(0o700).create(dir) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-        _ => {}
-    }
-    Ok(chown(dir, Some(Uid::from_raw(OWNER)), Some(Gid::from_raw(OWNER)))?)
 }
 
 /// The ID mapping of a mount, in the form of a user namespace that this file descriptor keeps alive.

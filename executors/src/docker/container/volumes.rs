@@ -15,6 +15,7 @@ use nix::mount::{MntFlags, umount2};
 
 use super::permissions::User;
 use crate::executor::Launch;
+use crate::volumes;
 
 #[derive(Debug, Clone)]
 pub struct VolumeConfig {
@@ -27,10 +28,11 @@ pub struct VolumeConfig {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("cannot mount volume {volume}: {cause}")]
-pub(crate) struct Error {
-    volume: String,
-    cause: String,
+pub(crate) enum Error {
+    #[error(transparent)]
+    Open(#[from] volumes::Error),
+    #[error("cannot mount volume {volume}: {cause}")]
+    Mount { volume: String, cause: String },
 }
 
 /// The staging mounts of one attempt. They are unmounted on drop.
@@ -60,8 +62,8 @@ impl StagingMounts {
             staged.mounts.extend(config.dir.parent().and_then(|data| mask_data_dir(data, path, &launch.dir)));
         }
         for volume in &launch.params.volumes {
-            let from = config.dir.join(&volume.dir);
-            let mount_error = |cause: String| Error { volume: volume.dir.clone(), cause };
+            let from = volumes::open(&config.dir, volume, launch)?;
+            let mount_error = |cause: String| Error::Mount { volume: volume.dir.clone(), cause };
             let source = if launch.user().is_some() {
                 let target = staged
                     .create_mount_point(config, launch, &volume.dir)
@@ -70,7 +72,6 @@ impl StagingMounts {
                 target
             } else {
                 // No ID mapping is needed, because the container runs as the same user as this process.
-                fs::create_dir_all(&from).map_err(|error| mount_error(error.to_string()))?;
                 from
             };
             staged.mounts.push(bind(&source, Path::new(&volume.path), volume.read_only));

@@ -13,7 +13,7 @@ use super::{Error, Launcher};
 use crate::exec::{python, read_grants};
 use crate::executor::{self, Launch};
 use crate::networks::Networks;
-use crate::staging;
+use crate::{staging, volumes};
 
 /// Returns `berth-transfer` and the connectors next to it: `berth-connect` and `berth-connect-NAME`.
 fn with_connectors(program: &Path) -> Vec<PathBuf> {
@@ -71,11 +71,12 @@ impl Launcher {
             return Err(Error::no_sandbox("volumes require a root agent and"));
         }
         let (network, no_network) = self.network(launch)?;
-        let volumes = launch.params.volumes.iter().map(|volume| VolumeSpec {
-            source: config.volumes.join(&volume.dir),
-            target: PathBuf::from(&volume.path),
-            read_only: volume.read_only,
+        let volumes = launch.params.volumes.iter().map(|volume| {
+            let source = volumes::open(&config.volumes, volume, launch)
+                .map_err(|error| Error::Refused(error.to_string()))?;
+            Ok(VolumeSpec { source, target: PathBuf::from(&volume.path), read_only: volume.read_only })
         });
+        let volumes = volumes.collect::<Result<_, Error>>()?;
         let transfer_binaries =
             transfer.iter().filter(|_| matches!(launch.params.program, executor::Program::Transfer));
         config.policy.create_tenant_dirs(launch);
@@ -91,7 +92,7 @@ impl Launcher {
             hosts: None,
             hostname: network.as_ref().and(launch.instance_name()).map(|name| name.hostname.clone()),
             network,
-            volumes: volumes.collect(),
+            volumes,
             root: config.root_dir.clone(),
             image: image.as_ref().map(|image| image.root.clone()),
             read_only_paths: config

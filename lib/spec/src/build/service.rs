@@ -152,6 +152,7 @@ fn service_task(fields: &ProcessFields, reader: &mut Reader<'_>) -> Option<Servi
         restart: Restart { initial: restart.initial.value()?.0, max: restart.max.value()?.0 },
         metrics: None,
         recycle_memory: None,
+        drain_timeout: fields.drain_timeout.value().map(|timeout| timeout.0),
     })
 }
 
@@ -178,9 +179,22 @@ fn health_check(
         let diagnostic = unused.diagnostic(Code::IllegalValue, "`port` has no effect on this check");
         return reader.reject(diagnostic.help("remove it"));
     }
+    let http_option =
+        fields.host.valid().map(|at| at.with("host")).or(fields.status.valid().map(|at| at.with("status")));
+    if let (Some(option), Slot::Absent) = (http_option, &fields.http) {
+        let message = format!("`{}` is part of the `http` check", option.value);
+        return reader.reject(
+            option.diagnostic(Code::IllegalValue, message).help("add a path, as in `http: /healthz`"),
+        );
+    }
+    let host = fields.host.value().map(|host| host.0.clone());
+    let status = fields.status.value().and_then(|status| status.narrow());
     let watchdog = fields.watchdog.value().map(|period| period.0);
     let checks = [
-        fields.http.valid().map(|at| at.with(HealthCheck::Http { port: port(), path: at.value.0.clone() })),
+        fields
+            .http
+            .valid()
+            .map(|at| at.with(HealthCheck::Http { port: port(), path: at.value.0.clone(), host, status })),
         fields.tcp.valid().map(|at| at.with(HealthCheck::Tcp { port: port() })),
         fields.command.valid().map(|at| {
             at.with(HealthCheck::Command(at.value.iter().map(|word| word.value.0.clone()).collect()))

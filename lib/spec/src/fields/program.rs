@@ -107,6 +107,9 @@ object! {
         required path: VolumePath, aka "target", aka "destination", aka "mount_path", aka "mountpath";
         /// Mounts the volume read-only.
         optional read_only: Flag = "false", aka "readonly", aka "ro";
+        /// Writes to the volume although a service owns it, or other instances write to it too. The programs must
+        /// coordinate their writes.
+        optional shared: Flag = "false";
     }
 }
 

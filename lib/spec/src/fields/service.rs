@@ -68,7 +68,7 @@ pub(crate) fn document_layout() -> Layout {
             field.doc = match field.name {
                 "volumes" => &[
                     "Persistent volumes to mount. `\"data-${instance.index}:/data\"` gives each instance its own, which",
-                    "is required for writing if there can be several instances. Scaling down retains volumes.",
+                    "several instances need for writing, unless it is `shared`. Scaling down retains volumes.",
                 ],
                 "on_disconnect" => &[
                     "Disconnect timeout, such as `{ stop_after: 10m }`, of a service with `overlap: false` and no",
@@ -145,6 +145,9 @@ object! {
         optional health: HealthFields = "{}", aka "healthcheck", aka "check", aka "readinessprobe", aka "livenessprobe";
         /// Delay before a process that has exited, with any code, is started again.
         optional restart: RestartFields = "{}", aka "backoff", aka "restartpolicy";
+        /// Maximum time for requests and connections to finish before the stop signal is sent and `stop_grace` begins.
+        /// Defaults to 30s, or to 1s for a leader or if no other instance is ready.
+        optional drain_timeout: millis!(DRAIN_TIMEOUT), aka "deregistration_delay", aka "shutdown_delay";
     }
 }
 
@@ -157,6 +160,9 @@ object! {
         optional protocol: ProtocolWord = "tcp";
         /// Port to open to all clients, on every node whose policy grants it to the tenant in `publish_ports`. Only for `kind: Service`.
         optional publish: integer!(PORT), aka "nodeport", aka "published", aka "static";
+        /// Starts every connection to the port with a PROXY protocol header, version 2, which has the client's address.
+        /// Requires `protocol: tcp`.
+        optional proxy_protocol: Flag, aka "send_proxy";
     }
 }
 
@@ -165,6 +171,10 @@ object! {
     HealthFields, "health" {
         /// Path for which a GET request must succeed, such as `/healthz`.
         optional http: FreeText, aka "path", aka "httpget";
+        /// With `http`, the `Host` header. Defaults to `localhost`.
+        optional host: FreeText, aka "hostname";
+        /// With `http`, the expected status. By default, any from 200 to 399 passes.
+        optional status: integer!(CHECK_STATUS), aka "expected_status";
         /// Name of a port that must accept connections, or `true` for the one that `port` selects.
         optional tcp: Literal, aka "tcpsocket";
         /// Command that must exit with 0 inside the task, such as `[pg_isready]`. It cannot contain variables.
@@ -201,7 +211,8 @@ object! {
 object! {
     /// How the instances of a service are replaced.
     UpdateFields, "update" {
-        /// Disruption budget: the maximum number of replacements in progress, whatever their causes.
+        /// Disruption budget: the maximum number of ready instances that are being replaced. With volumes, instances
+        /// that are down count too.
         optional max_parallel: integer!(INSTANCES) = "1", aka "maxunavailable", aka "maxsurge", aka "parallelism";
         /// Time for which a new instance must be ready before its replacement is complete.
         optional min_healthy: millis!(MIN_HEALTHY) = "10s", aka "min_healthy_time", aka "minreadyseconds";

@@ -284,6 +284,7 @@ impl Shape for VolumeShape {
                 name: fields.name.value()?.0.clone(),
                 path: fields.path.value()?.0.clone(),
                 read_only: fields.read_only.value()?.0,
+                shared: fields.shared.value()?.0,
             }));
         }
         let text = reader.string(node, "a string such as `data:/var/lib/data`")?.to_owned();
@@ -305,7 +306,7 @@ impl Shape for VolumeShape {
             return reader.reject(reader.invalid_value(node.span, message).help(help));
         }
         let path = validate_mount_path(path, node, reader)?;
-        Some(VolumeShape(VolumeMount { name: name.to_owned(), path, read_only }))
+        Some(VolumeShape(VolumeMount { name: name.to_owned(), path, read_only, shared: false }))
     }
 
     fn schema() -> Value {

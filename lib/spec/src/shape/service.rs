@@ -79,7 +79,13 @@ impl Shape for PortMap {
                 let name = entry.key.clone();
                 if entry.value.scalar().is_some() {
                     let port = <integer!(PORT)>::read(&entry.value, reader)?.narrow()?;
-                    return Some(ServicePort { name, port, protocol: Protocol::default(), publish: None });
+                    return Some(ServicePort {
+                        name,
+                        port,
+                        protocol: Protocol::default(),
+                        publish: None,
+                        proxy_protocol: false,
+                    });
                 }
                 let fields = PortFields::read(&entry.value, reader)?;
                 Some(ServicePort {
@@ -87,6 +93,7 @@ impl Shape for PortMap {
                     port: fields.port.value()?.narrow()?,
                     protocol: fields.protocol.value()?.0,
                     publish: fields.publish.value().and_then(|port| port.narrow()),
+                    proxy_protocol: fields.proxy_protocol.value().is_some_and(|flag| flag.0),
                 })
             })?;
         Some(PortMap(ports.into_iter().map(|(_, port)| port.value).collect()))

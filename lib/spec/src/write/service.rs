@@ -50,11 +50,12 @@ fn leader_fields(Leader { lock, publish, publish_replicas }: &Leader) -> String 
 
 /// Returns the fields that a service's task has in addition to those of other tasks.
 pub(super) fn process_fields(service: &ServiceTask) -> Vec<(&'static str, String)> {
-    let ServiceTask { ports, health, restart, metrics, recycle_memory: _ } = service;
+    let ServiceTask { ports, health, restart, metrics, recycle_memory: _, drain_timeout } = service;
     let fields = [
         (!ports.is_empty()).then(|| ("ports", map(ports.iter().map(port)))),
         Some(("health", health_check(health))),
         Some(("restart", format!("{{ initial: {}, max: {} }}", restart.initial, restart.max))),
+        drain_timeout.map(|timeout| ("drain_timeout", timeout.to_string())),
         metrics.as_ref().map(|MetricsEndpoint { port, path }| {
             ("metrics", format!("{{ port: {}, path: {} }}", double_quote(port), double_quote(path)))
         }),
@@ -62,9 +63,10 @@ pub(super) fn process_fields(service: &ServiceTask) -> Vec<(&'static str, String
     fields.into_iter().flatten().collect()
 }
 
-fn port(ServicePort { name, port, protocol, publish }: &ServicePort) -> String {
+fn port(ServicePort { name, port, protocol, publish, proxy_protocol }: &ServicePort) -> String {
+    let header = if *proxy_protocol { ", proxy_protocol: true" } else { "" };
     let publish = publish.map(|port| format!(", publish: {port}")).unwrap_or_default();
-    format!("{}: {{ port: {port}, protocol: {}{publish} }}", double_quote(name), protocol.as_str())
+    format!("{}: {{ port: {port}, protocol: {}{publish}{header} }}", double_quote(name), protocol.as_str())
 }
 
 fn health_check(
@@ -74,8 +76,15 @@ fn health_check(
     let check = match check {
         HealthCheck::Running => None,
         HealthCheck::Tcp { port } => Some(format!("tcp: true, port: {}, {polling}", double_quote(port))),
-        HealthCheck::Http { port, path } => {
-            Some(format!("http: {}, port: {}, {polling}", double_quote(path), double_quote(port)))
+        HealthCheck::Http { port, path, host, status } => {
+            let host =
+                host.as_ref().map(|host| format!(", host: {}", double_quote(host))).unwrap_or_default();
+            let status = status.map(|status| format!(", status: {status}")).unwrap_or_default();
+            Some(format!(
+                "http: {}{host}{status}, port: {}, {polling}",
+                double_quote(path),
+                double_quote(port)
+            ))
         }
         HealthCheck::Command(command) => Some(format!("command: {}, {polling}", literals(command))),
         HealthCheck::Notify { watchdog: None } => Some("notify: true".to_owned()),

@@ -100,6 +100,8 @@ pub const INSTANCES: Bounds = Bounds::number(1, REPLICAS_MAX as u64);
 /// The interval and the timeout of a health check, and the period of a watchdog.
 pub const CHECK_PERIOD: Bounds = Bounds::duration(100, HOUR);
 pub const CHECK_FAILURES: Bounds = Bounds::number(1, 1_000);
+pub const CHECK_STATUS: Bounds = Bounds::number(200, 599);
+pub const DRAIN_TIMEOUT: Bounds = Bounds::duration(0, HOUR);
 pub const MIN_HEALTHY: Bounds = Bounds::duration(0, DAY);
 /// A percentage of the CPU request. A task without `cpu_max` can use more than it requests.
 pub const TARGET_CPU: Bounds = Bounds::number(1, 10_000);

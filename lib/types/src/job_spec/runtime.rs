@@ -318,9 +318,11 @@ pub struct VolumeMount {
     /// The mount point inside the task.
     pub path: String,
     pub read_only: bool,
+    /// Whether the task may write to the volume beside the service that owns it, or beside other instances.
+    pub shared: bool,
 }
 
-canonical!(VolumeMount { 1: name, 2: path, 3: read_only });
+canonical!(VolumeMount { 1: name, 2: path, 3: read_only, 4: shared });
 
 impl VolumeMount {
     /// The only variable that a volume's name can contain.
@@ -329,6 +331,11 @@ impl VolumeMount {
     /// Returns true if `name` is a valid name for every instance.
     pub fn is_valid_name(name: &str) -> bool {
         NameKind::Object.is_valid(&name.replace(Self::INDEX, &(REPLICAS_MAX - 1).to_string()))
+    }
+
+    /// Returns true if the task writes to the volume, and has not declared that a service may do so too.
+    pub fn is_exclusive(&self) -> bool {
+        !self.read_only && !self.shared
     }
 
     /// Returns true if each instance of the service has its own volume.

@@ -24,11 +24,22 @@ pub struct ServiceTask {
     pub metrics: Option<MetricsEndpoint>,
     /// The memory usage in bytes, excluding the page cache, above which the instance is replaced.
     pub recycle_memory: Option<u64>,
+    /// How long the traffic in progress may delay the stop signal. [`ServiceTask::drain_limit`] applies the default.
+    pub drain_timeout: Option<Millis>,
 }
 
-canonical!(ServiceTask { 1: ports, 2: health, 3: restart, 4: metrics, 5: recycle_memory });
+canonical!(ServiceTask { 1: ports, 2: health, 3: restart, 4: metrics, 5: recycle_memory, 6: drain_timeout });
 
 impl ServiceTask {
+    /// Returns the longest that a drain takes. Without another instance to take the traffic, the service is unavailable
+    /// during the drain, so the default is short.
+    pub fn drain_limit(&self, has_alternative: bool) -> Millis {
+        if self.ports.is_empty() {
+            return Millis(0);
+        }
+        self.drain_timeout.unwrap_or(Millis::from_secs(if has_alternative { 30 } else { 1 }))
+    }
+
     /// Returns the port with this name.
     pub fn port(&self, name: &str) -> Option<&ServicePort> {
         self.ports.iter().find(|port| port.name == name)
@@ -43,9 +54,11 @@ pub struct ServicePort {
     pub protocol: Protocol,
     /// The port that nodes open to all clients.
     pub publish: Option<u16>,
+    /// Whether every connection to the port starts with a PROXY protocol header.
+    pub proxy_protocol: bool,
 }
 
-canonical!(ServicePort { 1: name, 2: port, 3: protocol, 4: publish });
+canonical!(ServicePort { 1: name, 2: port, 3: protocol, 4: publish, 5: proxy_protocol });
 
 impl ServicePort {
     /// Returns the environment variable that holds the port's number, such as `BERTH_PORT_HTTP`.
@@ -116,7 +129,8 @@ pub enum HealthCheck {
     /// The port accepts a connection.
     Tcp { port: String },
     /// A GET request succeeds. `path` starts with a slash and consists of printable ASCII characters.
-    Http { port: String, path: String },
+    /// `host` is the `Host` header. Without `status`, any status from 200 to 399 passes.
+    Http { port: String, path: String, host: Option<String>, status: Option<u16> },
     /// A command in the task's sandbox exits with 0.
     Command(Vec<String>),
     /// The task has sent `READY=1`, and sends `WATCHDOG=1` at least once per `watchdog`, as in sd_notify(3).
@@ -126,7 +140,7 @@ pub enum HealthCheck {
 canonical!(enum HealthCheck {
     0: Running,
     1: Tcp { 1: port },
-    2: Http { 1: port, 2: path },
+    2: Http { 1: port, 2: path, 3: host, 4: status },
     3: Command(command),
     4: Notify { 1: watchdog },
 });
@@ -306,7 +320,7 @@ impl Cron {
 /// How instances are replaced, whatever the cause.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UpdatePolicy {
-    /// The disruption budget: the maximum number of replacements in progress. At least 1.
+    /// The disruption budget: the maximum number of ready instances that are being replaced. At least 1.
     pub max_parallel: u32,
     /// How long a new instance must be ready before its replacement counts as complete.
     pub min_healthy: Millis,
@@ -397,9 +411,9 @@ impl TaskSpec {
             return Some(format!("a service can have at most {REPLICAS_MAX} instances"));
         }
         let mut shared = self.volumes.iter().filter(|volume| replicas > 1 && !volume.is_indexed());
-        let volume = shared.find(|volume| !volume.read_only || self.one_per_node)?;
+        let volume = shared.find(|volume| volume.is_exclusive() || self.one_per_node)?;
         let conflict =
-            if volume.read_only { "on distinct nodes cannot share" } else { "cannot all write to" };
+            if volume.is_exclusive() { "cannot all write to" } else { "on distinct nodes cannot share" };
         let name = &volume.name;
         Some(format!("instances {conflict} volume `{name}`; name it `{name}-${{instance.index}}`"))
     }

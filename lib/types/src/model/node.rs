@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::encoding::canonical::{Digested, canonical};
 use crate::encoding::level;
-use crate::id::{JournalId, NodeEpoch};
+use crate::id::{JobHandle, JournalId, NodeEpoch};
 use crate::job_spec::{ExecutorKind, Permission};
 use crate::model::{FileLocation, RecoveryState};
 use crate::resources::{NamedResources, Resources};
@@ -221,6 +221,14 @@ impl Node {
         }
     }
 
+    /// Returns whether a service that runs on the node may restart there. A cordon prevents only new placements.
+    pub fn accepts_restarts(&self) -> bool {
+        self.state == NodeState::Ready
+            && !self.is_draining()
+            && self.unhealthy.is_none()
+            && self.accepts_assignments()
+    }
+
     /// Returns whether the node may receive assignments. After a restore from backup, it may not until the
     /// cluster has adopted the attempts that the node reported.
     pub fn accepts_assignments(&self) -> bool {
@@ -254,9 +262,15 @@ pub struct Volume {
     pub created: Timestamp,
     /// Whether a task may have started with the volume mounted, and may therefore have written to it.
     pub used: bool,
+    /// Whether a task is known to have started with the volume mounted. Its node then never creates it again.
+    pub exists: bool,
+    /// The service that writes to the volume. It can be a deleted one, whose keys are kept with the volume (ADR 148).
+    pub owner: Option<JobHandle>,
+    /// Where its index stood in [`Service::index_order`](super::Service::index_order) when its service was deleted.
+    pub rank: Option<u32>,
 }
 
-canonical!(Volume { 1: files, 2: number, 3: created, 4: used });
+canonical!(Volume { 1: files, 2: number, 3: created, 4: used, 5: exists, 6: owner, 7: rank });
 
 impl Volume {
     /// Returns the directory name on the node. It is unambiguous because tenant and volume names contain no

@@ -27,6 +27,9 @@ pub struct Service {
     /// When the service's timer is due.
     pub due: Option<Timestamp>,
     pub leadership: Leadership,
+    /// The order in which indexes get instances: the last leader, then those that scaling down has kept. It is a
+    /// permutation of the lowest indexes, and the others follow in ascending order.
+    pub index_order: Vec<u32>,
 }
 
 canonical!(Service {
@@ -40,7 +43,31 @@ canonical!(Service {
     8: crash_looping,
     9: due,
     10: leadership,
+    11: index_order,
 });
+
+impl Service {
+    /// Returns all indexes, in the order in which they get instances.
+    pub fn all_indexes(&self) -> impl Iterator<Item = u32> {
+        (0..u32::MAX).map(|position| self.index_order.get(position as usize).copied().unwrap_or(position))
+    }
+
+    /// Sorts the indexes that should have an instance, so that scaling down keeps those with the lowest keys.
+    pub fn sort_indexes<K: Ord>(&mut self, key: impl FnMut(&u32) -> K) {
+        let count = self.replicas as usize;
+        let mut order: Vec<u32> = self.all_indexes().take(count.max(self.index_order.len())).collect();
+        order[..count].sort_by_cached_key(key);
+        while order.last().is_some_and(|last| *last as usize == order.len() - 1) {
+            order.pop();
+        }
+        self.index_order = order;
+    }
+
+    /// Returns the indexes that should have an instance, unless the service is stopped or `per_node`.
+    pub fn indexes(&self) -> impl Iterator<Item = u32> {
+        self.all_indexes().take(self.replicas as usize)
+    }
+}
 
 /// Who holds the lock that a service's `leader` names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -122,8 +149,8 @@ canonical!(RolloutFailure { 1: run, 2: reason });
 pub struct ServiceInstance {
     /// The only node on which an instance of a `per_node` service may run.
     pub node: Option<NodeHandle>,
-    /// Set while the replacement that created the instance counts against `max_parallel`.
-    pub holds_budget: bool,
+    /// The node of the ready instance that Berth stops for this one. `None` if the index had no ready instance to lose.
+    pub replaces_ready_on: Option<NodeHandle>,
     /// Whether the instance has ever been ready for `min_healthy`.
     pub proven: bool,
     /// Set once a user or a schedule has asked for the instance to be replaced.
@@ -132,7 +159,7 @@ pub struct ServiceInstance {
     pub unknown_spec: bool,
 }
 
-canonical!(ServiceInstance { 1: node, 2: holds_budget, 3: proven, 4: restart, 5: unknown_spec });
+canonical!(ServiceInstance { 1: node, 3: proven, 4: restart, 5: unknown_spec, 6: replaces_ready_on });
 
 /// Why an instance is replaced or removed. Earlier variants get the disruption budget first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -120,15 +120,16 @@ fn cron_to_proto(Cron { expression, timezone }: Cron) -> v1::Cron {
 pub(super) fn task_from_proto(task: v1::ServiceTask) -> Result<Arc<ServiceTask>, Error> {
     Ok(Arc::new(ServiceTask {
         ports: convert_each(task.ports, "ports", port_from_proto)?,
-        health: health_from_proto(task.health.unwrap_or_default()),
+        health: health_from_proto(task.health.unwrap_or_default())?,
         restart: Restart { initial: Millis(task.restart_initial_ms), max: Millis(task.restart_max_ms) },
         metrics: task.metrics.map(|v1::HttpEndpoint { port, path }| MetricsEndpoint { port, path }),
         recycle_memory: task.recycle_memory_bytes,
+        drain_timeout: task.drain_timeout_ms.map(Millis),
     }))
 }
 
 pub(super) fn task_to_proto(task: &ServiceTask) -> v1::ServiceTask {
-    let ServiceTask { ports, health, restart, metrics, recycle_memory } = task.clone();
+    let ServiceTask { ports, health, restart, metrics, recycle_memory, drain_timeout } = task.clone();
     v1::ServiceTask {
         ports: ports.into_iter().map(port_to_proto).collect(),
         health: Some(health_to_proto(health)),
@@ -136,6 +137,7 @@ pub(super) fn task_to_proto(task: &ServiceTask) -> v1::ServiceTask {
         restart_max_ms: restart.max.0,
         metrics: metrics.map(|MetricsEndpoint { port, path }| v1::HttpEndpoint { port, path }),
         recycle_memory_bytes: recycle_memory,
+        drain_timeout_ms: drain_timeout.map(|timeout| timeout.0),
     }
 }
 
@@ -146,25 +148,33 @@ fn port_from_proto(port: v1::ServicePort) -> Result<ServicePort, Error> {
         protocol: parse_keyword(&port.protocol, &Protocol::ALL, Protocol::as_str, "protocol")?
             .unwrap_or_default(),
         publish: port.publish.map(|number| narrow(number, u16::MAX.into(), "publish")).transpose()?,
+        proxy_protocol: port.proxy_protocol,
     })
 }
 
-fn port_to_proto(ServicePort { name, port, protocol, publish }: ServicePort) -> v1::ServicePort {
+fn port_to_proto(
+    ServicePort { name, port, protocol, publish, proxy_protocol }: ServicePort,
+) -> v1::ServicePort {
     v1::ServicePort {
         name,
         port: port.into(),
         protocol: protocol.as_str().to_owned(),
         publish: publish.map(u32::from),
+        proxy_protocol,
     }
 }
 
-fn health_from_proto(health: v1::HealthCheck) -> Health {
+fn health_from_proto(health: v1::HealthCheck) -> Result<Health, Error> {
     let default = Health::default();
-    Health {
+    Ok(Health {
         check: match health.check {
             None => HealthCheck::Running,
             Some(Check::Tcp(port)) => HealthCheck::Tcp { port },
-            Some(Check::Http(v1::HttpEndpoint { port, path })) => HealthCheck::Http { port, path },
+            Some(Check::Http(v1::HttpCheck { port, path, host, status })) => {
+                let status =
+                    status.map(|status| narrow(status, u16::MAX.into(), "health.http.status")).transpose()?;
+                HealthCheck::Http { port, path, host, status }
+            }
             Some(Check::Command(check)) => HealthCheck::Command(check.command),
             Some(Check::Notify(check)) => HealthCheck::Notify { watchdog: check.watchdog_ms.map(Millis) },
         },
@@ -173,7 +183,7 @@ fn health_from_proto(health: v1::HealthCheck) -> Health {
         failures: health.failures.unwrap_or(default.failures),
         start_timeout: health.start_timeout_ms.map_or(default.start_timeout, Millis),
         replace_after: health.replace_after_ms.map_or(default.replace_after, Millis),
-    }
+    })
 }
 
 fn health_to_proto(health: Health) -> v1::HealthCheck {
@@ -181,7 +191,9 @@ fn health_to_proto(health: Health) -> v1::HealthCheck {
         check: match health.check {
             HealthCheck::Running => None,
             HealthCheck::Tcp { port } => Some(Check::Tcp(port)),
-            HealthCheck::Http { port, path } => Some(Check::Http(v1::HttpEndpoint { port, path })),
+            HealthCheck::Http { port, path, host, status } => {
+                Some(Check::Http(v1::HttpCheck { port, path, host, status: status.map(u32::from) }))
+            }
             HealthCheck::Command(command) => Some(Check::Command(v1::CommandCheck { command })),
             HealthCheck::Notify { watchdog } => {
                 Some(Check::Notify(v1::NotifyCheck { watchdog_ms: watchdog.map(|period| period.0) }))

@@ -198,13 +198,13 @@ fn security_to_proto(security: &SecurityOptions) -> v1::SecurityOptions {
 }
 
 fn volume_from_proto(volume: v1::VolumeUse) -> VolumeMount {
-    let v1::VolumeUse { name, path, read_only } = volume;
-    VolumeMount { name, path, read_only }
+    let v1::VolumeUse { name, path, read_only, shared } = volume;
+    VolumeMount { name, path, read_only, shared }
 }
 
 fn volume_to_proto(volume: &VolumeMount) -> v1::VolumeUse {
-    let VolumeMount { name, path, read_only } = volume.clone();
-    v1::VolumeUse { name, path, read_only }
+    let VolumeMount { name, path, read_only, shared } = volume.clone();
+    v1::VolumeUse { name, path, read_only, shared }
 }
 
 fn constraints_from_proto(constraints: Vec<String>) -> Result<Vec<Constraint>, Error> {

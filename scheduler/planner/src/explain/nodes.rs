@@ -114,6 +114,16 @@ impl<'a> Survey<'a> {
     /// Suggests how to make nodes eligible, easiest fix first.
     pub(super) fn advice(&self, state: &State, step: &Step, has_pool: bool) -> Vec<String> {
         let class = state.class(state.step_class(step));
+        // A volume stays on its node, so no change to another node helps.
+        let volume = state.affinities(step).into_iter().find(|tie| tie.volume.is_some());
+        if let Some(home) = volume.and_then(Affinity::home)
+            && let Some(node) = state.tables().nodes.get(home)
+        {
+            let found = blocker(state, home, node, class, &state.affinities(step), step)
+                .filter(|(found, _)| *found != Blocker::FilesElsewhere);
+            let only = |nearest| Blocked { count: 1, nearest, example: node, names: vec![&node.name] };
+            return Vec::from_iter(found.map(|(found, nearest)| advice(state, found, &only(nearest), class)));
+        }
         let helpful = self.blocked.iter().rev().filter(|(blocker, _)| {
             let needs_other_node_type =
                 matches!(blocker, Blocker::NoExecutor | Blocker::Unmet(_) | Blocker::Small(_));
@@ -261,7 +271,7 @@ fn blocker(
     if node.state != NodeState::Ready {
         return Some((Blocker::Lost, 0));
     }
-    if let Some(drain) = &node.drain {
+    if let Some(drain) = node.drain.as_ref().filter(|_| !state.may_restart_on(step, handle)) {
         return Some((if drain.cordon { Blocker::Cordoned } else { Blocker::Draining }, 0));
     }
     if node.unhealthy.is_some() || !node.accepts_assignments() {

@@ -182,7 +182,8 @@ fn volume_pins_tasks_until_deleted() {
     let mut cluster = Cluster::new();
     add(&mut cluster, test_node("n1"));
     add(&mut cluster, test_node("n2"));
-    let volumes = vec![VolumeMount { name: "data".into(), path: "/data".into(), read_only: false }];
+    let volumes =
+        vec![VolumeMount { name: "data".into(), path: "/data".into(), read_only: false, shared: false }];
     let with_volume = TaskSpec { volumes, ..test_task("a", &[]) };
     let first = cluster.run(test_job("j", vec![with_volume.clone()]));
     let mut planner = Planner::new(&cluster.state);
@@ -220,7 +221,8 @@ fn volume_pins_tasks_until_deleted() {
 }
 
 fn using(volume: &str, task: TaskSpec) -> TaskSpec {
-    let volumes = vec![VolumeMount { name: volume.into(), path: "/data".into(), read_only: false }];
+    let volumes =
+        vec![VolumeMount { name: volume.into(), path: "/data".into(), read_only: false, shared: false }];
     TaskSpec { volumes, ..task }
 }
 

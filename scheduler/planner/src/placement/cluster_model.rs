@@ -12,7 +12,7 @@ mod spread;
 use std::collections::BTreeMap;
 
 use berth_state::quota::{Excess, Quota};
-use berth_state::{QuotaTree, State};
+use berth_state::{QuotaTree, State, services};
 use berth_types::id::{AttemptHandle, JobHandle, RunHandle, StepHandle, TenantHandle};
 use berth_types::job_spec::Spread;
 use berth_types::model::Step;
@@ -25,6 +25,9 @@ use instances::InstanceNodes;
 use node_set::{NodeSet, Slot};
 use permits::FreePermits;
 use spread::Spreader;
+
+/// After this many consecutive crashes, an instance tries another node. One more would fail its update.
+const CRASHES_PER_NODE: u32 = 2;
 
 /// The cluster as it would be after the decisions made so far in this pass.
 pub(super) struct ClusterModel<'a> {
@@ -181,7 +184,7 @@ impl<'a> ClusterModel<'a> {
         for (handle, node) in kept.flat_map(|(step, nodes)| nodes.iter().map(move |node| (*step, *node))) {
             let (step, Some(node)) = (state.step(handle), self.hosts.slot(node)) else { continue };
             let (tenant, claim) = (state.tenant_of_step(step), state.claim_of(step));
-            if !self.hosts.is_schedulable(node)
+            if !state.may_restart_on(step, self.hosts.handle(node))
                 || !self.hosts.fits(node, claim.resources)
                 || self.quota(tenant).excess(claim, 1).is_some()
                 || !include(self, tenant, claim.resources)
@@ -194,7 +197,9 @@ impl<'a> ClusterModel<'a> {
                 self.quotas.allocate(tenant, claim, 1);
                 continue;
             };
-            if pending.group.gang_size == 1 && self.eligible(&pending).contains(node) {
+            if pending.group.gang_size == 1
+                && let Some(node) = self.node_for_restart(&mut pending, node)
+            {
                 self.assign(&mut pending, node);
                 self.charge(&pending, 1);
                 grants.push(Grant { step: handle, node, group: pending.group });
@@ -202,6 +207,23 @@ impl<'a> ClusterModel<'a> {
             self.served_early.insert(handle, pending);
         }
         grants
+    }
+
+    /// Chooses the node for a task that keeps capacity on `own`. It leaves a cordoned node if another has room. So does an
+    /// instance that keeps crashing, because its node may be the cause.
+    fn node_for_restart(&mut self, pending: &mut PendingStep<'_>, own: Slot) -> Option<Slot> {
+        let task = pending.group.service.and_then(|_| self.state.tables().tasks.get(pending.step.first_task));
+        if !self.hosts.is_schedulable(own)
+            || task.is_some_and(|task| services::crashes(task) >= CRASHES_PER_NODE)
+        {
+            let mut others = self.eligible(pending);
+            others.set(own, false);
+            if let Some(other) = self.choose(pending, others) {
+                return Some(other);
+            }
+        }
+        let nodes = self.hosts.meeting_class(self.state, pending.group.class, [own].into_iter().collect());
+        self.eligible_among(pending, nodes).contains(own).then_some(own)
     }
 
     /// For an instance of a service, returns the nodes of all instances and its own index.
@@ -224,8 +246,13 @@ impl<'a> ClusterModel<'a> {
 
     /// Returns the nodes that are eligible for the next task, ignoring free capacity.
     pub(super) fn eligible(&mut self, pending: &PendingStep<'_>) -> NodeSet {
+        let nodes = self.hosts.for_class(self.state, pending.group.class);
+        self.eligible_among(pending, nodes)
+    }
+
+    /// Narrows nodes that meet the requirements of the task's class to those that are eligible for the task.
+    fn eligible_among(&mut self, pending: &PendingStep<'_>, mut nodes: NodeSet) -> NodeSet {
         let group = pending.group;
-        let mut nodes = self.hosts.for_class(self.state, group.class);
         self.hosts.retain_admitting(&mut nodes, self.state, group.tenant);
         match self.pin(pending).unwrap_or(&group.affinity).clone() {
             Affinity::Any => {}

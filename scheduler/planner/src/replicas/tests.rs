@@ -1,7 +1,8 @@
 use berth_calendar::ScheduleCache;
 use berth_state::testing::Cluster;
-use berth_types::command::Command;
 use berth_types::command::reply::Reply;
+use berth_types::command::{Command, HealthReport};
+use berth_types::model::HealthStatus;
 use berth_types::reason::EndReason;
 
 use super::*;
@@ -16,6 +17,7 @@ struct TestService {
     node: NodeHandle,
     /// The node that sends the load reports, if any.
     reporter: Option<NodeHandle>,
+    passes_checks: bool,
 }
 
 impl TestService {
@@ -24,7 +26,14 @@ impl TestService {
         let node = cluster.node("n");
         let reply = cluster.execute(web("default", &format!("ports: {{ http: 8080 }}\n{fields}")));
         let Reply::Submitted { job, .. } = reply else { panic!("{reply:?}") };
-        TestService { cluster, scaler: ReplicaScaler::default(), job, node, reporter: Some(node) }
+        TestService {
+            cluster,
+            scaler: ReplicaScaler::default(),
+            job,
+            node,
+            reporter: Some(node),
+            passes_checks: true,
+        }
     }
 
     /// Runs under a load that is given in connections. Each uses 10 millicores and adds 1 to the metric. Returns
@@ -59,8 +68,19 @@ impl TestService {
         if !cluster.state.index().queue.is_empty() {
             cluster.execute(Command::Place(Planner::new(&cluster.state).pass(&cluster.state, 10)));
         }
-        for report in health_reports(&cluster.state) {
-            cluster.execute(report);
+        if self.passes_checks {
+            for report in health_reports(&cluster.state) {
+                cluster.execute(report);
+            }
+        } else {
+            let attempts = cluster
+                .state
+                .index()
+                .attempts_on(self.node)
+                .map(|attempt| (attempt, HealthStatus::default()))
+                .collect();
+            let epoch = cluster.state.node(self.node).epoch;
+            cluster.execute(Command::RecordHealth(HealthReport { node: self.node, epoch, attempts }));
         }
     }
 
@@ -150,5 +170,17 @@ fn cron_recycles_each_instance_once_across_failovers_and_outages() {
             service.run(5, |_| 0);
         }
         assert_eq!(service.starts(), before + 3);
+    }
+}
+
+#[test]
+fn an_instance_that_fails_its_check_adds_its_load_but_is_never_taken_for_idle() {
+    for target in ["cpu: 50%", "connections: 50", "metric: jobs, value: 50"] {
+        let mut service =
+            TestService::new(&format!("replicas: {{ min: 1, max: 4, target: {{ {target} }} }}"));
+        service.run(5, |_| 0);
+        service.passes_checks = false;
+        assert_eq!(service.run(10, |_| 10_000), [4], "{target}");
+        assert!(service.run(320, |_| 0).is_empty(), "{target}");
     }
 }

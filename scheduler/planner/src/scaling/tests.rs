@@ -233,7 +233,15 @@ fn lowering_max_drains_before_removal() {
 #[test]
 fn instance_with_volume_is_not_released() {
     let (mut pool, node, _) = TestPool::with_instance();
-    let volume = Volume { files: FileLocation::Node(node), number: 0, created: pool.cluster.now, used: true };
+    let volume = Volume {
+        files: FileLocation::Node(node),
+        number: 0,
+        created: pool.cluster.now,
+        used: true,
+        exists: true,
+        owner: None,
+        rank: None,
+    };
     let mut tables = pool.cluster.state.tables().clone();
     tables.volumes.insert((TenantHandle(0), "data".into()), volume);
     pool.cluster.state = State::from_tables(tables);

@@ -172,16 +172,18 @@ fn share<T: PartialEq>(value: T, previous: Option<&Arc<T>>) -> Arc<T> {
 }
 
 fn render_route(state: &State, route: &discovery::Route<'_>) -> Route {
-    let leader = route.leader.map(|leader| leader.spec);
     let ports = route.ports.iter().map(|port| RoutePort {
-        name: port.name.clone(),
-        port: port.port.into(),
-        http: port.protocol == Protocol::Http,
-        publish: port.publish.map(u32::from),
-        publish_leader: leader.and_then(|leader| leader.publish.get(&port.name).copied()).map(u32::from),
-        publish_replicas: leader
-            .and_then(|leader| leader.publish_replicas.get(&port.name).copied())
-            .map(u32::from),
+        name: port.spec.name.clone(),
+        port: port.spec.port.into(),
+        http: port.spec.protocol == Protocol::Http,
+        publish: port.spec.publish.map(u32::from),
+        publish_leader: port.publish_leader.map(u32::from),
+        publish_replicas: port.publish_replicas.map(u32::from),
+        other_names: port
+            .other_names
+            .iter()
+            .map(|(attempt, name)| (attempt.0, name.clone().unwrap_or_default()))
+            .collect(),
     });
     let targets = route.targets.iter().map(|target| RouteTarget {
         attempt: target.attempt.0,

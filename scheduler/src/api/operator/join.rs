@@ -91,7 +91,7 @@ impl Join for Api {
             // Either way, the agent asks again.
             let _ = tokio::time::timeout(RENEWAL_WAIT, keys.changed()).await;
         }
-        Ok(Response::new(v1::RenewNodeReply { issued, servers: admitted.server.addresses().await }))
+        Ok(Response::new(v1::RenewNodeReply { issued }))
     }
 
     async fn join_server(

@@ -7,11 +7,11 @@ use berth_planner::explain;
 use berth_proto::convert::reason;
 use berth_proto::v1;
 use berth_state::State;
-use berth_state::services::{CRASH_LOOP, InstanceStatus, Phase, ServiceStatus};
+use berth_state::services::{CRASH_LOOP, Hold, InstanceStatus, Phase, ServiceStatus};
 use berth_types::assignment::Discovery;
 use berth_types::id::{JobHandle, RunHandle};
 use berth_types::job_spec::{HealthCheck, JobSpec, ProgramSpec, Replicas, ScaleTarget, TaskSpec};
-use berth_types::model::{Leadership, NodeState, RolloutState, RunState, Service};
+use berth_types::model::{Leadership, NodeState, ReplaceCause, RolloutState, RunState, Service};
 use berth_types::name::pluralize;
 use berth_types::reason::EndReason;
 use berth_types::time::Timestamp;
@@ -146,6 +146,11 @@ impl<'a> ServiceSnapshot<'a> {
         self.spec.leader().filter(|_| is_vacant).map(|leader| leader.lock.as_str())
     }
 
+    /// Returns the instance that holds the leader's lock, if it is not ready.
+    fn unready_leader(&self) -> Option<&InstanceStatus> {
+        self.status.instances.iter().find(|instance| instance.leader && instance.phase != Phase::Ready)
+    }
+
     pub(in crate::api) fn is_unhealthy(&self) -> bool {
         matches!(self.status_name(), "failing" | "degraded" | "paused")
     }
@@ -160,6 +165,7 @@ impl<'a> ServiceSnapshot<'a> {
             RolloutState::Rolling => "updating",
             RolloutState::Reverting => "reverting",
             _ if self.status.ready < self.status.desired || self.vacant_lock().is_some() => "degraded",
+            _ if self.status.desired > 0 && self.unready_leader().is_some() => "degraded",
             RolloutState::Canary => "canary",
             RolloutState::Done | RolloutState::Reverted if self.status.desired == 0 => "idle",
             RolloutState::Done | RolloutState::Reverted => "healthy",
@@ -176,12 +182,7 @@ impl<'a> ServiceSnapshot<'a> {
             .instances
             .iter()
             .any(|instance| instance.is_draining() && instance.node.is_some_and(is_connected));
-        let absent = self
-            .status
-            .instances
-            .iter()
-            .filter(|instance| instance.deferred && !instance.is_ready() && !instance.is_draining());
-        let is_available = self.status.ready as usize + absent.count() >= self.status.desired as usize
+        let is_available = self.status.ready + self.status.absent >= self.status.desired
             && (self.status.ready > 0 || self.status.desired == 0);
         match (awaited_version, rollout.state) {
             (Some(version), _) if version > job.version => return ("pending", None),
@@ -202,7 +203,7 @@ impl<'a> ServiceSnapshot<'a> {
         }
         match self.crash_loop() {
             Some(failure) => ("failed", Some(failure)),
-            None if self.status.settled => ("succeeded", None),
+            None if self.status.at_rest => ("succeeded", None),
             None => ("pending", None),
         }
     }
@@ -257,6 +258,13 @@ impl<'a> ServiceSnapshot<'a> {
                 ));
             }
             let is_own = |port: &&str| self.spec.published_ports().any(|(_, own)| port.parse() == Ok(own));
+            let saturated = listed(Discovery::SATURATED_ATTRIBUTE).filter(is_own);
+            warnings.extend(saturated.map(|port| {
+                format!(
+                    "node {} is refusing connections to port {port} that exceed a limit; ask an operator to run `berth operator doctor`",
+                    node.name
+                )
+            }));
             let occupied = listed(Discovery::OCCUPIED_ATTRIBUTE).filter(is_own);
             warnings.extend(occupied.map(|port| {
                 format!(
@@ -285,6 +293,14 @@ impl<'a> ServiceSnapshot<'a> {
         warnings.extend(admission::services::unmeasured_memory(self.task, nodes.map(|node| &**node)));
         warnings.extend(self.network_warnings());
         warnings.extend(self.status.blocked.clone());
+        warnings.extend(self.unready_leader().map(|leader| {
+            format!(
+                "the leader {}-{} is {}, so writes may fail or block",
+                job.name,
+                leader.index,
+                leader.phase.as_str()
+            )
+        }));
         warnings.extend(self.vacant_lock().map(|lock| {
             if state.are_locks_suspended(self.job, state.time()) {
                 return format!("no instance can acquire `{lock}` until the sessions from before the restore have expired");
@@ -364,7 +380,8 @@ fn unfinished_instance(state: &State, status: &InstanceStatus) -> v1::ServiceIns
         }
         Phase::Backoff => view.last_failure.as_ref().map(|failure| failure.reason.clone()),
         Phase::Lost => Some("its node is disconnected".to_owned()),
-        Phase::Ready | Phase::Draining => None,
+        Phase::Ready => describe_hold(state, status),
+        Phase::Draining => None,
     };
     let replaced = match &run.state {
         RunState::Cancelling { by, .. } => by.clone(),
@@ -379,6 +396,33 @@ fn unfinished_instance(state: &State, status: &InstanceStatus) -> v1::ServiceIns
         replaced,
         ..view
     }
+}
+
+/// Explains why an instance that is due keeps running, and names the override. Waiting for its turn needs none.
+fn describe_hold(state: &State, status: &InstanceStatus) -> Option<String> {
+    let (reason, remedy) = match status.hold? {
+        Hold::Turn => return None,
+        Hold::Stalled(index) => (
+            format!("the new instance with index {index} is not coming up"),
+            "raise `update.max_parallel`".to_owned(),
+        ),
+        Hold::Unavailable(count) => (
+            format!("the service is short of {}", pluralize(count, "healthy instance")),
+            format!("apply `update.max_parallel: {}`", count + 1),
+        ),
+        Hold::LastReady => (
+            "it is the last ready instance, and its successor has no room".to_owned(),
+            "apply `update.overlap: false`".to_owned(),
+        ),
+    };
+    let cause = status.due?;
+    let remedy = match cause {
+        ReplaceCause::Drain => {
+            format!("run `berth node drain {} --deadline 1s`", node_name(state, status.node?))
+        }
+        _ => remedy,
+    };
+    Some(format!("its replacement ({cause}) waits because {reason}; to stop it anyway, {remedy}"))
 }
 
 fn finished_instance(state: &State, run: RunHandle) -> Option<v1::ServiceInstanceView> {
@@ -438,7 +482,7 @@ fn describe_check(check: &HealthCheck) -> String {
     match check {
         HealthCheck::Running => "the process is running".to_owned(),
         HealthCheck::Tcp { port } => format!("TCP on port {port}"),
-        HealthCheck::Http { port, path } => format!("GET {path} on port {port}"),
+        HealthCheck::Http { port, path, .. } => format!("GET {path} on port {port}"),
         HealthCheck::Command(command) => shorten(command.join(" ")),
         HealthCheck::Notify { watchdog: None } => "sd_notify".to_owned(),
         HealthCheck::Notify { watchdog: Some(_) } => "sd_notify with a watchdog".to_owned(),

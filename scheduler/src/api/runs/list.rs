@@ -16,7 +16,7 @@ use berth_types::time::Timestamp;
 use tonic::Status;
 
 use crate::api::jobs::list::is_selected;
-use crate::api::{can_see_job, error_status, invalid};
+use crate::api::{can_see_job, error_status, invalid, missing_from};
 use crate::auth::Scope;
 
 /// A run, either in full detail or as a summary.
@@ -219,7 +219,7 @@ pub(in crate::api) fn find_run_by_prefix(
             tracing::Span::current().record("run", tracing::field::display(run.id(state)));
             Ok(run)
         }
-        (None, _) => Err(error_status(ErrorCode::UnknownRun, format!("run `{prefix}` not found"))),
+        (None, _) => Err(missing_from(state, ErrorCode::UnknownRun, format!("run `{prefix}` not found"))),
         (Some(one), Some(other)) => {
             let id = |run: FoundRun| run.id(state).to_string();
             let shown: Vec<String> =

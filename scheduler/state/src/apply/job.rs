@@ -120,7 +120,7 @@ impl Change<'_> {
             self.state.check_leader_lock(tenant, spec)?;
             self.state.check_upload(spec.template_tenant().unwrap_or(tenant), spec)?;
             self.state.check_calendar(tenant, spec)?;
-            self.check_volume_limit(tenant, spec)?;
+            self.check_volumes(tenant, spec)?;
             if (spec.schedule.is_some() || spec.after.is_some())
                 && !spec.is_template()
                 && let Some(error) = job_spec::params_error(&spec.params, &Values::new())

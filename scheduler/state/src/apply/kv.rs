@@ -150,14 +150,33 @@ impl Change<'_> {
         }
     }
 
-    /// Deletes the sessions and keys of a service that is being deleted.
-    pub(super) fn remove_key_space(&mut self, job: JobHandle) {
-        if self.state.tables.key_spaces.get(&job).is_some() {
-            let keys = self.keys_with_prefix(job, "");
+    /// Frees what a deleted service has left, unless that is both keys and volumes. The keys of a replicated database say
+    /// which volume is current, so they must last as long as any volume does (ADR 148).
+    pub(super) fn release_service_data(&mut self, job: JobHandle) {
+        self.end_sessions(job, |_, _| true);
+        let keys = self.keys_with_prefix(job, "");
+        if keys.is_empty()
+            || self.state.volume_owners(self.state.job(job).tenant).all(|(_, owner)| owner != job)
+        {
             self.change_key_space(job, |tables| keys.iter().for_each(|key| tables.delete_key(job, key)));
-            self.end_sessions(job, |_, _| true);
             self.state.tables.key_spaces.remove(&job);
+            self.transfer_volumes(job, None);
         }
+    }
+
+    /// Gives a new service the keys and volumes that a deleted one with its name has left.
+    pub(super) fn inherit_service_data(&mut self, job: JobHandle) {
+        let state = &*self.state;
+        let is_namesake = |(_, owner): &(&str, JobHandle)| state.job(*owner).name == state.job(job).name;
+        let Some((_, deleted)) = state.volume_owners(state.job(job).tenant).find(is_namesake) else { return };
+        let entries: Vec<_> =
+            state.tables.keys_of(deleted, "").map(|(key, entry)| (key.to_owned(), entry.clone())).collect();
+        self.change_key_space(job, |tables| {
+            entries.into_iter().for_each(|(key, entry)| tables.put_key(job, key, entry))
+        });
+        self.transfer_volumes(deleted, Some(job));
+        self.release_service_data(deleted);
+        self.purge_deleted_job(deleted);
     }
 
     fn end_sessions(&mut self, job: JobHandle, is_ending: impl Fn(SessionId, &Session) -> bool) {

@@ -141,6 +141,20 @@ impl Change<'_> {
         Ok(Reply::Done)
     }
 
+    /// Begins or ends a drain for an operator. Unlike the drain of a revoked node, it must be able to finish.
+    pub(super) fn request_drain(
+        &mut self,
+        name: &str,
+        request: Option<DrainRequest>,
+    ) -> Result<Reply, Rejection> {
+        if request.as_ref().is_some_and(|request| request.stop_after.is_none())
+            && let Some(node) = self.state.node_named(name)
+        {
+            self.state.check_drain_can_finish(node)?;
+        }
+        self.drain_node(name, request)
+    }
+
     pub(super) fn drain_node(
         &mut self,
         name: &str,

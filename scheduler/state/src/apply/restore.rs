@@ -16,7 +16,7 @@ use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{AttemptReport, ConditionResult, RecoveredAttempt, RecoveredAttempts};
 use berth_types::encoding::hash;
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle};
-use berth_types::job_spec::JoinPolicy;
+use berth_types::job_spec::{JoinPolicy, VolumeMount};
 use berth_types::model::{
     FileLocation, Promotion, RecoveryState, ReplayedRun, Restore, RestorePhase, RunCause, Timer, Volume,
 };
@@ -161,7 +161,19 @@ impl Change<'_> {
         // Never replace a volume that tasks may have used since the cluster resumed.
         let is_free = known.is_none_or(|known| known < number && restore.is_frozen());
         (is_free && restore.lost().contains(&AttemptHandle(number))).then(|| {
-            let volume = Volume { files: FileLocation::Node(node), number, created: self.now, used: true };
+            let owner = self.state.volume(tenant, name).and_then(|replaced| replaced.owner).or_else(|| {
+                let writer = self.run_using_volume(tenant, name, node, VolumeMount::is_exclusive)?;
+                writer.cause.instance_index().map(|_| writer.job)
+            });
+            let volume = Volume {
+                files: FileLocation::Node(node),
+                number,
+                created: self.now,
+                used: true,
+                exists: true,
+                owner,
+                rank: None,
+            };
             if let Some(replaced) = self.state.insert_volume(tenant, name.to_owned(), volume)
                 && let FileLocation::Node(home) = replaced.files
                 && self.state.tables.nodes.get(home).is_some()

@@ -7,6 +7,8 @@ mod control;
 mod health;
 mod rollout;
 
+use std::collections::BTreeMap;
+
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::Rejection;
 use berth_types::id::{JobHandle, NodeHandle, RunHandle, StepHandle};
@@ -19,7 +21,6 @@ use berth_types::time::{Millis, Timestamp};
 
 use super::Change;
 use super::run::{RunRequest, run_id};
-use crate::injected_bugs::{Bug, is_injected};
 use crate::services::replacement::{self, Action};
 use crate::services::{CRASH_LOOP, Slot, Survey, is_per_node, slot_of};
 use crate::shares::INSTANCE_BYTES;
@@ -86,14 +87,24 @@ impl Change<'_> {
         );
     }
 
+    /// Queues the services that any node can concern: those that are `per_node`, or that have an instance to place.
     pub(super) fn wake_per_node_services(&mut self, from: JobHandle) {
         let services = self.state.tables.services.clone();
         for (&job, _) in services.range(from..) {
             if job != from && !self.has_budget() {
                 return self.arm(self.now, Timer::PerNodeServices(job));
             }
-            self.spend_on_reads(3);
-            if is_per_node(self.state.spec(self.state.job(job).spec)) {
+            let state = &*self.state;
+            let mut reads = 3;
+            let mut steps = state
+                .instances_of(job)
+                .inspect(|_| reads += 1)
+                .map(|(_, run, _)| state.step(state.run(run).first_step));
+            let follows_nodes =
+                is_per_node(state.spec(state.job(job).spec)) || steps.any(|step| step.live == 0);
+            drop(steps);
+            self.spend_on_reads(reads);
+            if follows_nodes {
                 self.reconcile_later(job);
             }
         }
@@ -115,36 +126,27 @@ impl Change<'_> {
         self.spend_on_reads(survey.reads);
     }
 
-    /// Marks healthy instances as proven, releases the budget of finished replacements, and gives up on the lost
-    /// instances that are no longer needed. Returns true if anything changed.
+    /// Marks healthy instances as proven, and gives up on the lost instances that are no longer needed. Returns true if
+    /// anything changed.
     fn record_progress(&mut self, job: JobHandle, survey: &Survey) -> bool {
         let mut changed = false;
-        for slot in survey.instances.chunk_by(|a, b| a.index == b.index) {
-            for instance in slot {
-                if !self.has_budget() {
-                    return true;
-                }
-                let is_wanted = survey.slots.contains_key(&instance.index);
-                let proven = instance.proven || instance.healthy;
-                let holds_budget =
-                    instance.holds_budget && is_wanted && !(instance.healthy && slot.len() == 1);
-                if let Some((attempt, node)) = instance
-                    .attempt
-                    .zip(instance.node)
-                    .filter(|_| instance.is_draining() && instance.may_abandon)
-                {
-                    self.lose_attempt(attempt);
-                    // A replaced node is removed with its last attempt.
-                    self.arm(self.now, Timer::Evacuate(node));
-                } else if (proven, holds_budget) != (instance.proven, instance.holds_budget) {
-                    self.update_instance_record(instance.run, |record| {
-                        (record.proven, record.holds_budget) = (proven, holds_budget)
-                    });
-                } else {
-                    continue;
-                }
-                changed = true;
+        for instance in &survey.instances {
+            if !self.has_budget() {
+                return true;
             }
+            if let Some((attempt, node)) = instance.attempt.zip(instance.node)
+                && instance.is_draining()
+                && instance.may_abandon
+            {
+                self.lose_attempt(attempt);
+                // A replaced node is removed with its last attempt.
+                self.arm(self.now, Timer::Evacuate(node));
+            } else if instance.healthy && !instance.proven {
+                self.update_instance_record(instance.run, |record| record.proven = true);
+            } else {
+                continue;
+            }
+            changed = true;
         }
         if changed {
             self.emit(StateEvent::ServiceChanged(job));
@@ -154,11 +156,8 @@ impl Change<'_> {
 
     /// Applies the replacement rule. Fails if the tenant has no room for some of the new instances.
     fn replace_instances(&mut self, job: JobHandle, survey: &Survey) -> Result<(), Rejection> {
-        let wanted: Vec<u32> = survey.slots.keys().copied().collect();
         let mut result = Ok(());
-        let max_parallel =
-            self.update_policy(job).max_parallel as usize + usize::from(is_injected(Bug::BudgetOffByOne));
-        for action in replacement::plan(&wanted, &survey.instances, max_parallel) {
+        for action in replacement::plan(survey).actions {
             if !self.has_budget() {
                 self.reconcile_later(job);
                 break;
@@ -173,7 +172,7 @@ impl Change<'_> {
         match action {
             Action::Create { index } => {
                 self.state.check_room_for_run_of(job)?;
-                if let Some(new) = self.create_instance(job, index, survey.slots[&index], false) {
+                if let Some(new) = self.create_instance(job, index, survey.slots[&index], None) {
                     self.admit(new);
                     // Queued tasks must not fill a new node first.
                     if let Some(node) =
@@ -183,11 +182,11 @@ impl Change<'_> {
                     }
                 }
             }
-            Action::Replace { index, old, cause, overlap, holds_budget } => {
+            Action::Replace { index, old, cause, overlap, replaces_ready_on } => {
                 // A replacement needs room only for a while, and a full share must not block a drain.
                 self.state.check_overdraft(tenant)?;
                 self.state.check_finished_runs(tenant)?;
-                if let Some(new) = self.create_instance(job, index, survey.slots[&index], holds_budget) {
+                if let Some(new) = self.create_instance(job, index, survey.slots[&index], replaces_ready_on) {
                     if !overlap {
                         self.cancel_run(old, cause.as_str());
                     }
@@ -207,7 +206,7 @@ impl Change<'_> {
         job: JobHandle,
         index: u32,
         slot: Slot,
-        holds_budget: bool,
+        replaces_ready_on: Option<NodeHandle>,
     ) -> Option<RunHandle> {
         let serial = self.state.service(job)?.next_serial;
         self.state.tables.services.update(&job, |service| service.next_serial = serial.wrapping_add(1));
@@ -224,7 +223,7 @@ impl Change<'_> {
             job,
             index,
             run,
-            ServiceInstance { node: slot.node, holds_budget, ..ServiceInstance::default() },
+            ServiceInstance { node: slot.node, replaces_ready_on, ..ServiceInstance::default() },
         );
         Some(run)
     }
@@ -344,12 +343,33 @@ impl Change<'_> {
             leadership.since = now.max(leadership.since + Millis(1));
             leadership.elections = leadership.elections.saturating_add(holder.is_some().into());
         });
+        if index.is_some() {
+            self.update_service(job, |service| service.sort_indexes(|other| Some(*other) != index));
+        }
         self.emit(StateEvent::LeaderChanged { job, index });
+    }
+
+    /// Returns the order of indexes that a deleted service has left with its volumes, so that a new one starts on the current ones.
+    fn recover_index_order(&mut self, job: JobHandle) -> Vec<u32> {
+        let ranks: BTreeMap<u32, u32> = (0..REPLICAS_MAX)
+            .filter_map(|index| Some((index, self.swap_volume_rank(job, index, None)?)))
+            .collect();
+        let count = ranks.last_key_value().map_or(0, |(last, _)| last + 1);
+        // If the tenant has run out of addresses, the instances still start on their volumes, but lack names of their own.
+        let _ = self.state.reserve_addresses(job, count);
+        let mut order = Vec::from_iter(0..count);
+        order.sort_by_key(|index| ranks.get(index).copied().unwrap_or(u32::MAX));
+        order
     }
 
     /// Deletes the service record of a job, if it has one.
     pub(super) fn remove_service(&mut self, job: JobHandle) {
-        self.remove_key_space(job);
+        if let Some(service) = self.state.service(job) {
+            for (rank, index) in (0..REPLICAS_MAX).zip(service.index_order.clone()) {
+                self.swap_volume_rank(job, index, Some(rank));
+            }
+            self.release_service_data(job);
+        }
         self.set_service_timer(job, None);
         self.state.release_addresses(job);
         self.state.index.refund_service(&self.state.tables, job);
@@ -371,8 +391,7 @@ impl Change<'_> {
                     .volume(tenant, &name)
                     .is_some_and(|volume| volume.files == FileLocation::Node(node))
                 {
-                    self.state.remove_volume(&(tenant, name));
-                    self.emit(StateEvent::VolumeRemoved(node));
+                    self.remove_volume(&(tenant, name), node);
                 }
             }
         }
@@ -396,7 +415,10 @@ impl Change<'_> {
         let (job, id, unknown_spec) = (run.job, run.id, run.version != version);
         let spec = self.state.spec(self.state.job(job).spec);
         let node = is_per_node(spec).then_some(node);
-        let may_grow = node.is_none() && spec.tasks[0].replicas_error(index + 1).is_none();
+        let indexes = self.state.service(job).into_iter().flat_map(Service::all_indexes);
+        let count =
+            (1..=REPLICAS_MAX).zip(indexes).find(|(_, other)| *other == index).map_or(0, |(count, _)| count);
+        let may_grow = node.is_none() && spec.tasks[0].replicas_error(count).is_none();
         let may_grow = may_grow && self.state.reserve_addresses(job, index + 1).is_ok();
         let older: Vec<RunHandle> = self.state.runs_of_index(job, index).collect();
         older.into_iter().for_each(|run| self.cancel_run(run, ReplaceCause::Update.as_str()));
@@ -409,7 +431,7 @@ impl Change<'_> {
         self.update_service(job, |service| {
             service.next_serial = service.next_serial.max(serial.wrapping_add(1));
             if may_grow {
-                service.replicas = service.replicas.max(index + 1);
+                service.replicas = service.replicas.max(count);
             }
             if unknown_spec {
                 let reason = format!(

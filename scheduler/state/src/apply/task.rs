@@ -242,7 +242,7 @@ impl Change<'_> {
         let never_started = matches!(result.reason, EndReason::StartFailed(_)) && result.started.is_none();
         let is_service = self.state.is_service_attempt(handle);
         let (task, reason) = self.close_attempt(handle, result);
-        if is_service && !matches!(reason, EndReason::Preempted | EndReason::NodeLost) {
+        if is_service && reason != EndReason::Preempted {
             self.keep_capacity(self.state.task(task).step, node);
         }
         if never_started {

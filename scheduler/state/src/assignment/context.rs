@@ -264,10 +264,15 @@ impl<'a> LaunchContext<'a> {
 
     fn volumes(&self) -> Vec<Volume> {
         let tenant = self.state.job(self.run.job).tenant;
-        let dir = |name: &str| Some(self.state.volume(tenant, name)?.dir_name(self.tenant, name));
         let used = self.spec.volumes.iter().zip(self.state.volume_names(self.step));
         used.filter_map(|(used, name)| {
-            Some(Volume { dir: dir(&name)?, path: used.path.clone(), read_only: used.read_only })
+            let volume = self.state.volume(tenant, &name)?;
+            Some(Volume {
+                dir: volume.dir_name(self.tenant, &name),
+                path: used.path.clone(),
+                read_only: used.read_only,
+                exists: volume.exists,
+            })
         })
         .collect()
     }

@@ -19,9 +19,16 @@ pub(super) fn key_spaces_match_their_records(state: &State) -> Check {
     for (job, bytes) in keys.chain(sessions) {
         *totals.entry(job).or_default() += bytes;
     }
+    for (key, volume) in tables.volumes.iter() {
+        let exists = volume.owner.is_none_or(|job| state.service(job).is_some() || totals.contains_key(&job));
+        ensure("a volume's owner is a service, or has left keys", exists, || format!("{key:?}"))?;
+    }
     totals.into_iter().try_for_each(|(job, bytes)| {
         let space = tables.key_space(job);
-        let matches = state.service(job).is_some() && space.bytes == bytes && bytes <= SPACE_BYTES_MAX;
+        let has_volumes = || state.volume_owners(state.job(job).tenant).any(|(_, owner)| owner == job);
+        let matches = (state.service(job).is_some() || has_volumes())
+            && space.bytes == bytes
+            && bytes <= SPACE_BYTES_MAX;
         ensure("key spaces match their records", matches, || format!("{job:?} {space:?} {bytes}"))
     })
 }

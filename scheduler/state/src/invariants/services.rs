@@ -8,7 +8,7 @@ use berth_types::reason::EndReason;
 
 use super::{Check, ensure};
 use crate::State;
-use crate::services::{Survey, is_per_node, is_singleton, replacement, slot_of};
+use crate::services::{Survey, is_singleton, replacement, slot_of};
 
 pub(super) fn records_match(state: &State) -> Check {
     let tables = &state.tables;
@@ -67,11 +67,13 @@ pub(super) fn idle_services_are_reconciled(state: &State) -> Check {
             ensure("a service's timer is armed", is_armed, || format!("{service:?}"))?;
             continue;
         }
-        let is_pending = is_per_node(state.spec(state.job(job).spec))
-            && state.tables.timers.iter().any(|((_, timer), ())| matches!(timer, Timer::PerNodeServices(_)));
+        let is_pending = state
+            .tables
+            .timers
+            .iter()
+            .any(|((_, timer), ())| matches!(timer, Timer::PerNodeServices(_) | Timer::Cancel(_)));
         let Some(survey) = Survey::of(state, job, state.time()).filter(|_| !is_pending) else { continue };
-        let wanted: Vec<u32> = survey.slots.keys().copied().collect();
-        let actions = replacement::plan(&wanted, &survey.instances, max_parallel(state, job));
+        let actions = replacement::plan(&survey).actions;
         ensure("an idle service needs no action", actions.is_empty(), || {
             format!("{actions:?} {:?}", survey.instances)
         })?;
@@ -79,33 +81,31 @@ pub(super) fn idle_services_are_reconciled(state: &State) -> Check {
     Ok(())
 }
 
-/// Checks that replacements begin only within `max_parallel`, and that only they interrupt a ready index.
+/// Checks that only a replacement interrupts a ready index, and that one with data leaves at most `max_parallel` down.
 pub(super) fn disruptions_stay_within_budget(before: &State, after: &State) -> Check {
     for (&job, service) in after.tables.services.iter().filter(|(job, _)| before.service(**job).is_some()) {
-        let in_use = |state: &State| -> BTreeSet<u32> {
-            state
-                .instances_of(job)
-                .filter(|(_, _, instance)| instance.holds_budget)
-                .map(|(index, ..)| index)
-                .collect()
-        };
-        let (was, is) = (in_use(before), in_use(after));
         let limit = max_parallel(before, job).max(max_parallel(after, job));
-        ensure("replacements stay within `max_parallel`", is.len() <= limit || is.is_subset(&was), || {
-            format!("{job:?}: {was:?}, then {is:?}")
-        })?;
-
+        let wanted: BTreeSet<u32> = service.indexes().collect();
         let is_stopping = |state: &State| !state.job(job).enabled || state.job(job).stopping.is_some();
         if is_stopping(before) || is_stopping(after) {
             continue;
         }
-        for (index, run, _) in after.instances_of(job).filter(|(index, ..)| *index < service.replicas) {
+        for (index, run, _) in after.instances_of(job).filter(|(index, ..)| wanted.contains(index)) {
             let is_interrupted = is_cancelled_while_ready(before, after, run)
                 && before.predecessor(run).is_none()
                 && after.successor(run).and_then(|successor| ready_attempt(after, successor)).is_none();
+            let is_down = |index: &&u32| {
+                after.runs_of_index(job, **index).all(|run| ready_attempt(after, run).is_none())
+            };
+            let is_allowed = || {
+                after.instances_of(job).any(|(other, new, record)| {
+                    other == index && new > run && record.replaces_ready_on.is_some()
+                }) && (!after.spec(after.run(run).spec).tasks[0].writes_volume()
+                    || wanted.iter().filter(is_down).count() <= limit)
+            };
             ensure(
                 "a ready index is interrupted only within the budget",
-                !is_interrupted || is.contains(&index),
+                !is_interrupted || is_allowed(),
                 || format!("{:?}", after.run(run)),
             )?;
         }

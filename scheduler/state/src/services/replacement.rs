@@ -1,14 +1,18 @@
-//! The replacement rule: which instances to create and stop, under one disruption budget for every cause.
+//! The replacement rule: which instances to create and stop, and which have to wait.
+//!
+//! The disruption budget limits only the ready instances that Berth stops (ADR 147). A broken one is replaced at once.
 //!
 //! An index has one instance, or two during a replacement. The rule keeps no memory of its own, so a replacement
 //! whose cause disappears, because an update is reverted or a node returns, is simply withdrawn.
 //!
 //! A working leader is replaced after the others, so that its lock passes to an instance that stays (ADR 125).
 
-use berth_types::id::RunHandle;
+use std::collections::BTreeMap;
+
+use berth_types::id::{NodeHandle, RunHandle};
 use berth_types::model::ReplaceCause;
 
-use super::{InstanceStatus, Phase};
+use super::{Hold, InstanceStatus, Phase, Survey};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
@@ -22,7 +26,8 @@ pub(crate) enum Action {
         old: RunHandle,
         cause: ReplaceCause,
         overlap: bool,
-        holds_budget: bool,
+        /// See [`InstanceStatus::replaces_ready_on`].
+        replaces_ready_on: Option<NodeHandle>,
     },
     Stop {
         run: RunHandle,
@@ -30,143 +35,211 @@ pub(crate) enum Action {
     },
 }
 
-/// Returns the next actions for a service. Any prefix of them is safe to apply. `wanted` lists the indexes that
-/// should have an instance in ascending order, and `instances` is sorted by index and then by age.
-pub(crate) fn plan(wanted: &[u32], instances: &[InstanceStatus], max_parallel: usize) -> Vec<Action> {
-    let is_missing =
-        |index: &&u32| instances.binary_search_by_key(*index, |instance| instance.index).is_err();
-    let mut actions: Vec<Action> =
-        wanted.iter().filter(is_missing).map(|&index| Action::Create { index }).collect();
+/// The next step of a service.
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    /// Any prefix of these is safe to apply.
+    pub(crate) actions: Vec<Action>,
+    /// The instances that are due, but must keep running for now.
+    pub(crate) holds: BTreeMap<RunHandle, Hold>,
+}
 
-    let (kept, surplus): (Vec<_>, Vec<_>) = instances
-        .chunk_by(|a, b| a.index == b.index)
-        .partition(|slot| wanted.binary_search(&slot[0].index).is_ok());
+pub(crate) fn plan(survey: &Survey) -> Plan {
+    let mut plan = Plan::default();
+    let missing = survey.slots.keys().filter(|index| survey.instances_at(**index).next().is_none());
+    plan.actions.extend(missing.map(|&index| Action::Create { index }));
+    let (kept, surplus): (Vec<_>, Vec<_>) =
+        survey.by_index().partition(|slot| survey.slots.contains_key(&slot[0].index));
     let surplus = surplus.into_iter().flatten().filter(|instance| !instance.is_draining());
-    actions.extend(surplus.map(|instance| stop(instance, ReplaceCause::ScaleDown)));
+    plan.actions.extend(surplus.map(|instance| stop(instance, ReplaceCause::ScaleDown)));
 
-    let count = |test: fn(&InstanceStatus) -> bool| kept.iter().filter(|slot| slot.iter().any(test)).count();
-    let mut budget = Budget {
-        max_parallel,
-        in_use: count(|instance| instance.holds_budget),
-        unavailable: wanted.len() - count(|instance| instance.healthy || instance.deferred),
-        ready: count(InstanceStatus::is_ready),
-        broken: kept
-            .iter()
-            .filter(|slot| slot.len() == 1 && !slot[0].is_ready() && slot[0].due.is_some())
-            .count(),
-    };
+    let mut budget = Budget::of(survey, &kept);
     let mut due = Vec::new();
     for slot in kept {
         match slot {
-            [only] if only.is_draining() => actions.push(Action::Create { index: only.index }),
+            [only] if only.is_draining() => plan.actions.push(Action::Create { index: only.index }),
             [only] => due.extend(only.due.map(|cause| (cause, only))),
             [old, new] if !old.is_draining() && !new.is_draining() => {
-                actions.extend(budget.conclude(old, new))
+                plan.add(old, budget.conclude(old, new))
             }
             _ => {}
         }
     }
-    due.sort_by_key(|(cause, instance)| (instance.is_ready(), *cause, instance.run));
+    due.sort_by_key(|(cause, instance)| (instance.is_working(), *cause, instance.run));
+    let mut is_leader_next = false;
     for (cause, old) in due {
         // A leader that is broken or running out of memory cannot wait.
-        let is_working = old.is_ready() || (old.phase == Phase::Unready && !old.overdue);
-        if old.leader && is_working && cause != ReplaceCause::Memory {
-            if instances.iter().any(|other| precedes_leader(other, cause)) {
+        if old.leader && old.is_working() && cause != ReplaceCause::Memory {
+            if survey.by_index().any(|slot| precedes_leader(slot, cause)) {
+                plan.add(old, Err(budget.turn));
                 continue;
             }
-            // The successors of broken instances hold no budget, but must also show that the version works.
-            let is_unproven =
-                |other: &InstanceStatus| !other.outdated && !other.proven && !other.is_draining();
-            if budget.in_use > usize::from(old.holds_budget)
-                || (cause == ReplaceCause::Update && instances.iter().any(is_unproven))
-            {
-                // Later causes wait too, or they could keep the budget in use forever.
-                break;
-            }
+            // The successors of broken instances use no budget, but must also show that the version works.
+            let is_unproven = |other: &InstanceStatus| {
+                !other.outdated && !other.proven && !other.stalled && !other.is_draining()
+            };
+            is_leader_next = budget.replacing_besides(old) > 0
+                || (cause == ReplaceCause::Update
+                    && survey.by_index().any(|slot| !slot[0].stranded && slot.iter().any(is_unproven)));
         }
-        actions.extend(budget.begin(old, cause));
+        // Later causes wait with the leader, or they could keep the budget in use forever.
+        plan.add(old, if is_leader_next { Err(budget.turn) } else { budget.begin(old, cause) });
     }
-    actions
+    plan
 }
 
-/// Returns true if an instance must be replaced before a leader that is due for `cause`. Of the other causes, those
-/// that recur do not count, so that recycling cannot hold up an update or a drain.
-fn precedes_leader(instance: &InstanceStatus, cause: ReplaceCause) -> bool {
-    let is_one_off = |due| matches!(due, ReplaceCause::Drain | ReplaceCause::Update | ReplaceCause::Restart);
-    !instance.leader && instance.due.is_some_and(|due| due == cause || is_one_off(due))
+impl Plan {
+    fn add(&mut self, old: &InstanceStatus, decision: Result<Action, Hold>) {
+        match decision {
+            Ok(action) => self.actions.push(action),
+            Err(hold) => self.holds.extend([(old.run, hold)]),
+        }
+    }
 }
 
-/// How disrupted a service is. All fields count indexes.
+/// Returns true if an instance must be replaced before a leader that is due for `cause`. Causes that recur or that wait for
+/// a node count only among themselves, so that neither recycling nor maintenance can hold up an update.
+fn precedes_leader(slot: &[InstanceStatus], cause: ReplaceCause) -> bool {
+    let instance = &slot[0];
+    !instance.leader
+        && slot.get(1).is_none_or(|successor| !successor.stalled)
+        && instance
+            .due
+            .is_some_and(|due| due == cause || matches!(due, ReplaceCause::Update | ReplaceCause::Restart))
+}
+
+/// Returns true if Berth has begun to replace the ready instance of an index, and that is neither finished nor waiting for
+/// a node.
+fn is_replacing(slot: &[InstanceStatus]) -> bool {
+    slot.last().is_some_and(|new| new.replaces_ready_on.is_some() && (!new.proven || slot.len() > 1))
+        && !slot.iter().any(|instance| instance.stranded)
+}
+
+/// Returns true if an index is down, and no repair is about to change that.
+fn is_stalled(slot: &[InstanceStatus]) -> bool {
+    match slot {
+        _ if slot.iter().any(|instance| instance.healthy) => false,
+        _ if slot.iter().any(|instance| instance.stranded) => true,
+        [only] => only.stalled && only.due.is_none(),
+        // The old instance will make room for a successor that lacks it.
+        _ => slot.last().is_some_and(|new| new.stalled && new.phase != Phase::Waiting),
+    }
+}
+
+/// How disrupted a service is, in numbers of indexes.
 struct Budget {
     max_parallel: usize,
-    /// Those with a replacement that counts against `max_parallel`.
-    in_use: usize,
-    /// Those without a healthy instance, unless it is [deferred](InstanceStatus::deferred).
+    /// Whether the instances write to volumes, and may therefore form a quorum.
+    has_data: bool,
+    /// Whether members of such a quorum are leaving, which is disruption enough.
+    is_shrinking: bool,
+    /// Why instances wait while the budget is in use.
+    turn: Hold,
+    /// See [`is_replacing`].
+    replacing: usize,
+    /// Those without a healthy instance.
     unavailable: usize,
+    /// The unavailable ones that are not about to recover.
+    stalled: usize,
     ready: usize,
-    /// Those whose instance is not ready and waits for its replacement to begin.
-    broken: usize,
 }
 
 impl Budget {
-    /// Begins to replace an instance, unless it has to wait for its turn.
-    fn begin(&mut self, old: &InstanceStatus, cause: ReplaceCause) -> Option<Action> {
-        // The members of a cluster may all fail their checks for a moment while one of them restarts.
-        let may_recover = old.phase == Phase::Unready && old.proven && !old.overdue && !old.may_overlap;
-        let is_broken = !old.is_ready() && !may_recover;
-        // Neither disrupts anything, and a broken version must never block its fix.
-        let is_free = cause == ReplaceCause::NodeLost || (cause == ReplaceCause::Update && is_broken);
-        let takes_budget = !is_free && !old.holds_budget;
-        let interrupts = old.is_ready() && !old.may_overlap;
-        if (takes_budget && self.in_use >= self.max_parallel)
-            || (interrupts && self.unavailable >= self.max_parallel)
-        {
-            return None;
+    fn of(survey: &Survey, slots: &[&[InstanceStatus]]) -> Budget {
+        let count = |test: fn(&[InstanceStatus]) -> bool| slots.iter().filter(|slot| test(slot)).count();
+        Budget {
+            max_parallel: survey.max_parallel,
+            has_data: survey.has_data,
+            is_shrinking: survey.has_data
+                && survey
+                    .instances
+                    .iter()
+                    .any(|instance| !instance.stranded && !survey.slots.contains_key(&instance.index)),
+            turn: slots
+                .iter()
+                .find(|slot| is_replacing(slot) && slot.iter().any(|instance| instance.stalled))
+                .map_or(Hold::Turn, |slot| Hold::Stalled(slot[0].index)),
+            replacing: count(is_replacing),
+            unavailable: survey.slots.len() - count(|slot| slot.iter().any(|instance| instance.healthy)),
+            stalled: count(is_stalled),
+            ready: count(|slot| slot.iter().any(InstanceStatus::is_ready)),
         }
-        self.in_use += usize::from(takes_budget);
-        self.unavailable += usize::from(interrupts);
-        let holds_budget = takes_budget || old.holds_budget;
-        Some(Action::Replace {
+    }
+
+    fn replacing_besides(&self, only: &InstanceStatus) -> usize {
+        self.replacing - usize::from(is_replacing(std::slice::from_ref(only)))
+    }
+
+    /// Begins to replace the only instance of an index.
+    fn begin(&mut self, old: &InstanceStatus, cause: ReplaceCause) -> Result<Action, Hold> {
+        let is_repair =
+            !old.is_working() || (cause == ReplaceCause::Restart && !old.is_ready() && self.replacing == 0);
+        if !is_repair && (self.is_shrinking || self.replacing_besides(old) >= self.max_parallel) {
+            return Err(self.turn);
+        }
+        if !is_repair && !old.may_overlap {
+            self.interrupt(old, cause)?;
+        }
+        let replaces_ready_on = if old.is_working() {
+            self.replacing = self.replacing_besides(old) + 1;
+            old.node
+        } else {
+            // A series of bad versions must not take down one more index each.
+            old.replaces_ready_on.filter(|_| !old.proven)
+        };
+        Ok(Action::Replace {
             index: old.index,
             old: old.run,
             cause,
             overlap: old.may_overlap,
-            holds_budget,
+            replaces_ready_on,
         })
     }
 
+    /// Accounts for stopping a working instance before its successor is healthy.
+    fn interrupt(&mut self, old: &InstanceStatus, cause: ReplaceCause) -> Result<(), Hold> {
+        // Without a quorum to keep, a stalled index holds up only drains and periodic recycling.
+        let is_urgent = matches!(cause, ReplaceCause::Update | ReplaceCause::Restart | ReplaceCause::Memory);
+        let ignored = if is_urgent && !self.has_data { self.stalled } else { 0 };
+        let others = self.unavailable - usize::from(!old.healthy);
+        if others >= self.max_parallel + ignored {
+            return Err(Hold::Unavailable(others));
+        }
+        self.unavailable = others + 1;
+        self.ready -= usize::from(old.is_ready());
+        Ok(())
+    }
+
     /// Stops one of two overlapping instances, once it is clear which.
-    fn conclude(&mut self, old: &InstanceStatus, new: &InstanceStatus) -> Option<Action> {
+    fn conclude(&mut self, old: &InstanceStatus, new: &InstanceStatus) -> Result<Action, Hold> {
         let Some(cause) = old.due else {
             // The cause is gone. If that is because the old instance was evicted or crashed, the new one is ahead.
             let is_viable = new.due.is_none() && matches!(new.phase, Phase::Starting | Phase::Ready);
             let keeps_new = old.phase == Phase::Waiting || (old.phase == Phase::Backoff && is_viable);
-            return Some(stop(if keeps_new { old } else { new }, ReplaceCause::Withdrawn));
+            return Ok(stop(if keeps_new { old } else { new }, ReplaceCause::Withdrawn));
         };
         let is_lost = cause == ReplaceCause::NodeLost;
         if new.healthy || (is_lost && (new.is_ready() || new.lacks_quota)) {
-            return Some(stop(old, cause));
+            return Ok(stop(old, cause));
         }
         if let Some(cause) = new.due {
-            return Some(stop(new, cause));
+            return Ok(stop(new, cause));
+        }
+        if old.is_ready() && new.stalled && new.replaces_ready_on.is_none() {
+            // The old instance has recovered during its repair, so its replacement begins again, within the budget.
+            return Ok(stop(new, ReplaceCause::Withdrawn));
         }
         if is_lost || !new.lacks_capacity {
-            return None;
+            return Err(Hold::Turn);
         }
         // There is no room for both, so the old instance has to go first.
         if old.is_ready() {
-            // Waiting for a broken instance while holding the budget that it needs would be a deadlock.
-            let must_wait = self.unavailable >= self.max_parallel;
-            if !new.holds_budget || (must_wait && self.broken > 0) {
-                return Some(stop(new, ReplaceCause::Withdrawn));
+            if self.ready == 1 {
+                return Err(Hold::LastReady);
             }
-            if must_wait || self.ready == 1 {
-                return None;
-            }
-            self.ready -= 1;
-            self.unavailable += 1;
+            self.interrupt(old, cause)?;
         }
-        Some(stop(old, cause))
+        Ok(stop(old, cause))
     }
 }
 

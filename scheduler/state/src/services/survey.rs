@@ -1,22 +1,29 @@
 //! Reads what a service should have and what it has, including which instances are due for replacement and why.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::id::{JobHandle, NodeHandle, RunHandle, SpecHandle};
 use berth_types::job_spec::{JobSpec, REPLICAS_MAX, ServiceSpec};
 use berth_types::model::{
-    Node, NodeState, Release, ReplaceCause, RolloutState, Run, RunState, Service, ServiceInstance, Task,
-    TaskState,
+    AttemptState, Node, NodeState, Release, ReplaceCause, RolloutState, Run, RunState, Service,
+    ServiceInstance, Task, TaskState,
 };
 use berth_types::time::{Millis, Timestamp};
 
-use super::{BACKOFF_RESET, InstanceStatus, Phase, crashes, has_same_task, is_per_node, is_singleton};
+use super::{
+    BACKOFF_RESET, CRASHES_MAX, InstanceStatus, Phase, crashes, has_same_task, is_per_node, is_singleton,
+};
 use crate::State;
+use crate::injected_bugs::{Bug, is_injected};
 use crate::quota::Quota;
 
 /// How long a successor waits for capacity before its predecessor makes room.
 const CAPACITY_WAIT: Millis = Millis::from_secs(60);
+/// How long an instance waits for placement before the others go on without it.
+const PLACEMENT_WAIT: Millis = Millis::from_secs(10);
+/// How long the others wait for an index that was down anyway to become ready.
+const REPAIR_WAIT: Millis = Millis::from_secs(60);
 /// How long a successor waits for the quota of a lost instance, so that a short partition stops nothing.
 const QUOTA_WAIT: Millis = Millis::from_secs(15);
 /// The interval for conditions whose changes do not wake the service.
@@ -34,6 +41,10 @@ pub(crate) struct Survey {
     pub(crate) slots: BTreeMap<u32, Slot>,
     /// The unfinished instances, by index and then by age.
     pub(crate) instances: Vec<InstanceStatus>,
+    /// The size of the disruption budget.
+    pub(crate) max_parallel: usize,
+    /// Whether any instance writes to a volume.
+    pub(crate) has_data: bool,
     /// The number of nodes beyond [`REPLICAS_MAX`] that should have a `per_node` instance.
     pub(crate) nodes_left_out: usize,
     /// When the passage of time alone can change the survey.
@@ -70,12 +81,13 @@ impl Survey {
             expires: Cell::default(),
             reads: Cell::default(),
             compared: RefCell::default(),
+            lacks_nodes: OnceCell::new(),
         };
         let mut indexes = surveyor.wanted_indexes();
         let nodes_left_out = indexes.split_off(&REPLICAS_MAX).len();
         let mut indexes = Vec::from_iter(indexes);
-        if (spec.leader().is_some() || is_per_node(spec)) && !service.rollout.promoted {
-            indexes.sort_by_cached_key(|(index, node)| surveyor.canary_rank(*index, *node));
+        if !service.rollout.promoted {
+            indexes.sort_by_cached_key(|(index, _)| surveyor.canary_rank(*index));
         }
         let slots: BTreeMap<u32, Slot> = (0..)
             .zip(indexes)
@@ -88,7 +100,25 @@ impl Survey {
         });
         let instances: Vec<InstanceStatus> = instances.collect();
         let reads = surveyor.reads.get() + READS_PER_INSTANCE * (slots.len() + instances.len());
-        Some(Survey { slots, instances, nodes_left_out, expires: surveyor.expires.get(), reads })
+        let has_data = instances
+            .iter()
+            .any(|instance| state.spec(state.run(instance.run).spec).tasks[0].writes_volume());
+        let max_parallel =
+            surveyor.policy.update.max_parallel as usize + usize::from(is_injected(Bug::BudgetOffByOne));
+        Some(Survey {
+            slots,
+            instances,
+            max_parallel,
+            has_data,
+            nodes_left_out,
+            expires: surveyor.expires.get(),
+            reads,
+        })
+    }
+
+    /// Returns the instances of each index that has any, oldest first.
+    pub(crate) fn by_index(&self) -> impl Iterator<Item = &[InstanceStatus]> {
+        self.instances.chunk_by(|a, b| a.index == b.index)
     }
 
     /// Returns the instances with this index, oldest first.
@@ -115,6 +145,8 @@ struct Surveyor<'a> {
     expires: Cell<Option<Timestamp>>,
     reads: Cell<usize>,
     compared: RefCell<BTreeMap<(SpecHandle, SpecHandle), bool>>,
+    /// Whether a node that could run an instance is out of service.
+    lacks_nodes: OnceCell<bool>,
 }
 
 impl Surveyor<'_> {
@@ -149,13 +181,16 @@ impl Surveyor<'_> {
             return BTreeMap::new();
         }
         if !is_per_node(self.spec) {
-            return (0..self.service.replicas).map(|index| (index, None)).collect();
+            return self.service.indexes().map(|index| (index, None)).collect();
         }
         let (mut indexes, mut taken, mut placed) = (BTreeMap::new(), BTreeSet::new(), BTreeSet::new());
         for (index, run, instance) in state.instances_of(self.job) {
             taken.insert(index);
             indexes.extend(instance.node.map(|node| (node, index)));
-            placed.extend(instance.node.filter(|_| state.task_of_instance(state.run(run)).is_some()));
+            let run = state.run(run);
+            placed.extend(instance.node.filter(|node| {
+                state.task_of_instance(run).is_some() || state.kept_nodes(run.first_step).contains(node)
+            }));
         }
         self.charge(READS_PER_NODE * state.tables.nodes.len());
         let mut free = (0..u32::MAX).filter(|index| !taken.contains(index));
@@ -185,21 +220,73 @@ impl Surveyor<'_> {
             && (!node.is_draining() || attempts.any(|attempt| !state.is_per_node(attempt)))
     }
 
-    fn is_unschedulable(&self, node: Option<NodeHandle>) -> bool {
-        node.and_then(|node| self.state.tables.nodes.get(node))
-            .is_some_and(|node| node.unschedulable_reason().is_some())
+    /// Returns true if nothing can start on a node, not even in place of an instance that runs there.
+    fn is_closed(&self, node: NodeHandle) -> bool {
+        self.state.tables.nodes.get(node).is_none_or(|node| !node.accepts_restarts())
     }
 
-    /// Orders indexes for the choice of canaries. A canary stays one. Otherwise the canaries of a superseded update
-    /// are first, and the leader and those that are pinned to unschedulable nodes are last.
-    fn canary_rank(&self, index: u32, node: Option<NodeHandle>) -> u8 {
+    /// Returns true if a task that waits for its next attempt has lost its place, and has not found another for a while.
+    fn cannot_restart(&self, task: &Task) -> bool {
+        let last = self.state.attempt(task.latest);
+        !self.state.may_restart_on(self.state.step(task.step), last.node)
+            && matches!(last.state, AttemptState::Ended { at, .. } if self.has_passed(at + PLACEMENT_WAIT))
+    }
+
+    /// Returns true if a node that is out of service explains why an instance is not placed. It does not if the node that
+    /// the instance's ready predecessor used is still in service, because then the new version may be too large.
+    fn waits_for_node(&self, run: &Run, record: &ServiceInstance) -> bool {
+        let state = self.state;
+        let is_out =
+            |node| state.tables.nodes.get(node).is_none_or(|node| node.unschedulable_reason().is_some());
+        let affinities = state.affinities(state.step(run.first_step));
+        let home = record.node.or_else(|| affinities.iter().find_map(|affinity| affinity.home()));
+        if let Some(node) = home {
+            return is_out(node) && !state.may_restart_on(state.step(run.first_step), node);
+        }
+        if let Some(node) = record.replaces_ready_on.filter(|_| state.task_of_instance(run).is_none())
+            && !self.runs_release_on(node, run.spec)
+        {
+            return self.is_closed(node);
+        }
+        self.lacks_nodes()
+    }
+
+    /// Returns true if an instance with this release runs on a node, which shows that the release fits there.
+    fn runs_release_on(&self, node: NodeHandle, spec: SpecHandle) -> bool {
+        let state = self.state;
+        let mut runs = state
+            .index
+            .attempts_on(node)
+            .inspect(|_| self.charge(1))
+            .map(|attempt| state.run(state.step_of_attempt(attempt).run));
+        runs.any(|run| run.job == self.job && self.has_same_task(run.spec, spec))
+    }
+
+    fn lacks_nodes(&self) -> bool {
+        let state = self.state;
+        *self.lacks_nodes.get_or_init(|| {
+            self.charge(state.tables.nodes.len());
+            state.tables.nodes.iter().any(|(node, record)| {
+                record.unschedulable_reason().is_some() && state.is_eligible_node(self.job, node)
+            })
+        })
+    }
+
+    /// Orders indexes for the choice of canaries. A canary stays one, unless it waits for a node. Otherwise the canaries of a
+    /// superseded update are first, and the leader is last but for those that wait for a node.
+    fn canary_rank(&self, index: u32) -> u8 {
         self.charge(READS_PER_INSTANCE);
         let newest = self.state.runs_of_index(self.job, index).last().map(|run| self.state.run(run));
         let runs = |release: Release| newest.is_some_and(|run| self.has_same_task(run.spec, release.spec));
-        if runs(self.current) {
-            0
-        } else if self.is_unschedulable(node) {
+        let is_stranded = |(index, run, record)| self.observe(index, run, record).stranded;
+        let has_proven =
+            self.state.instances_in(self.job, index..=index).last().is_some_and(|(.., record)| record.proven);
+        if !(runs(self.current) && has_proven)
+            && self.state.instances_in(self.job, index..=index).any(is_stranded)
+        {
             4
+        } else if runs(self.current) {
+            0
         } else if self.leader.is_some_and(|leader| leader.cause.instance_index() == Some(index)) {
             3
         } else if self.service.stable.is_some_and(runs) {
@@ -220,8 +307,8 @@ impl Surveyor<'_> {
             runs.find(|run| !is_draining(run)).map(|run| Release { version: run.version, spec: run.spec });
         // The failed version may have written files that the stable one cannot read.
         let stable = self.service.stable.filter(|_| !(is_paused && self.spec.tasks[0].writes_volume()));
-        let stable =
-            stable.filter(|stable| self.state.spec(stable.spec).tasks[0].replicas_error(index + 1).is_none());
+        let stable = stable
+            .filter(|stable| self.state.spec(stable.spec).tasks[0].replicas_error(position + 1).is_none());
         let earlier = own.or(stable).filter(|release| !self.has_same_task(release.spec, self.current.spec));
         Slot { release: earlier.unwrap_or(self.current), node, is_updated: false }
     }
@@ -243,6 +330,26 @@ impl Surveyor<'_> {
             |duration: Millis| is_unplaced && self.has_passed(state.observed_since(since) + duration);
         let start_timeout =
             spec.tasks[0].service.as_ref().map_or(Millis(0), |service| service.health.start_timeout);
+        let is_tied = self.is_tied(run, record);
+        let has_place = || {
+            state.kept_nodes(run.first_step).iter().any(|&node| {
+                !self.is_closed(node) && !state.violates_distinct(state.step(run.first_step), node)
+            })
+        };
+        let lacks_room = (has_waited(PLACEMENT_WAIT) && !has_place())
+            || (phase == Phase::Waiting && task.is_some_and(|task| self.cannot_restart(task)));
+        let is_lost = host.is_some_and(|host| host.state != NodeState::Ready);
+        let is_cut_off = is_tied
+            && host.is_some_and(|host| {
+                !host.accepts_restarts() && (record.node.is_some() || !host.is_draining())
+            });
+        let may_run_twice = !is_singleton(spec) && !is_singleton(self.spec);
+        let may_abandon = is_lost && !is_tied && may_run_twice;
+        let stranded = (is_lost && (!may_abandon || self.in_maintenance()))
+            || is_cut_off
+            || (lacks_room && self.waits_for_node(run, record));
+        let crashes =
+            task.map(crashes).filter(|count| *count > 0 && !is_ready_for(BACKOFF_RESET)).unwrap_or(0);
         let overdue = match attempt {
             Some(attempt) if matches!(phase, Phase::Starting | Phase::Unready) => {
                 // Otherwise, an instance whose readiness flaps could hold up an update forever.
@@ -252,15 +359,24 @@ impl Surveyor<'_> {
                     .is_some_and(|at| self.has_passed(at) || (!record.proven && self.has_passed(proof)))
             }
             Some(_) => false,
-            None => record.holds_budget && has_waited(CAPACITY_WAIT + start_timeout),
+            None => {
+                record.replaces_ready_on.is_some() && !stranded && has_waited(CAPACITY_WAIT + start_timeout)
+// While its predecessor serves, it can wait for the missing room.
+&& !(state.predecessor(handle).is_some() && self.lacks_nodes())
+            }
         };
-
-        let is_tied = self.is_tied(run, record);
-        let may_run_twice = !is_singleton(spec) && !is_singleton(self.spec);
-        let may_abandon =
-            host.is_some_and(|host| host.state != NodeState::Ready) && !is_tied && may_run_twice;
         let may_share =
             self.policy.update.overlap && may_run_twice && spec.tasks[0].overlap_conflict().is_none();
+        let outdated = record.unknown_spec || !self.has_same_task(run.spec, self.current.spec);
+        let is_failing = overdue || crashes >= CRASHES_MAX;
+        let is_slow_repair = phase == Phase::Starting
+            && record.replaces_ready_on.is_none()
+            && !is_tied
+            && self.has_passed(since + REPAIR_WAIT);
+        // The next version is not to blame for an index on which even the stable one fails.
+        let fails_anyway = outdated
+            && is_failing
+            && self.service.stable.is_some_and(|stable| self.has_same_task(run.spec, stable.spec));
         let is_successor = is_unplaced && state.predecessor(handle).is_some();
         InstanceStatus {
             run: handle,
@@ -269,23 +385,20 @@ impl Surveyor<'_> {
             since,
             attempt,
             node,
-            outdated: record.unknown_spec || !self.has_same_task(run.spec, self.current.spec),
+            outdated,
             leader: self.leader.is_some_and(|leader| leader.id == run.id),
             restarts: task.map_or(0, |task| task.attempts.saturating_sub(1)),
-            crashes: task
-                .map(crashes)
-                .filter(|count| *count > 0 && !is_ready_for(BACKOFF_RESET))
-                .unwrap_or(0),
+            crashes,
             due: None,
             healthy: is_ready_for(self.policy.update.min_healthy),
-            holds_budget: record.holds_budget,
-            // One with data may be part of a quorum, so its absence counts as a disruption.
-            deferred: self.is_unschedulable(record.node)
-                && (phase == Phase::Ready || !spec.tasks[0].writes_volume()),
+            hold: None,
+            stranded,
+            stalled: is_lost || lacks_room || is_failing || is_slow_repair,
+            replaces_ready_on: record.replaces_ready_on.filter(|_| !fails_anyway),
             proven: record.proven,
             overdue,
             may_overlap: may_abandon
-                || (may_share && host.is_some_and(|host| !(is_tied && host.is_draining()))),
+                || (may_share && host.is_some_and(|host| !is_tied || host.drain.is_none())),
             may_abandon,
             lacks_capacity: is_successor && has_waited(CAPACITY_WAIT),
             lacks_quota: is_successor && has_waited(QUOTA_WAIT) && self.lacks_quota(run),
@@ -341,7 +454,7 @@ impl Surveyor<'_> {
             Phase::Waiting | Phase::Starting | Phase::Ready | Phase::Unready | Phase::Backoff => {}
         }
         let host = status.node.map(|node| state.node(node));
-        let is_closed = self.is_unschedulable(status.node);
+        let is_closed = status.node.is_some_and(|node| self.is_closed(node));
         let must_leave = record.node.is_none() && host.is_some_and(|host| host.is_draining());
         if is_closed && self.is_tied(run, record) {
             // A successor could not start, so only a drain justifies stopping the instance.

@@ -162,7 +162,7 @@ impl Index {
     pub(crate) fn charge_service(&mut self, tables: &Tables, handle: JobHandle) {
         let Some(service) = tables.services.get(&handle) else { return };
         let tenant = job(tables, handle).tenant;
-        self.charge(tenant, SERVICE_BYTES);
+        self.charge(tenant, SERVICE_BYTES + size_of_val(&service.index_order[..]) as u64);
         if let Some(stable) = service.stable {
             self.count_spec(tables, tenant, stable.spec, |users| users.active += 1);
         }
@@ -172,7 +172,7 @@ impl Index {
     pub(crate) fn refund_service(&mut self, tables: &Tables, handle: JobHandle) {
         let Some(service) = tables.services.get(&handle) else { return };
         let tenant = job(tables, handle).tenant;
-        self.refund(tenant, SERVICE_BYTES);
+        self.refund(tenant, SERVICE_BYTES + size_of_val(&service.index_order[..]) as u64);
         if let Some(stable) = service.stable {
             self.count_spec(tables, tenant, stable.spec, |users| users.active -= 1);
         }

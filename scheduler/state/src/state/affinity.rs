@@ -1,6 +1,6 @@
 //! Data affinity: run directories and volumes that restrict a step's tasks to certain nodes.
 
-use berth_types::id::NodeHandle;
+use berth_types::id::{JobHandle, NodeHandle, TenantHandle};
 use berth_types::job_spec::VolumeMount;
 use berth_types::model::{FileLocation, Node, Run, Step, Volume, Writes};
 
@@ -104,8 +104,15 @@ impl State {
         self.tables.nodes.get(*home).is_some_and(|node| node.facts.shared.is_some())
     }
 
+    /// Returns the names of a tenant's volumes that have an owner, each with that service.
+    pub(crate) fn volume_owners(&self, tenant: TenantHandle) -> impl Iterator<Item = (&str, JobHandle)> {
+        let volumes =
+            self.tables.volumes.range((tenant, String::new())..).take_while(move |(key, _)| key.0 == tenant);
+        volumes.filter_map(|((_, name), volume)| Some((name.as_str(), volume.owner?)))
+    }
+
     /// Returns a tenant's volume, if any task has used it.
-    pub fn volume(&self, tenant: berth_types::id::TenantHandle, name: &str) -> Option<&Volume> {
+    pub fn volume(&self, tenant: TenantHandle, name: &str) -> Option<&Volume> {
         self.tables.volumes.get(&(tenant, name.to_owned()))
     }
 }

@@ -46,6 +46,12 @@ impl State {
         self.tables.kept_capacity.get(&step).map(Vec::as_slice).unwrap_or_default()
     }
 
+    /// Returns true if a task of a step may restart in place on a node, even if that is cordoned.
+    pub fn may_restart_on(&self, step: &Step, node: NodeHandle) -> bool {
+        self.kept_nodes(self.run(step.run).step(step.position)).contains(&node)
+            && self.tables.nodes.get(node).is_some_and(|node| node.accepts_restarts())
+    }
+
     /// Returns the steps that keep capacity on a node, once per task.
     pub fn keepers_on(&self, node: NodeHandle) -> impl Iterator<Item = &Step> {
         let keepers = self.index.keepers.range((node, StepHandle(0))..=(node, StepHandle(u64::MAX)));

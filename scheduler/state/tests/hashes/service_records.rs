@@ -24,12 +24,19 @@ pub(crate) fn add(hashes: &mut Hashes) {
         crash_looping: true,
         due: Some(Timestamp(9)),
         leadership: Leadership { holder: Some(attempt), since: at, elections: 2 },
+        index_order: vec![1, 0],
     };
     hashes.add("service-record", &service);
     let restart = Some(ReplaceCause::Schedule);
     hashes.add(
         "service-instance",
-        &ServiceInstance { node: Some(node), holds_budget: true, proven: true, restart, unknown_spec: true },
+        &ServiceInstance {
+            node: Some(node),
+            replaces_ready_on: Some(node),
+            proven: true,
+            restart,
+            unknown_spec: true,
+        },
     );
     let status = HealthStatus { ready: true, over_memory: true, message: "slow".into() };
     hashes.add("attempt-health", &AttemptHealth { status: status.clone(), since: at, was_ready: true });

@@ -163,7 +163,7 @@ class AsyncClient:
         Raises `TimeoutError` after `timeout` seconds, without cancelling the run.
         """
         try:
-            finished = await asyncio.wait_for(_runs.wait(self._pool, _id(run)), timeout)
+            finished = await asyncio.wait_for(_runs.wait(self._pool.waiting_for_resume(), _id(run)), timeout)
         except TimeoutError:
             raise TimeoutError(f"run {_id(run)} is still active after {timeout} s") from None
         for step in finished.view.steps:
@@ -241,7 +241,8 @@ class AsyncClient:
         self, run: Run | str, task: str | None = None, *, follow: bool = False
     ) -> AsyncGenerator[LogLine, None]:
         """Yields the log lines of one task or all tasks. With `follow`, continues until the run finishes."""
-        return LogReader(self._pool, _id(run), task, follow).lines()
+        pool = self._pool.waiting_for_resume() if follow else self._pool
+        return LogReader(pool, _id(run), task, follow).lines()
 
     async def cancel(
         self,

@@ -73,7 +73,7 @@ class Internal(Error):
 
 
 class Unavailable(Error):
-    """The cluster is unreachable, has no leader, or is overloaded. The request had no effect."""
+    """The cluster is unreachable, leaderless, overloaded or not yet resumed. The request had no effect."""
 
 
 class OutcomeUnknown(Error):

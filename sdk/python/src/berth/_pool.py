@@ -1,6 +1,7 @@
 """Sends requests to a cluster, with failover between its servers."""
 
 import asyncio
+import copy
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from time import monotonic
@@ -14,7 +15,7 @@ from h2.exceptions import H2Error
 
 from ._config import Config
 from ._errors import ConfigError
-from ._retry import RetryState, TransportError
+from ._retry import RetryState, TransportError, resume_delay_s
 from ._server import Server
 from ._tls import Token
 
@@ -41,6 +42,13 @@ class Pool:
         self._preferred = servers[0].address
         # A hung server must not use up the whole timeout.
         self._attempt_timeout_s = min(_RESPONSE_TIMEOUT_S, timeout_s / min(len(servers), 3))
+        self._waits_for_resume = False
+
+    def waiting_for_resume(self) -> "Pool":
+        """Returns a pool with the same connections, whose requests wait for a restored cluster to resume."""
+        pool = copy.copy(self)
+        pool._waits_for_resume = True
+        return pool
 
     async def call(self, method: str, request: Message, reply: type[Reply], key: str | None = None) -> Reply:
         """Retries until a server responds. Writes must have an idempotency `key`."""
@@ -74,6 +82,11 @@ class Pool:
             except _StreamIdle:
                 deadline = monotonic() + self.timeout_s
             except (TransportError, GRPCError) as failure:
+                if self._waits_for_resume and (delay_s := resume_delay_s(failure)):
+                    await asyncio.sleep(delay_s)
+                    # The deadline limits outages, and this server has responded.
+                    deadline = monotonic() + self.timeout_s
+                    continue
                 next_attempt = retry.on_failure(address, failure, deadline - monotonic())
                 address = next_attempt.address
                 await asyncio.sleep(next_attempt.delay_s)

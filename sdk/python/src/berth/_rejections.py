@@ -2,7 +2,18 @@
 
 from collections.abc import Iterable
 
-from ._errors import Conflict, Denied, Error, Full, Internal, Invalid, LogsUnavailable, NotFound, Violation
+from ._errors import (
+    Conflict,
+    Denied,
+    Error,
+    Full,
+    Internal,
+    Invalid,
+    LogsUnavailable,
+    NotFound,
+    Unavailable,
+    Violation,
+)
 from .v1 import errors_pb2 as wire
 
 _ERROR_TYPES: dict[int, type[Error]] = {
@@ -14,6 +25,7 @@ _ERROR_TYPES: dict[int, type[Error]] = {
     wire.ERROR_CODE_FULL: Full,
     wire.ERROR_CODE_DISK_FULL: Full,
     wire.ERROR_CODE_LOGS_UNAVAILABLE: LogsUnavailable,
+    wire.ERROR_CODE_AWAITING_RESUME: Unavailable,
     wire.ERROR_CODE_INTERNAL: Internal,
     wire.ERROR_CODE_UNSPECIFIED: Internal,
 }

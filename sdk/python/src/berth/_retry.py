@@ -34,6 +34,14 @@ class NextAttempt:
     delay_s: float
 
 
+def resume_delay_s(failure: TransportError | GRPCError) -> float | None:
+    """Returns when to ask again, if the resume of a restored cluster may recover the missing object."""
+    detail = failure.details if isinstance(failure, GRPCError) else None
+    if isinstance(detail, wire.ErrorDetail) and detail.error == wire.ERROR_CODE_AWAITING_RESUME:
+        return detail.retry_after_ms / 1000 or _BACKOFF_MAX_S
+    return None
+
+
 class RetryState:
     """The retry state of one request. A request with an idempotency `key` is a write."""
 

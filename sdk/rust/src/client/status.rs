@@ -116,6 +116,7 @@ fn classify_detail(status: &Status, detail: ErrorDetail) -> Verdict {
         ErrorCode::KeyReused => Error::KeyReused(rejection),
         ErrorCode::Denied => Error::Denied(rejection),
         ErrorCode::LogsUnavailable => Error::LogsUnavailable(rejection),
+        ErrorCode::AwaitingResume => Error::AwaitingResume(rejection),
         ErrorCode::StaleClusterEpoch
         | ErrorCode::StaleEpoch
         | ErrorCode::NodeClosed

@@ -88,6 +88,16 @@ impl Upload {
         Ok(())
     }
 
+    /// Leaves out the files at these paths.
+    ///
+    /// # Errors
+    /// Returns [`Error::Invalid`] if the remaining files are not a valid upload.
+    pub fn leave_out(&mut self, paths: &BTreeSet<String>) -> Result<(), Error> {
+        let files = self.files().iter().filter(|file| !paths.contains(&file.path)).cloned().collect();
+        self.manifest = Manifest::new(files).map_err(|error| cannot_upload(Path::new("."), error))?;
+        Ok(())
+    }
+
     /// Returns the upload's name in the cluster, for
     /// [`JobSpec::upload`](berth_types::job_spec::JobSpec::upload).
     pub fn name(&self, tenant: &str) -> String {

@@ -116,7 +116,7 @@ impl RunFollower {
     }
 
     async fn start(&mut self) -> Result<(), Error> {
-        let view = self.client.run(self.run.clone()).await?;
+        let view = self.client.waiting_for_resume().run(self.run.clone()).await?;
         self.run = RunRef { run: view.id.clone(), tenant: view.tenant.clone() };
         if view.state() != RunState::Ended {
             let filter = WatchFilter { run: Some(self.run.clone()), ..WatchFilter::default() };
@@ -142,7 +142,7 @@ impl RunFollower {
         match message {
             WatchMessage::Snapshot(view) => self.publish(*view),
             WatchMessage::Event(event) if event.kind() == Kind::RunEnded => {
-                let view = self.client.run(self.run.clone()).await?;
+                let view = self.client.waiting_for_resume().run(self.run.clone()).await?;
                 self.publish(view);
             }
             WatchMessage::Event(event) => self.apply_event(*event),

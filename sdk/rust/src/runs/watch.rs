@@ -75,7 +75,7 @@ impl Client {
     /// # }
     /// ```
     pub fn watch(&self, filter: WatchFilter) -> RunWatch {
-        let watcher = Watcher::new(self.clone(), filter);
+        let watcher = Watcher::new(self.waiting_for_resume(), filter);
         RunWatch(
             futures_util::stream::unfold(Some(watcher), |watcher| async {
                 let mut watcher = watcher?;

@@ -248,3 +248,22 @@ async fn wait_survives_server_failure() {
     assert!(result.succeeded());
     assert_eq!(result.run.id, "therun");
 }
+
+#[tokio::test]
+async fn lookup_before_the_resume_is_retryable_and_waiting_outlasts_the_deadline() {
+    let mut steps = vec![Step::Fail(ErrorCode::AwaitingResume); 4];
+    steps.push(Step::Run { ended: true });
+    let server = ScriptedServer::start(steps).await;
+    let client = Client::connect(Config::new([server.address()]).deadline(Duration::from_secs(2))).unwrap();
+    let error = client.run("therun").await.unwrap_err();
+    assert!(matches!(error, Error::AwaitingResume(_)) && error.is_retryable(), "{error:?}");
+    client.wait("therun").await.unwrap();
+}
+
+#[tokio::test]
+async fn watch_waits_for_the_resume_and_then_reports_a_lost_run() {
+    let server =
+        ScriptedServer::start([ErrorCode::AwaitingResume, ErrorCode::UnknownRun].map(Step::Fail)).await;
+    let first = client(&[server.address()]).watch(WatchFilter::default()).next().await;
+    assert!(matches!(first, Some(Err(Error::NotFound { .. }))), "{first:?}");
+}

@@ -189,6 +189,7 @@ fn publish(nodes: &[Node], port: u16) -> Result<()> {
         address: None,
         virtual_ip: None,
         ports,
+        proxy_protocol: Default::default(),
         context: Default::default(),
     })?;
     let mut table = Table::default();
@@ -206,6 +207,7 @@ fn publish(nodes: &[Node], port: u16) -> Result<()> {
                 name: "http".into(),
                 port,
                 protocol: Protocol::Http,
+                other_names: [].into(),
                 publish: Some(node.port),
             }],
             ready: vec![Endpoint { attempt, node: nodes[0].name.into() }],

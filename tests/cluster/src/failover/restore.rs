@@ -130,7 +130,9 @@ const WAIT_FOR_RELEASE: &str = "until [ -e go ]; do sleep 0.2; done";
 
 async fn check_fenced(mut server: Daemon) -> Result<()> {
     ensure!(!server.wait_for_exit(READY_TIMEOUT).await?.success());
-    ensure!(server.log()?.contains("restored without this server"), "{}", server.log()?);
+    let log = server.log()?;
+    let message = log.lines().rfind(|line| line.starts_with("error"));
+    ensure!(message.is_some_and(|message| message.contains("restored without this server")), "{log}");
     Ok(())
 }
 
@@ -138,7 +140,8 @@ async fn check_fenced(mut server: Daemon) -> Result<()> {
 fn restore_repeats_no_work_and_fences_former_servers() {
     with_fixture(async |fixture| {
         let dir = fixture.hosts.dir.clone();
-        let volume = VolumeMount { name: "orders".into(), path: "/data".into(), read_only: false };
+        let volume =
+            VolumeMount { name: "orders".into(), path: "/data".into(), read_only: false, shared: false };
         fixture.spec("early", 2, WAIT_FOR_RELEASE, |_| ())?;
         fixture.spec("late", 6, &format!("[ $BERTH_TASK_INDEX -lt 4 ] || {WAIT_FOR_RELEASE}"), |_| ())?;
         fixture.spec(
@@ -229,7 +232,13 @@ fn restore_repeats_no_work_and_fences_former_servers() {
             check_fenced(former).await?;
         }
         ensure!(fixture.count_starts("stopped")? == 0, "a task was stopped before the resume");
+        let unknown = "0".repeat(26);
+        for command in ["run show", "run cancel", "logs", "why"] {
+            check_output(&fixture.berth(&format!("{command} {unknown}"))?, 7, &["E507", "operator resume"])?;
+        }
+        check_output(&fixture.berth(&format!("run wait {unknown} --wait-timeout 1s"))?, 8, &[])?;
         fixture.run_ok("operator resume --yes", &["gone", "default/stray"])?;
+        check_output(&fixture.berth(&format!("run wait {unknown}"))?, 4, &["not found"])?;
         fixture.run_ok("operator debug -", &["berth_scheduler_pending_resumes 0"])?;
         fixture.wait_for_starts("stopped", 1).await?;
         fixture.release_and_wait("early")?;
@@ -282,7 +291,8 @@ fn recovers_full_cluster_from_one_lagging_survivor() {
         fixture.servers.push(fixture.hosts.server(3, None)?);
         fixture.resume_plan().await?;
         fixture.run_ok("operator resume --yes", &[])?;
-        check_fenced(fixture.hosts.server(1, None)?).await?;
+        // The web UI cannot start on a server that is stopping, which must not hide the reason.
+        check_fenced(fixture.hosts.server_with_flags(1, None, &["--ui-listen", "127.0.0.1:0"])?).await?;
         check_output(
             &fixture.berth("operator recover --data-dir s1 --yes")?,
             1,

@@ -30,7 +30,8 @@ fn volume_persists_on_its_node_until_deleted() {
             let script = format!("echo {run} >> /data/runs && cp /data/runs {}/{run}", results.display());
             let mut spec = specs::shell(&format!("j{run}"), 1, "10m", &script)?;
             let path = "/data".to_owned();
-            spec.tasks[0].volumes = vec![VolumeMount { name: "orders".into(), path, read_only: false }];
+            spec.tasks[0].volumes =
+                vec![VolumeMount { name: "orders".into(), path, read_only: false, shared: false }];
             let run = client.submit(Submit::spec(spec).start()).await?.run.unwrap_or_default();
             let result = client.wait(&*run).await?;
             ensure!(result.succeeded(), "{}", result.reason);

@@ -193,7 +193,8 @@ fn job(tenant: &str, script: &str) -> Result<JobSpec> {
 }
 
 fn with_volume(mut spec: JobSpec, read_only: bool) -> JobSpec {
-    spec.tasks[0].volumes = vec![VolumeMount { name: "data".into(), path: "/data".into(), read_only }];
+    spec.tasks[0].volumes =
+        vec![VolumeMount { name: "data".into(), path: "/data".into(), read_only, shared: false }];
     spec
 }
 

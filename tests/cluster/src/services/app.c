@@ -51,6 +51,10 @@ static int handle(const char *request) {
     if (strstr(request, " /hang ")) is_hung = 1;
     if (strstr(request, " /probe ")) record("probe");
     if (strstr(request, " /slow ")) sleep(1);
+    if (strstr(request, " /long ")) {
+        record("long");
+        sleep(50);
+    }
     if (!strcmp(version, "leaks")) memset(malloc(LEAK_BYTES), 1, LEAK_BYTES);
     return 200;
 }

@@ -7,9 +7,10 @@ use anyhow::{Result, ensure};
 use berth_test_support::require_variable;
 use serde_json::Value;
 
-use super::fixture::{Tenant, stdout_of, with_tenant};
+use super::fixture::{Tenant, stdout_of, unused_port, with_tenant};
 use super::lease::Lease;
 use super::load::Load;
+use super::site::NODES;
 use crate::harness::programs;
 use crate::harness::waiting::eventually;
 
@@ -46,6 +47,59 @@ fn web_application_survives_an_update_and_a_rollback() {
         tenant.berth("service rollback web")?;
         greets_with("Hello")?;
         load.finish().await
+    });
+}
+
+#[test]
+fn nginx_terminates_tls_routes_by_host_and_sees_the_client() {
+    let Some(nginx) = require_variable("BERTH_TEST_NGINX") else { return };
+    with_tenant(Lease::shared, async |tenant| {
+        let program = tenant.site.path("tools/nginx");
+        stdout_of(Command::new("cp").arg(&nginx).arg(&program))?;
+        copy_example(tenant, "ingress")?;
+        let spec = tenant.dir.join("ingress/ingress.yaml");
+        let text = fs::read_to_string(&spec)?
+            .replace("/usr/sbin/nginx", &program.to_string_lossy())
+            .replace("publish: 80,", &format!("publish: {},", unused_port()))
+            .replace("publish: 443,", &format!("publish: {},", tenant.port));
+        fs::write(&spec, text)?;
+        let request = "req -x509 -newkey rsa:2048 -nodes -subj /CN=*.example.com -keyout key -out cert";
+        stdout_of(Command::new("openssl").args(request.split(' ')).current_dir(&tenant.dir))?;
+        for name in ["cert", "key"] {
+            let file = fs::File::open(tenant.dir.join(name))?;
+            stdout_of(tenant.command(&format!("secret set tls/{name}")).stdin(file))?;
+        }
+        tenant.berth("service apply ingress/shop.yaml --upload")?;
+        tenant.berth("service apply ingress/blog.yaml --upload")?;
+        tenant.berth("service apply ingress/ingress.yaml")?;
+
+        // At least one of the three nodes has no instance of nginx.
+        for node in NODES {
+            tenant.wait_for_port(node).await?;
+            for name in ["shop", "blog"] {
+                let mut curl = Command::new("curl");
+                curl.args(["-fsS", "--noproxy", "*", "--cacert", "cert", "-w", "%{local_ip}"]);
+                curl.args([
+                    "-H",
+                    "X-Real-IP: forged",
+                    "--connect-to",
+                    &format!("::{}", tenant.published(node)?),
+                ]);
+                let output =
+                    stdout_of(curl.arg(format!("https://{name}.example.com/")).current_dir(&tenant.dir))?;
+                let (page, client) = output.split_once('\n').unwrap_or_default();
+                ensure!(page == format!("{name} greets {client}"), "{output}");
+            }
+        }
+        for name in ["ingress", "ingress-0"] {
+            let page =
+                tenant.run_script(&format!("curl -fsSk -H 'Host: blog.example.com' https://{name}:8443/"))?;
+            ensure!(page.starts_with("blog greets "), "{page}");
+        }
+        for name in ["ingress", "shop", "blog"] {
+            tenant.berth(&format!("service stop {name}"))?;
+        }
+        Ok(())
     });
 }
 

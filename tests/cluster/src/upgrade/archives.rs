@@ -211,7 +211,8 @@ async fn run(client: &Client, spec: JobSpec) -> Result<String> {
 
 fn with_volume(name: &str, line: &str) -> Result<JobSpec> {
     let mut spec = specs::shell(name, 1, "10m", line)?;
-    spec.tasks[0].volumes = vec![VolumeMount { name: "data".into(), path: "/data".into(), read_only: false }];
+    spec.tasks[0].volumes =
+        vec![VolumeMount { name: "data".into(), path: "/data".into(), read_only: false, shared: false }];
     Ok(spec)
 }
 

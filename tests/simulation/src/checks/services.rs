@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use berth_state::State;
 use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle};
 use berth_types::job_spec::{Replicas, ServiceSpec};
-use berth_types::model::{AttemptState, NodeState, RunCause, RunState};
+use berth_types::model::{AttemptState, Node, NodeState, RolloutState, RunCause, RunState};
 use berth_types::reason::EndReason;
 use berth_types::time::Millis;
 
@@ -16,6 +16,9 @@ use crate::counts::Counts;
 
 /// How long a successor must lack capacity before a service with overlap may stop an instance first.
 const CAPACITY_WAIT: Millis = Millis::from_secs(60);
+
+/// How long a successor must wait for a node before other replacements may begin.
+const PLACEMENT_WAIT: Millis = Millis::from_secs(10);
 
 #[derive(Debug, Default)]
 pub(crate) struct Services {
@@ -61,8 +64,8 @@ struct Snapshot<'a> {
     state: &'a State,
     job: JobHandle,
     spec: &'a ServiceSpec,
-    /// The desired number of instances. Zero with `per_node`.
-    replicas: u32,
+    /// The indexes that should have an instance. Empty with `per_node`.
+    wanted: BTreeSet<u32>,
     indexes: Indexes,
 }
 
@@ -98,7 +101,30 @@ pub(crate) fn find_unsettled(state: &State) -> Option<JobHandle> {
     Snapshot::all(state).find(|service| !service.is_settled()).map(|service| service.job)
 }
 
+/// Returns true if a node is lost, and every instance on the nodes that are in service is ready. Services without volumes must
+/// also have finished their updates.
+pub(crate) fn have_progressed(state: &State) -> bool {
+    let is_in_service = |instance: &Instance| {
+        instance.live.is_some_and(|(_, node)| state.node(node).unschedulable_reason().is_none())
+    };
+    !state.index().disconnected.is_empty()
+        && Snapshot::all(state).all(|service| {
+            let tasks = &state.spec(state.job(service.job).spec).tasks;
+            let running = || {
+                service.instances().map(|(_, instance)| instance).filter(|instance| is_in_service(instance))
+            };
+            let is_updated =
+                state.service(service.job).is_some_and(|record| record.rollout.state == RolloutState::Done)
+                    && running().all(|instance| state.spec(state.run(instance.run).spec).tasks == *tasks);
+            running().all(Instance::is_ready) && (is_updated || service.has_volumes())
+        })
+}
+
 impl<'a> Snapshot<'a> {
+    fn has_volumes(&self) -> bool {
+        self.state.spec(self.state.job(self.job).spec).tasks[0].writes_volume()
+    }
+
     fn all(state: &'a State) -> impl Iterator<Item = Snapshot<'a>> {
         state.tables().services.iter().filter_map(move |(&job, service)| {
             let mut indexes = Indexes::new();
@@ -108,12 +134,12 @@ impl<'a> Snapshot<'a> {
                 };
                 indexes.entry(index).or_default().push(observe(state, run));
             }
-            let replicas = if state.job(job).enabled { service.replicas } else { 0 };
+            let wanted = service.indexes().filter(|_| state.job(job).enabled).collect();
             Some(Snapshot {
                 state,
                 job,
                 spec: state.spec(state.job(job).spec).service.as_deref()?,
-                replicas,
+                wanted,
                 indexes,
             })
         })
@@ -154,7 +180,7 @@ impl<'a> Snapshot<'a> {
                 .iter()
                 .all(|(handle, node)| node.unschedulable_reason().is_some() || covered.contains(&handle))
         } else {
-            self.indexes.keys().copied().eq(0..self.replicas)
+            self.indexes.keys().eq(&self.wanted)
         };
         is_complete && self.indexes.values().all(|runs| matches!(&runs[..], [only] if only.is_ready() && state.spec(state.run(only.run).spec).tasks == *tasks))
     }
@@ -178,13 +204,30 @@ fn observe(state: &State, run: RunHandle) -> Instance {
 
 impl Observed {
     /// At most `max_parallel` ready instances are being replaced. A replacement lasts until the old run has finished
-    /// and the new one has been ready for `min_healthy`, or until the new one is given up.
+    /// and the new one has been ready for `min_healthy`, or until the new one is given up. It does not count once it has
+    /// waited for a node that is out of service.
     fn check_replacements(&mut self, service: &Snapshot<'_>, counts: &mut Counts) -> Result<(), String> {
         let policy = service.spec.update;
         self.replacements.retain(|index, run| {
             let runs = service.indexes.get(index).map(Vec::as_slice).unwrap_or_default();
             let new = runs.iter().find(|instance| instance.run == *run && !instance.is_stopping);
-            new.is_some_and(|new| runs.len() > 1 || !new.is_ready_for(policy.min_healthy))
+            let state = service.state;
+            let is_out = |node: &Node| node.unschedulable_reason().is_some();
+            let has_waited =
+                state.tables().runs.get(*run).is_some_and(|run| run.created + PLACEMENT_WAIT <= state.time());
+            let waits_for_node = runs.iter().any(|instance| match instance.live {
+                Some((_, node)) => {
+                    state.node(node).state != NodeState::Ready
+                        || ((service.has_volumes() || service.spec.replicas == Replicas::PerNode)
+                            && is_out(state.node(node)))
+                }
+                None => {
+                    has_waited
+                        && (state.tables().nodes.iter().any(|(_, node)| is_out(node))
+                            || !state.tables().removed.is_empty())
+                }
+            });
+            !waits_for_node && new.is_some_and(|new| runs.len() > 1 || !new.is_ready_for(policy.min_healthy))
         });
         for (index, runs) in &service.indexes {
             if let [old, new] = &runs[..]
@@ -205,11 +248,11 @@ impl Observed {
     }
 
     /// With overlap, a ready instance is stopped only after its successor has been ready for `min_healthy`, or has
-    /// long lacked capacity. Without overlap, the stop leaves at most `max_parallel` indexes unready.
+    /// long lacked capacity. With volumes, the stop leaves at most `max_parallel` indexes unready.
     fn check_stops(&self, service: &Snapshot<'_>, counts: &mut Counts) -> Result<(), String> {
         let (state, policy) = (service.state, service.spec.update);
-        let wanted = service.indexes.range(..service.replicas);
-        let ready: u32 = wanted.clone().map(|(_, runs)| u32::from(runs.iter().any(Instance::is_ready))).sum();
+        let wanted = service.indexes.iter().filter(|(index, _)| service.wanted.contains(index));
+        let ready = wanted.clone().filter(|(_, runs)| runs.iter().any(Instance::is_ready)).count();
         for (index, runs) in wanted.filter(|(_, runs)| runs[0].is_stopping && self.was_serving(&runs[0])) {
             let is_allowed = if policy.overlap {
                 runs.get(1).is_some_and(|new| {
@@ -219,7 +262,9 @@ impl Observed {
                 })
             } else {
                 counts.replacements_in_place += 1;
-                service.replicas - ready <= policy.max_parallel
+                runs.len() == 2
+                    && (!service.has_volumes()
+                        || service.wanted.len() - ready <= policy.max_parallel as usize)
             };
             if !is_allowed {
                 return Err(format!("the disruption budget did not allow stopping index {index}"));

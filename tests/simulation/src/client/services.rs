@@ -2,19 +2,21 @@
 
 use std::sync::Arc;
 
-use berth_types::command::{Command, ServiceAction, Submit};
+use berth_types::command::{Command, DrainRequest, ServiceAction, Submit};
 use berth_types::fixtures;
 use berth_types::id::RequestId;
 use berth_types::job_spec::{
     Count, Cron, FakeProgram, JobSpec, Leader, ProgramSpec, Replicas, ServiceSpec, ServiceTask, TaskSpec,
-    UpdatePolicy,
+    UpdatePolicy, VolumeMount,
 };
+use berth_types::model::FileLocation;
 use berth_types::resources::CPU;
 use berth_types::time::Millis;
 
 use super::workload::{self, FIRST_TASK, TENANTS};
-use crate::checks::services::find_unsettled;
+use crate::checks::services::{find_unsettled, have_progressed};
 use crate::locks::LOCK;
+use crate::runtime::network::{Endpoint, Partition};
 use crate::runtime::random::Random;
 use crate::simulation::Simulation;
 
@@ -27,6 +29,8 @@ pub(crate) enum Phase {
     Changing,
     /// They have applied working versions after the faults, and wait for those to be rolled out.
     Settling,
+    /// One node is drained and another is cut off. The services must be repaired, scaled and updated on the others.
+    Maintenance,
     Absent,
 }
 
@@ -41,6 +45,7 @@ struct Profile {
     overlap: bool,
     distinct: bool,
     has_leader: bool,
+    has_volume: bool,
 }
 
 const WEB: Profile = Profile {
@@ -51,8 +56,10 @@ const WEB: Profile = Profile {
     overlap: true,
     distinct: false,
     has_leader: false,
+    has_volume: false,
 };
-const PROFILES: [Profile; 4] = [
+const PROFILES: [Profile; 5] = [
+    Profile { name: "store", overlap: false, has_volume: true, ..WEB },
     Profile { has_leader: true, ..WEB },
     Profile { tenant: TENANTS[1], name: "api", max_parallel: 2, distinct: true, ..WEB },
     Profile { tenant: TENANTS[2], name: "queue", overlap: false, has_leader: true, ..WEB },
@@ -77,7 +84,17 @@ impl Profile {
     }
 
     fn apply(self, policy: ServiceSpec, crashes_after: Millis) -> Command {
-        let task = TaskSpec { one_per_node: self.distinct, ..service_task(self.name, crashes_after) };
+        let volume = VolumeMount {
+            name: format!("data-{}", VolumeMount::INDEX),
+            path: "/data".into(),
+            read_only: false,
+            shared: false,
+        };
+        let task = TaskSpec {
+            volumes: Vec::from_iter(self.has_volume.then_some(volume)),
+            one_per_node: self.distinct,
+            ..service_task(self.name, crashes_after)
+        };
         submit(
             self.tenant,
             JobSpec { service: Some(Arc::new(policy)), ..fixtures::test_job(self.name, vec![task]) },
@@ -157,8 +174,8 @@ impl Simulation {
         }
     }
 
-    /// Whatever state the faults have left a service in, one `apply` must repair it. The services are stopped once
-    /// that has happened.
+    /// Whatever state the faults have left a service in, one `apply` must repair it. They then go through maintenance,
+    /// and are stopped.
     pub(crate) fn wind_down_services(&mut self) {
         match self.client.services {
             _ if !self.client.is_idle() => {}
@@ -169,10 +186,48 @@ impl Simulation {
                 self.client.services = Phase::Settling;
             }
             Phase::Settling if find_unsettled(self.history.lock().latest()).is_none() => {
+                self.begin_maintenance()
+            }
+            Phase::Settling => self.delete_lost_volumes(),
+            Phase::Maintenance if have_progressed(self.history.lock().latest()) => {
+                self.network.heal_all();
+                self.finish_client();
                 PROFILES.into_iter().for_each(|profile| self.submit_request(profile.stop(), 0));
                 self.client.services = Phase::Absent;
             }
-            Phase::Settling | Phase::Absent => {}
+            Phase::Maintenance | Phase::Absent => {}
+        }
+    }
+
+    /// Takes two nodes out of service until the services have caught up with failing instances, a new scale and a new version.
+    fn begin_maintenance(&mut self) {
+        self.client.services = Phase::Maintenance;
+        let drain = DrainRequest { stop_after: Some(Millis(2_000)), force: false };
+        self.submit_request(Command::DrainNode { node: "node-0".to_owned(), drain: Some(drain) }, 0);
+        self.network.partition(Partition::Isolated(Endpoint::Agent(1)));
+        for profile in PROFILES {
+            self.change_random_health();
+            let replicas = self.client.random.pick(&[2, 3, 4]);
+            let wait = self.client.random.below(10_000);
+            self.submit_request(profile.control(ServiceAction::Scale { replicas }), wait);
+        }
+        let wait = self.client.random.below(10_000);
+        self.apply_working_services(wait);
+    }
+
+    /// Deletes the volumes of removed nodes, as an operator must before their instances can start again.
+    fn delete_lost_volumes(&mut self) {
+        let state = self.history.lock().latest().clone();
+        for ((tenant, name), volume) in state.tables().volumes.iter() {
+            if matches!(volume.files, FileLocation::Node(node) if state.tables().nodes.get(node).is_none()) {
+                self.submit_request(
+                    Command::DeleteVolume {
+                        tenant: state.tenant(*tenant).name.clone(),
+                        volume: name.clone(),
+                    },
+                    0,
+                );
+            }
         }
     }
 }

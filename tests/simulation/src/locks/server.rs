@@ -60,7 +60,7 @@ impl Simulation {
             Request::Acquire(id) => put(PutCondition::Acquire(id)),
             Request::Release(id) => put(PutCondition::Release(id)),
         };
-        let command = Command::WriteKv { attempt: call.attempt, write, requested_ms: 0 };
+        let command = Command::WriteKv { attempt: call.attempt, write, requested_ms: call.sent };
         let request = raft_log::Request::from_agent(&self.agents[call.agent].name, command);
         self.propose(call.server, term, request, Waiter::Instance(call));
         self.drive(call.server);
@@ -98,7 +98,10 @@ impl Simulation {
     }
 
     fn respond_to_instance(&mut self, call: Call, response: Response) {
-        let (server, agent) = (Endpoint::Server(call.server), Endpoint::Agent(call.agent));
-        self.send_lock_event(server, agent, LockEvent::Response(call, response));
+        let running = self.server(call.server).up.as_mut();
+        let holder =
+            running.and_then(|running| running.views.latest().state.leader_session(call.job, call.attempt));
+        let event = LockEvent::Response { call, response, holder };
+        self.send_lock_event(Endpoint::Server(call.server), Endpoint::Agent(call.agent), event);
     }
 }

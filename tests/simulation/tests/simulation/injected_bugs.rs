@@ -120,3 +120,14 @@ fn unlocking_an_abandoned_attempt_leaves_two_holders() {
         symptom: "not linearizable",
     });
 }
+
+#[test]
+#[ignore = "`cargo xtask test simulation` runs it in an optimized build"]
+fn late_fence_lets_a_leader_outlive_its_lock() {
+    assert_detected(Case {
+        bug: Some(Bug::LateLeaderFence),
+        scenario: Scenario::Services,
+        seed: 1,
+        symptom: "still leads after it has lost the lock",
+    });
+}

@@ -1,6 +1,8 @@
 //! Resolves run arguments: a run ID, an ID prefix, a job name that stands for its latest run, or the name of a
 //! service or of one of its instances.
 
+use std::time::Duration;
+
 use berth_client::api::RunView;
 use berth_client::{Client, Error, RunFilter};
 use berth_types::id::IdPrefix;
@@ -12,7 +14,10 @@ use crate::args::completion;
 use crate::commands::jobs::service::Selection;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
+use crate::session::Session;
 use crate::session::contexts::{default_tenant, split_qualified};
+
+const RESUME_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A command-line argument that selects one run.
 #[derive(Debug, Clone, Default, Args)]
@@ -44,6 +49,20 @@ struct Owner {
 impl RunArg {
     pub(crate) async fn resolve(&self, client: &Client) -> Result<Named, Failure> {
         resolve(client, &self.run, &self.owner.tenant).await
+    }
+
+    /// Like [`RunArg::resolve`], but waits if only the resume of a restored cluster can tell whether the run exists.
+    /// It repeats the whole lookup, because a name such as `db` is also an ID prefix, and must not have to wait.
+    pub(crate) async fn resolve_waiting(&self, session: &Session, client: &Client) -> Result<Named, Failure> {
+        let mut named = self.resolve(client).await;
+        if named.as_ref().is_err_and(Failure::is_awaiting_resume) {
+            session.output.info("waiting for `berth operator resume`, which may recover the run");
+        }
+        while named.as_ref().is_err_and(Failure::is_awaiting_resume) {
+            tokio::time::sleep(RESUME_POLL_INTERVAL).await;
+            named = self.resolve(client).await;
+        }
+        named
     }
 
     pub(crate) async fn find(&self, client: &Client) -> Result<RunView, Failure> {
@@ -100,7 +119,7 @@ pub(crate) async fn resolve(client: &Client, reference: &str, tenant: &str) -> R
     let (tenant, name) = split_qualified(reference, tenant);
     let may_be_service = match &found {
         Ok(run) => !run.instance.is_empty() && run.job == name,
-        Err(failure) => failure.exit() == Exit::NotFound,
+        Err(failure) => failure.exit() == Exit::NotFound || failure.is_awaiting_resume(),
     };
     if may_be_service {
         match Box::pin(Selection::find(client, tenant, name)).await {
@@ -120,7 +139,7 @@ pub(crate) async fn find(client: &Client, reference: &str, tenant: &str) -> Resu
 async fn find_run_or_job(client: &Client, reference: &str, tenant: &str) -> Result<RunView, Failure> {
     let not_found = if reference.parse::<IdPrefix>().is_ok() {
         match client.run(reference).await {
-            Err(error @ Error::NotFound { .. }) => Some(error),
+            Err(error @ (Error::NotFound { .. } | Error::AwaitingResume(_))) => Some(error),
             response => return Ok(response?),
         }
     } else {

@@ -1,13 +1,13 @@
 //! Waits for runs to finish and prints their results.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use berth_client::Client;
 use berth_client::api::{RunView, SkipReason, WaitReason};
 use berth_spec::escape;
 use serde_json::Value;
 
-use super::{failed_tasks, suggest_retry};
+use super::{RunArg, failed_tasks, suggest_retry};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::output::labels::{self, short_id};
@@ -15,6 +15,9 @@ use crate::output::run_progress::{self, WaitOutcome};
 use crate::output::units;
 use crate::session::Session;
 use crate::{json, view};
+
+/// Even a very short wait has time to find out that its run does not exist.
+const LOOKUP_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// Tells the user if a run that was just created or retried cannot start yet, and returns the reason.
 pub(crate) async fn report_waiting(session: &Session, client: &Client, run: &str) -> Option<WaitReason> {
@@ -24,6 +27,27 @@ pub(crate) async fn report_waiting(session: &Session, client: &Client, run: &str
     let text = labels::wait(Some(reason), units::now_ms());
     session.output.info(&format!("run {} is waiting ({})", short_id(run), escape(&text)));
     Some(reason.clone())
+}
+
+/// Looks up a run and waits for it. The timeout covers both, including their retries.
+pub(super) async fn find_and_wait(
+    session: &Session,
+    client: &Client,
+    run: &RunArg,
+    timeout: Option<Duration>,
+) -> Result<Exit, Failure> {
+    let started = Instant::now();
+    let lookup = Box::pin(async {
+        let named = run.resolve_waiting(session, client).await?;
+        named.into_run(client).await
+    });
+    let limit = timeout.unwrap_or(Duration::MAX).max(LOOKUP_TIMEOUT_MIN);
+    let run = match tokio::time::timeout(limit, lookup).await {
+        Ok(found) => found?.id,
+        Err(_) => return Err(Failure::new(Exit::TimedOut, None, "timed out looking up the run")),
+    };
+    let remaining = timeout.map(|timeout| timeout.saturating_sub(started.elapsed()));
+    Box::pin(wait(session, client, &run, remaining, &[])).await
 }
 
 /// Waits for a run to finish and prints its result. `warnings` are the spec's warnings, for JSON output.

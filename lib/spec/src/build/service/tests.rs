@@ -39,6 +39,21 @@ fn update_defaults_depend_on_what_instances_cannot_share() {
 }
 
 #[test]
+fn traffic_options_are_rejected_where_they_cannot_work() {
+    let job = service("ports: { tls: { port: 443, proxy_protocol: true } }").unwrap();
+    assert!(job.tasks[0].service.as_ref().unwrap().ports[0].proxy_protocol);
+    for (fields, expected) in [
+        ("ports: { a: { port: 80, protocol: http, proxy_protocol: true } }", "requires `protocol: tcp`"),
+        ("ports: { a: 80 }\nhealth: { status: 401 }", "part of the `http` check"),
+        ("ports: { a: 80 }\nhealth: { http: /, host: 'a b' }", "expected a host name"),
+        ("drain_timeout: 1m", "has no effect"),
+    ] {
+        let error = service(fields).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+}
+
+#[test]
 fn every_option_is_printed_and_compared() {
     let ports = "ports: { http: { port: 80, protocol: http, publish: 8443 }, api: 81 }";
     for fields in [
@@ -47,6 +62,8 @@ fn every_option_is_printed_and_compared() {
         "replicas: { max: 9, target: { metric: queue, value: 0.5 } }",
         "replicas: { min: 0, max: 9, idle: 1m, target: { connections: 5 } }",
         "replicas: { max: 9, schedule: [{ cron: '0 8 * * *', timezone: Asia/Tokyo, for: 10h, min: 4 }] }",
+        "drain_timeout: 5m",
+        "health: { http: /, host: 'shop.example.com:8443', status: 401 }",
         "health: { http: '/up?full=1', port: api, every: 1s, timeout: 3s, failures: 1 }",
         "health: { tcp: api, start_timeout: 1h, replace_after: 2h }",
         "health: { command: [sh, -c, 'test $${A}', 1] }",

@@ -9,9 +9,9 @@ use crate::job_spec::resolve_name;
 use crate::job_spec::template::{Template, Variable};
 use crate::job_spec::{
     Autoscaling, Count, Health, HealthCheck, JobSpec, Leader, MetricsEndpoint, Network, NotificationTrigger,
-    OnDisconnect, PATTERN_BYTES_MAX, PORTS_MAX, Predicate, ProgramSpec, RUN_SERVICES_MAX, Replicas, Retry,
-    RunServices, SCALE_WINDOWS_MAX, ScaleTarget, ServicePort, ServiceSpec, ServiceTask, TEXT_BYTES_MAX,
-    TaskRole, TaskSpec, Tenancy, Trigger, UpdatePolicy, VolumeMount, limits,
+    OnDisconnect, PATTERN_BYTES_MAX, PORTS_MAX, Predicate, ProgramSpec, Protocol, RUN_SERVICES_MAX, Replicas,
+    Retry, RunServices, SCALE_WINDOWS_MAX, ScaleTarget, ServicePort, ServiceSpec, ServiceTask,
+    TEXT_BYTES_MAX, TaskRole, TaskSpec, Tenancy, Trigger, UpdatePolicy, VolumeMount, limits,
 };
 use crate::kv::{KEY_BYTES_MAX, is_valid_key};
 use crate::name::{NAME_MAX, NameKind, is_env_name};
@@ -22,6 +22,7 @@ const RESERVED_NAMES: [&str; 2] = ["berth", "localhost"];
 /// Leaves room for an instance's index within a DNS label.
 const SERVICE_NAME_MAX: usize = NAME_MAX - "-999".len();
 const PATH_BYTES_MAX: usize = 1_024;
+const HOST_BYTES_MAX: usize = 255;
 
 /// Checks a spec whose tasks and graph are otherwise valid.
 pub(super) fn check(job: &JobSpec) -> Checked {
@@ -45,7 +46,7 @@ fn none_set(fields: &[(&str, bool)], message: &str) -> Checked {
 
 /// Checks what both kinds of services have in common.
 fn check_process(task: &TaskSpec, service: &ServiceTask) -> Checked {
-    let ServiceTask { ports, health, restart, metrics, recycle_memory } = service;
+    let ServiceTask { ports, health, restart, metrics, recycle_memory, drain_timeout } = service;
     check_host_name(&task.name)?;
     let is_process = matches!(
         task.program,
@@ -71,6 +72,12 @@ fn check_process(task: &TaskSpec, service: &ServiceTask) -> Checked {
     none_set(&batch_fields, "applies only to tasks that run to completion; remove it")?;
     check_ports(task, ports)?;
     check_health(service, health)?;
+    duration("drain_timeout", *drain_timeout, limits::DRAIN_TIMEOUT)?;
+    ensure(
+        "drain_timeout",
+        drain_timeout.is_none() || (!ports.is_empty() && task.runtime.stop_grace.0 > 0),
+        "has no effect without `ports`, or with a `stop_grace` of 0; remove it",
+    )?;
     duration("restart.initial", restart.initial, limits::RETRY_DELAY)?;
     duration("restart.max", restart.max, limits::RETRY_DELAY)?;
     ensure(
@@ -108,9 +115,14 @@ fn check_host_name(name: &str) -> Checked {
 
 fn check_ports(task: &TaskSpec, ports: &[ServicePort]) -> Checked {
     at_most("ports", ports.len(), PORTS_MAX)?;
-    for ServicePort { name, port, protocol: _, publish: _ } in ports {
+    for ServicePort { name, port, protocol, publish: _, proxy_protocol } in ports {
         valid_name("ports", name, NameKind::Object)?;
         in_range(format_args!("ports.{name}"), Some(*port), limits::PORT)?;
+        ensure(
+            format_args!("ports.{name}"),
+            !proxy_protocol || *protocol == Protocol::Tcp,
+            "`proxy_protocol` requires `protocol: tcp`; with `http`, read the address from `X-Forwarded-For`",
+        )?;
     }
     let variables: Vec<String> = ports.iter().map(ServicePort::env_name).collect();
     distinct("ports", &variables)?;
@@ -150,7 +162,9 @@ fn check_health(service: &ServiceTask, health: &Health) -> Checked {
             none_set(&polling, "has no effect with `notify`; use `watchdog`")
         }
         HealthCheck::Tcp { port } => check_port_name("health.port", service, port),
-        HealthCheck::Http { port, path } => {
+        HealthCheck::Http { port, path, host, status } => {
+            host.as_deref().map_or(Ok(()), check_host_header)?;
+            in_range("health.status", *status, limits::CHECK_STATUS)?;
             check_port_name("health.port", service, port)?;
             check_path("health.http", path)
         }
@@ -176,6 +190,13 @@ fn check_port_name(field: &str, service: &ServiceTask, name: &str) -> Checked {
         names.contains(&name),
         format_args!("no port is named `{name:.64}`; use one of: {}", names.join(", ")),
     )
+}
+
+/// Checks the characters of a host with an optional port (RFC 9110, section 7.2).
+fn check_host_header(host: &str) -> Checked {
+    at_most("health.host", host.len(), HOST_BYTES_MAX)?;
+    let is_host = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._:[]".contains(c));
+    ensure("health.host", is_host, "expected a host name such as shop.example.com")
 }
 
 /// Checks the path and query of a URL (RFC 3986, sections 3.3 and 3.4).

@@ -247,7 +247,8 @@ fn check_retry(Retry { max_attempts, initial, factor_milli, max, jitter, on, not
 }
 
 fn check_volumes(volumes: &[VolumeMount]) -> Checked {
-    for VolumeMount { name, path, read_only: _ } in volumes {
+    for VolumeMount { name, path, read_only, shared } in volumes {
+        ensure("volumes", !(*read_only && *shared), "`shared` has no effect with `read_only`; remove it")?;
         let invalid = format!("invalid name `{name:.64}`: expected {}", NameKind::Object.rule());
         ensure("volumes", VolumeMount::is_valid_name(name), invalid)?;
         no_error("volumes", VolumeMount::path_error(path).map(|error| format!("a mount path {error}")))?;

@@ -224,7 +224,19 @@ impl Hosts {
         if let Some(nodes) = self.for_class.get(&handle) {
             return nodes.clone();
         }
-        let (class, mut nodes) = (state.class(handle), self.schedulable.clone());
+        let nodes = self.meeting_class(state, handle, self.schedulable.clone());
+        self.for_class.insert(handle, nodes.clone());
+        nodes
+    }
+
+    /// Returns those of the nodes that meet all requirements of a class.
+    pub(super) fn meeting_class(
+        &mut self,
+        state: &State,
+        handle: ClassHandle,
+        mut nodes: NodeSet,
+    ) -> NodeSet {
+        let class = state.class(handle);
         for requirement in class
             .constraints
             .iter()
@@ -234,7 +246,6 @@ impl Hosts {
         {
             nodes.intersect(self.with_requirement(requirement));
         }
-        self.for_class.insert(handle, nodes.clone());
         nodes
     }
 

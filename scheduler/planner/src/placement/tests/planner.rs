@@ -215,7 +215,12 @@ fn apply_op(leader: &mut TestLeader, op: &Op) {
             let first = if *files { with_files(task.clone()) } else { task.clone() };
             let second = TaskSpec { name: "b".into(), ..first.clone() };
             let path = "/data".to_owned();
-            let volume = VolumeMount { name: format!("v{}", leader.cluster.index), path, read_only: false };
+            let volume = VolumeMount {
+                name: format!("v{}", leader.cluster.index),
+                path,
+                read_only: false,
+                shared: false,
+            };
             let third = TaskSpec { name: "c".into(), after: vec![0], volumes: vec![volume], ..task };
             let job = test_job(&format!("j{}", leader.cluster.index), vec![first, second, third]);
             let tenant = format!("t{tenant}");

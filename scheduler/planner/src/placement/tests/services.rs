@@ -162,3 +162,29 @@ fn reservations_never_wait_for_a_service() {
         assert_eq!(!leader.state().reservations().is_empty(), reserves, "{tenant} {large}");
     }
 }
+
+#[test]
+fn an_instance_restarts_on_its_cordoned_node_only_if_it_fits_nowhere_else() {
+    for (fields, node) in [("", "n1"), ("volumes: [data:/data]", "n0"), ("replicas: 2\ndistinct: node", "n0")]
+    {
+        let mut leader = TestLeader::with(&["2", "2"], &["a"]);
+        leader.deploy("a", fields);
+        leader.settle();
+        leader.apply(Command::CordonNode { node: "n0".into() });
+        leader.end(leader.instances()[0], CRASH);
+        leader.proceed();
+        assert_eq!(leader.instance_nodes().last().unwrap(), node, "{fields}");
+    }
+}
+
+#[test]
+fn an_instance_that_keeps_crashing_tries_another_node() {
+    let mut leader = TestLeader::with(&["2", "2"], &["a"]);
+    leader.deploy("a", "");
+    leader.settle();
+    for node in ["n0", "n1"] {
+        leader.end(leader.instances()[0], CRASH);
+        leader.proceed();
+        assert_eq!(leader.instance_nodes(), [node]);
+    }
+}

@@ -206,3 +206,12 @@ fn runs_compacted_between_pages_are_listed_once() {
         assert_eq!(runs(&after, &filter, cursor).map(|(run, _)| run).collect::<Vec<_>>(), all[listed..]);
     }
 }
+
+#[test]
+fn unknown_run_is_not_final_before_the_resume() {
+    let code = |state: State| {
+        find_run_by_prefix(&state, &RunId(7).to_string(), &Scope::Everything).unwrap_err().code()
+    };
+    assert_eq!(code(State::new()), tonic::Code::NotFound);
+    assert_eq!(code(State::new().restored(2)), tonic::Code::Unavailable);
+}

@@ -203,6 +203,7 @@ impl Change<'_> {
         if index.runs_of(handle).next().is_some()
             || index.compacting_runs_of(handle).next().is_some()
             || index.summaries_of(handle).next().is_some()
+            || self.state.tables.key_spaces.get(&handle).is_some()
         {
             return;
         }

@@ -1,5 +1,7 @@
 //! The `ControlService` and `DecideServices` commands. They only record what is wanted, and reconciliation does the rest.
 
+use std::cmp::Reverse;
+
 use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{ServiceAction, ServiceDecision};
@@ -8,7 +10,7 @@ use berth_types::job_spec::{JobSpec, Replicas};
 use berth_types::model::{ReplaceCause, RolloutState, Run, RunState, Service};
 
 use crate::apply::Change;
-use crate::services::{has_same_task, slot_of};
+use crate::services::{InstanceStatus, Survey, has_same_task, slot_of};
 
 impl Change<'_> {
     pub(in crate::apply) fn control_service(
@@ -58,6 +60,7 @@ impl Change<'_> {
             ServiceAction::Rollback { version } => {
                 let (version, spec) =
                     self.rollback_target(job, service, version).map_err(|cause| reject(&cause))?;
+                spec.tasks[0].replicas_error(service.replicas).map_or(Ok(()), |cause| Err(reject(&cause)))?;
                 let reply = self.submit_again(job, &spec, format!("rollback to version {version}"))?;
                 if let Reply::Submitted { changed: true, .. } = reply {
                     self.promote(job);
@@ -111,9 +114,30 @@ impl Change<'_> {
         }
         spec.tasks[0].replicas_error(replicas).map_or(Ok(()), Err)?;
         self.state.reserve_addresses(job, replicas).map_err(|rejection| rejection.to_string())?;
-        let now = self.now;
-        self.update_service(job, |service| (service.replicas, service.scaled) = (replicas, now));
+        self.set_replicas(job, replicas);
         Ok(())
+    }
+
+    /// Sets the number of instances. Scaling down keeps the leader, then the working instances, then the lowest indexes.
+    pub(super) fn set_replicas(&mut self, job: JobHandle, replicas: u32) {
+        let now = self.now;
+        let shrinks = self.state.service(job).is_some_and(|service| replicas < service.replicas);
+        let survey = shrinks.then(|| Survey::of(self.state, job, now)).flatten();
+        self.spend_on_reads(survey.as_ref().map_or(0, |survey| survey.reads));
+        let merit = |instance: &InstanceStatus| {
+            let works = instance.is_working() && !instance.stalled;
+            (works, instance.leader, instance.is_ready(), !instance.stalled)
+        };
+        self.update_service(job, |service| {
+            // A service that is down has no better order than the one that it had before.
+            if let Some(survey) =
+                survey.filter(|survey| survey.instances.iter().any(InstanceStatus::is_working))
+            {
+                service.sort_indexes(|&index| (Reverse(survey.instances_at(index).map(merit).max()), index));
+            }
+            service.replicas = replicas;
+            service.scaled = now;
+        });
     }
 
     fn request_restart(&mut self, job: JobHandle, cause: ReplaceCause, applies_to: impl Fn(&Run) -> bool) {

@@ -19,10 +19,7 @@ use berth_types::model::{
 };
 
 use crate::apply::Change;
-use crate::services::{InstanceStatus, Survey, has_same_task};
-
-/// An update fails when a new instance has crashed this many times in a row.
-const CRASHES_MAX: u32 = 3;
+use crate::services::{CRASHES_MAX, InstanceStatus, Phase, Survey, has_same_task, with_current_scale};
 
 impl Change<'_> {
     pub(super) fn update_policy(&self, job: JobHandle) -> UpdatePolicy {
@@ -58,9 +55,11 @@ impl Change<'_> {
                 crash_looping: false,
                 due: None,
                 leadership: Leadership::default(),
+                index_order: self.recover_index_order(job),
             };
             self.state.tables.services.insert(job, service);
             self.state.index.charge_service(&self.state.tables, job);
+            self.inherit_service_data(job);
             return self.emit(StateEvent::ServiceChanged(job));
         };
         let promoted = policy.update.canary == 0
@@ -70,11 +69,11 @@ impl Change<'_> {
         let earlier = before.service.as_ref().unwrap_or(policy);
         let keeps_count =
             earlier.replicas == policy.replicas && spec.tasks[0].replicas_error(service.replicas).is_none();
+        if !keeps_count {
+            self.set_replicas(job, replicas_under(policy, service.replicas));
+        }
         self.update_service(job, |service| {
             service.rollout = Rollout { promoted, ..rollout };
-            if !keeps_count {
-                (service.replicas, service.scaled) = (replicas_under(policy, service.replicas), now);
-            }
             if earlier.recycle.cron != policy.recycle.cron {
                 service.recycled = now;
             }
@@ -88,8 +87,29 @@ impl Change<'_> {
             return false;
         };
         let Rollout { state, promoted, .. } = service.rollout;
+        // An index that was broken before, perhaps by its node, says nothing about a version that another index can test.
+        let ready = survey.instances.iter().filter(|instance| instance.is_ready()).count();
+        let can_test = |other: &InstanceStatus| {
+            other.is_ready()
+                && !other.stranded
+                && (!other.outdated || (!other.leader && (other.may_overlap || ready > 1)))
+        };
+        let can_verify_elsewhere =
+            service.stable.is_some() && promoted && !survey.has_data && survey.instances.iter().any(can_test);
+        let is_excused = |instance: &InstanceStatus| {
+            instance.stranded
+                || (can_verify_elsewhere
+                    && instance.stalled
+                    && !instance.outdated
+                    && instance.replaces_ready_on.is_none()
+                    && (instance.phase != Phase::Waiting || instance.crashes > 0))
+        };
         if matches!(state, RolloutState::Rolling | RolloutState::Canary)
-            && let Some(failure) = survey.instances.iter().find_map(|instance| self.failure_of(job, instance))
+            && let Some(failure) = survey
+                .instances
+                .iter()
+                .filter(|instance| !is_excused(instance))
+                .find_map(|instance| self.failure_of(job, instance))
         {
             self.fail_rollout(job, failure);
             return true;
@@ -98,11 +118,10 @@ impl Change<'_> {
             let slot = || survey.instances_at(*index);
             slot().all(|instance| !instance.outdated) && slot().any(|instance| instance.healthy)
         };
-        let is_deferred = |index: &u32| survey.instances_at(*index).any(|instance| instance.deferred);
         // These are the canaries until the promotion. At least one must show that the version works.
         let targets = || survey.slots.iter().filter(|(_, slot)| slot.is_updated).map(|(index, _)| index);
         let are_targets_updated = || {
-            targets().all(|index| is_updated(index) || is_deferred(index))
+            targets().all(|index| is_updated(index) || survey.instances_at(*index).any(is_excused))
                 && (targets().next().is_none() || targets().any(is_updated))
         };
         match state {
@@ -177,7 +196,7 @@ impl Change<'_> {
         });
     }
 
-    /// Registers an earlier spec as a new version, with all the checks of a submission.
+    /// Registers an earlier release as a new version at the current scale, with all the checks of a submission.
     pub(super) fn submit_again(
         &mut self,
         job: JobHandle,
@@ -186,7 +205,21 @@ impl Change<'_> {
     ) -> Result<Reply, Rejection> {
         let job = self.state.job(job);
         let (tenant, name) = (self.state.tenant(job.tenant).name.clone(), job.name.clone());
-        let spec = Arc::new(JobSpec { tenant: tenant.clone(), name: name.clone(), ..spec.clone() });
+        let spec = Arc::new(JobSpec {
+            tenant: tenant.clone(),
+            name: name.clone(),
+            ..with_current_scale(spec, self.state.spec(job.spec))
+        });
+        let conflict = match spec.service.as_ref().map(|service| &service.replicas) {
+            Some(Replicas::Fixed(count)) => spec.tasks[0].replicas_error(*count),
+            Some(Replicas::Auto(_)) => spec.validate().err().map(|violation| violation.to_string()),
+            Some(Replicas::PerNode) | None => None,
+        };
+        if let Some(conflict) = conflict {
+            return Err(Rejection::Invalid(format!(
+                "that version cannot run at the current scale: {conflict}"
+            )));
+        }
         self.submit(Submit { tenant, job: name, spec: Some(spec), note, ..Submit::default() })
     }
 
@@ -206,6 +239,7 @@ impl Change<'_> {
         if let Some(before) = before {
             self.state.release_spec(before.spec);
         }
+        self.update_leader(job);
     }
 }
 

@@ -16,10 +16,10 @@ impl Change<'_> {
             used.add(self.state.request_of(keeper));
             reads += 1;
         }
-        if !step.is_ended()
-            && record.unschedulable_reason().is_none()
-            && used.first_over(self.state.request_of(step), &record.capacity).is_none()
-        {
+        let fits = used.first_over(self.state.request_of(step), &record.capacity).is_none();
+        // Nothing competes for a cordoned node, and only kept capacity leads back to it.
+        let is_cordoned = record.drain.is_some() && !record.is_draining();
+        if !step.is_ended() && (is_cordoned || (fits && record.unschedulable_reason().is_none())) {
             self.state.tables.kept_capacity.insert(handle, [self.state.kept_nodes(handle), &[node]].concat());
             self.state.index.keepers.insert((node, handle));
         }

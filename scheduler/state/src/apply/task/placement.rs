@@ -117,11 +117,8 @@ impl Change<'_> {
             return Err(Rejection::OverLimit { tenant, resource });
         }
 
-        let volumes = self.state.volume_names(step);
-        let new_volumes: Vec<String> =
-            volumes.filter(|name| self.state.volume(tenant, name).is_none()).collect();
         let attempt = self.allocate_attempt_handle();
-        let volumes = self.create_volumes(tenant, new_volumes, attempt, placement.node);
+        let volumes = self.claim_volumes(step_handle, attempt, placement.node);
         self.create_attempt(attempt, step_handle, handle, placement.node);
         self.use_reservation(step_handle, placement.node);
         if let Err(cause) = volumes {
@@ -203,7 +200,9 @@ impl Change<'_> {
         if node.epoch != placement.epoch {
             return Err(Rejection::StaleEpoch);
         }
-        if let Some(reason) = node.unschedulable_reason() {
+        if let Some(reason) = node.unschedulable_reason()
+            && !self.state.may_restart_on(step, placement.node)
+        {
             return Err(Rejection::NodeUnschedulable(reason.to_owned()));
         }
         if !self.state.may_run_on(self.state.tenant_of_step(step), node) {

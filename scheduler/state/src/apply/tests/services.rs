@@ -5,8 +5,10 @@ mod discovery;
 mod failures;
 mod kv;
 mod leader;
+mod maintenance;
 mod random;
 mod updates;
+mod volumes;
 
 use std::sync::Arc;
 
@@ -42,7 +44,7 @@ fn with(mut spec: JobSpec, change: impl FnOnce(&mut ServiceSpec)) -> JobSpec {
 
 fn with_volume(mut spec: JobSpec) -> JobSpec {
     let name = format!("data-{}", VolumeMount::INDEX);
-    spec.tasks[0].volumes = vec![VolumeMount { name, path: "/data".into(), read_only: false }];
+    spec.tasks[0].volumes = vec![VolumeMount { name, path: "/data".into(), read_only: false, shared: false }];
     let update = UpdatePolicy::default_for(&spec.tasks[0]);
     with(spec, |service| service.update = update)
 }
@@ -51,6 +53,8 @@ struct World {
     cluster: Cluster,
     /// While set, no instance becomes ready.
     is_backend_down: bool,
+    /// A node on which every instance exits.
+    bad_node: Option<NodeHandle>,
     /// The fewest ready and the most live instances since the service first came up.
     extremes: (u32, usize),
 }
@@ -58,7 +62,8 @@ struct World {
 impl World {
     /// Deploys a service on nodes named `n0`, `n1` and so on.
     fn new(nodes: u32, spec: JobSpec) -> World {
-        let mut world = World { cluster: Cluster::new(), is_backend_down: false, extremes: (0, 0) };
+        let mut world =
+            World { cluster: Cluster::new(), is_backend_down: false, bad_node: None, extremes: (0, 0) };
         // The invariants rehash the audit log after every command.
         world.cluster.state.limits.audit_bytes = 1024;
         for node in 0..nodes {
@@ -100,6 +105,10 @@ impl World {
 
     fn undrain(&mut self, node: u32) {
         self.cluster.execute(Command::DrainNode { node: format!("n{node}"), drain: None });
+    }
+
+    fn cordon(&mut self, node: u32) {
+        self.cluster.execute(Command::CordonNode { node: format!("n{node}") });
     }
 
     fn partition(&mut self, node: u32) {
@@ -146,7 +155,7 @@ impl World {
         let label = self.label(instance.run);
         if self.cluster.state.node(node).state != NodeState::Ready {
             return false;
-        } else if !self.cluster.is_stoppable(attempt) || label == "exits" {
+        } else if !self.cluster.is_stoppable(attempt) || label == "exits" || self.bad_node == Some(node) {
             self.cluster.end(attempt, EndReason::Succeeded);
         } else if instance.phase == Phase::Starting && label != "hangs" && !self.is_backend_down {
             self.set_ready(attempt, true);
@@ -161,8 +170,14 @@ impl World {
         let state = &self.cluster.state;
         let step = state.step(state.run(run).first_step);
         let mut nodes: Vec<NodeHandle> = state.tables.nodes.iter().map(|(node, _)| node).collect();
-        nodes.retain(|node| step.ready() > 0 && state.node(*node).unschedulable_reason().is_none());
-        nodes.sort_by_key(|node| state.index.attempts_on(*node).count());
+        nodes.retain(|node| {
+            step.ready() > 0
+                && (state.node(*node).unschedulable_reason().is_none() || state.may_restart_on(step, *node))
+        });
+        nodes.sort_by_key(|node| {
+            let kept = state.keepers_on(*node).filter(|keeper| keeper.run != run).count();
+            (state.node(*node).drain.is_some(), kept, state.index.attempts_on(*node).count())
+        });
         let task = step.first_task;
         nodes.into_iter().any(|node| self.cluster.place(task, node).is_some())
     }
@@ -186,6 +201,10 @@ impl World {
 
     fn nodes(&self) -> Vec<u32> {
         self.status().instances.iter().filter_map(|instance| Some(instance.node?.0)).collect()
+    }
+
+    fn indexes(&self) -> Vec<u32> {
+        self.status().instances.iter().map(|instance| instance.index).collect()
     }
 
     fn phases(&self) -> Vec<Phase> {

@@ -12,6 +12,7 @@ use crate::cli::command_line::check_output;
 use crate::harness::delay_proxy::{DelayProxy, Route};
 use crate::harness::network::CLIENT;
 use crate::harness::waiting::{eventually, observe};
+use crate::services::site::NODES;
 use crate::size;
 
 /// The latency between the primary and the remote replica, in each direction.
@@ -33,6 +34,28 @@ fn faults_lose_no_commit_and_never_cause_two_primaries() {
             database.check()?;
         }
         Ok(())
+    });
+}
+
+#[test]
+fn primary_that_cannot_commit_is_not_ready() {
+    with_example(async |tenant| {
+        let database = Database::start(tenant, Some(LEADER)).await?;
+        let primary = database.primary()?;
+        let run =
+            |sql: &str| database.psql(&primary, "host=127.0.0.1 options=-csynchronous_commit=local", sql);
+        run("ALTER ROLE replicator NOLOGIN")?;
+        run("SELECT pg_terminate_backend(pid) FROM pg_stat_replication")?;
+        let warning = format!("the leader {primary} is unready");
+        eventually("an unready leader", || {
+            let service = tenant.json("service show db")?;
+            Ok(service["status"] == "degraded" && service["warnings"].to_string().contains(&warning))
+        })
+        .await?;
+        run("ALTER ROLE replicator LOGIN")?;
+        database.settle().await?;
+        ensure!(database.primaries()?.len() == 1, "the primary was replaced");
+        database.check()
     });
 }
 
@@ -133,5 +156,34 @@ fn remote_replica_and_backup_outlive_the_service() {
         tenant.berth(restore)?;
         check_output(&tenant.command(restore).output()?, 20, &["already exists"])?;
         database.check_rows(&backed_up, "host=db-leader dbname=app")
+    });
+}
+
+#[test]
+fn deleting_and_applying_the_service_does_not_promote_an_outdated_replica() {
+    with_example(async |tenant| {
+        let database = Database::start(tenant, Some(LEADER)).await?;
+        let primary = database.primary()?;
+        let outdated = INSTANCES.into_iter().find(|name| *name != primary).context("no replica")?;
+        let node = database.node_of(outdated)?;
+        tenant.berth(&format!("node drain {node} --wait"))?;
+        let quorum = || database.psql(&primary, "host=127.0.0.1", "SHOW synchronous_standby_names");
+        eventually("a smaller quorum", || Ok(!quorum()?.contains(outdated))).await?;
+        database.wait_for_commit(None).await?;
+        let committed = database.history()?;
+        tenant.berth("service delete db")?;
+
+        NODES.iter().try_for_each(|node| tenant.berth(&format!("node cordon {node}")).map(drop))?;
+        tenant.berth(&format!("node undrain {node}"))?;
+        tenant.berth(&format!("service apply {SPEC} --no-wait"))?;
+        eventually("a refused election", || {
+            Ok(tenant.berth(&format!("logs {outdated}"))?.contains("not the healthiest node"))
+        })
+        .await?;
+        NODES.iter().try_for_each(|node| tenant.berth(&format!("node uncordon {node}")).map(drop))?;
+        eventually("all commits", || {
+            database.check_rows(&committed, "host=db-leader dbname=app").map(|()| true)
+        })
+        .await
     });
 }

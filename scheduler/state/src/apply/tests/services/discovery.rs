@@ -11,18 +11,24 @@ use berth_types::job_spec::{Protocol, ServicePort};
 use super::*;
 use crate::testing::parse_job;
 
-fn named(name: &str, mut spec: JobSpec) -> JobSpec {
+pub(super) fn named(name: &str, mut spec: JobSpec) -> JobSpec {
     (spec.name, spec.tasks[0].name) = (name.to_owned(), name.to_owned());
     spec
 }
 
 fn published(mut spec: JobSpec) -> JobSpec {
-    let port = ServicePort { name: "http".into(), port: 80, protocol: Protocol::Http, publish: Some(8443) };
+    let port = ServicePort {
+        name: "http".into(),
+        port: 80,
+        protocol: Protocol::Http,
+        publish: Some(8443),
+        proxy_protocol: false,
+    };
     Arc::make_mut(spec.tasks[0].service.as_mut().unwrap()).ports.push(port);
     spec
 }
 
-fn assert_rejected(world: &mut World, spec: JobSpec, expected: &str) {
+pub(super) fn assert_rejected(world: &mut World, spec: JobSpec, expected: &str) {
     let reply = world.cluster.execute(submit(spec, None));
     assert!(matches!(&reply, Reply::Rejected(error) if error.to_string().contains(expected)), "{reply:?}");
 }
@@ -131,4 +137,78 @@ fn every_task_of_a_run_with_services_has_a_name() {
         names.map(|name| (name.hostname, name.virtual_ip)).unzip();
     assert_eq!(Vec::from_iter(hostnames), ["db-0", "db-1", "load-0", "load-1"]);
     assert_eq!(addresses.len(), 4);
+}
+
+fn with_port(label: &str, change: impl FnOnce(&mut ServicePort)) -> JobSpec {
+    let mut spec = published(web(label, 2));
+    change(Arc::make_mut(spec.tasks[0].service.as_mut().unwrap()).ports.last_mut().unwrap());
+    spec
+}
+
+/// Returns, for each ready instance that a published port leads to, the port on which that instance is called.
+fn backends(world: &World, published: u16) -> Vec<u16> {
+    let state = &world.cluster.state;
+    let route = state.routes().next().unwrap();
+    let Some(port) = route.ports.iter().find(|port| port.spec.publish == Some(published)) else {
+        return Vec::new();
+    };
+    let ready = route.targets.iter().filter(|target| target.ready);
+    ready
+        .filter_map(|target| {
+            let name = port.other_names.get(&target.attempt).map_or(Some(&port.spec.name), Option::as_ref)?;
+            Some(
+                state
+                    .task_spec(state.step_of_attempt(target.attempt))
+                    .service
+                    .as_ref()?
+                    .port(name)
+                    .unwrap()
+                    .port,
+            )
+        })
+        .collect()
+}
+
+#[test]
+fn ports_follow_the_instances_that_are_serving() {
+    for (name, number, publish) in
+        [("web", 80, 8443), ("http", 81, 8443), ("web", 81, 8443), ("web", 80, 9443)]
+    {
+        let changed = |label| {
+            let spec = with_port(label, |port| {
+                port.name = name.into();
+                port.port = number;
+                port.publish = Some(publish);
+            });
+            with(spec, |service| service.update.canary = 1)
+        };
+        let mut world = World::new(2, published(web("v1", 2)));
+        world.apply(changed("hangs"));
+        world.run_for(60);
+        assert_eq!(backends(&world, 8443), [80, 80]);
+        world.deploy(changed("v2"));
+        assert_eq!([backends(&world, 8443), backends(&world, publish)], [[number, 80]; 2]);
+        world.is_backend_down = true;
+        world.apply(published(web("v1", 2)));
+        world.run_for(60);
+        assert_eq!([backends(&world, 8443), backends(&world, publish)], [[number, 80]; 2]);
+    }
+}
+
+#[test]
+fn publishing_another_port_restarts_nothing() {
+    let mut world = World::new(2, published(web("v1", 2)));
+    world.deploy(with_port("v1", |port| port.publish = Some(9443)));
+    assert_eq!((world.created(), backends(&world, 8443), backends(&world, 9443)), (2, vec![], vec![80, 80]));
+}
+
+#[test]
+fn a_leader_keeps_its_address_until_the_update_that_removes_it_has_finished() {
+    let holder = |world: &World| world.cluster.state.routes().next()?.leader?.leadership.holder;
+    let mut world = World::new(2, leader::with_leader(web("v1", 2)));
+    world.apply(web("hangs", 2));
+    world.run_for(60);
+    assert_eq!(holder(&world), Some(world.attempts()[0]));
+    world.deploy(web("v2", 2));
+    assert_eq!(holder(&world), None);
 }

@@ -52,7 +52,7 @@ fn failed_checks_stop_an_instance_only_if_a_new_one_does_better() {
     world.is_backend_down = false;
     before.iter().for_each(|attempt| world.set_ready(*attempt, true));
     world.run_for(60);
-    assert_eq!((&world.attempts(), world.extremes.1), (&before, 6));
+    assert_eq!((&world.attempts(), world.extremes.1), (&before, 10));
 
     world.set_ready(before[0], false);
     world.run_for(59);

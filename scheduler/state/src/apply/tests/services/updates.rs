@@ -177,7 +177,7 @@ fn per_node_instances_follow_the_nodes_and_are_drained_last() {
 }
 
 #[test]
-fn a_per_node_update_defers_lost_and_cordoned_nodes() {
+fn a_per_node_update_skips_a_lost_node_and_includes_a_cordoned_one() {
     for overlap in [true, false] {
         let spec = |label| {
             with(web(label, 0), |service| {
@@ -193,8 +193,8 @@ fn a_per_node_update_defers_lost_and_cordoned_nodes() {
         world.control(ServiceAction::Promote { version: None });
         world.run_for(600);
         assert_eq!(world.rollout(), RolloutState::Done);
-        assert_eq!(world.labels(), ["v1", "v1", "v2", "v2"]);
-        assert!(world.status().blocked.unwrap().starts_with("2 of the instances"));
+        assert_eq!(world.labels(), ["v1", "v2", "v2", "v2"]);
+        assert!(world.status().blocked.unwrap().starts_with("web-0 cannot"));
         world.cluster.node("n0");
         world.undrain(1);
         world.run_for(600);
