@@ -4,6 +4,8 @@
 pub use berth_types::time::BootTime;
 use berth_types::time::Timestamp;
 
+pub(crate) mod jitter;
+
 /// The current time on both clocks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Now {

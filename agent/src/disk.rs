@@ -1,5 +1,5 @@
-//! The agent's data directory. The journal writes through the [`Disk`] trait. [`quota`] and [`retention`]
-//! decide what to delete, and [`trash`] deletes it.
+//! The agent's data directory. The journal writes through the [`Disk`] trait. [`quota`] decides what to delete,
+//! and [`trash`] deletes it. [`task_files`] reads what tasks have written.
 
 use std::io;
 
@@ -7,7 +7,7 @@ pub use files::{FsDisk, TRASH};
 pub use simulated::SimulatedDisk;
 
 pub mod quota;
-pub mod retention;
+pub mod task_files;
 pub mod trash;
 
 mod files;

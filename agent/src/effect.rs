@@ -8,9 +8,22 @@ use berth_types::time::{Millis, Timestamp};
 
 use crate::journal::State;
 use crate::protocol::{Assignment, HighestFence};
-use crate::supervisor::attempts::Forgotten;
 
 pub mod runner;
+
+/// An attempt that the server no longer tracks. Only its logs are retained.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Forgotten {
+    /// The attempt's name, which is also the name of its directory.
+    pub name: String,
+    /// The tenant that is charged for the directory.
+    pub tenant: String,
+    pub kind: ExecutorKind,
+    pub at: Timestamp,
+    /// True if the attempt failed. Its logs are then retained longer, since users are more likely to need
+    /// them.
+    pub failed: bool,
+}
 
 /// One operation on the disk or an executor. [`EffectRunner`](runner::EffectRunner) executes effects in
 /// request order, because each may depend on earlier ones.

@@ -9,28 +9,34 @@
 //! ```
 //!
 //! [`supervisor`] makes all decisions. It is sans-I/O (no sockets, clocks, disks or threads), so the daemon
-//! ([`runtime`]) and the simulation run the same code. So is [`leader_fence`], which decides when the leader of a
-//! service is killed.
+//! ([`runtime`]) and the simulation run the same code. So is [`locks::leader_fence`], which decides when the leader
+//! of a service is killed.
+//!
+//! The runtime also starts [`network`] (service discovery), `services` (health and load), `staging` (inputs and
+//! outputs) and `cleanup` (disk space). None of them imports it. [`locks`] runs in the proxy process.
 //!
 //! The agent never schedules work itself, never starts an attempt twice, never obeys a stale leader, and
 //! never drops a result.
 #![forbid(unsafe_code)]
 
+mod cleanup;
 pub mod clock;
 pub mod disk;
 pub mod effect;
 pub mod inventory;
-pub mod jitter;
 pub mod journal;
-pub mod leader_fence;
+pub mod locks;
 pub mod logs;
+pub mod network;
 pub mod protocol;
 pub mod runtime;
-pub mod session;
+pub mod servers;
+mod services;
+mod staging;
 pub mod supervisor;
-pub mod task_files;
 
-pub use runtime::{AgentHandle, Config, Deps, executor_events, start};
+pub use runtime::{Config, Deps, executor_events, start};
+pub use supervisor::handle::AgentHandle;
 
 #[cfg(test)]
 mod fixtures;

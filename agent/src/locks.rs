@@ -8,6 +8,7 @@
 
 mod consul;
 mod instance;
+pub mod leader_fence;
 mod servers;
 
 use std::convert::Infallible;
@@ -33,11 +34,11 @@ use tokio_util::sync::CancellationToken;
 
 use consul::{Call, Reply};
 use instance::Instance;
-pub(super) use instance::Location;
+pub(crate) use instance::Location;
 use servers::Servers;
 
 /// The name of [`VirtualIp::PROXY`] in hosts files.
-pub(super) const HOSTNAME: &str = "berth";
+pub(crate) const HOSTNAME: &str = "berth";
 const PORT: u16 = 8500;
 /// These limits bound the memory for bodies. A connection over either gets status 429.
 const CONNECTIONS_PER_ATTEMPT_MAX: usize = 16;

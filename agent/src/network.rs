@@ -35,13 +35,13 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-use super::locks::Location;
+use crate::locks::Location;
 use checks::Findings;
 use host_ports::HostPorts;
 use hosts::{HostsFile, HostsFiles};
 pub use process::PEER_PORT;
 use process::ProxyProcess;
-pub(super) use routes::Routes;
+pub(crate) use routes::Routes;
 use routes::Scope;
 
 /// How often the proxy is checked, and restarted if necessary.
@@ -147,7 +147,7 @@ impl ServiceNetwork {
     }
 
     /// Adopts or restarts the proxy of a previous agent process, so that the node registers with its address.
-    pub(super) fn adopt_proxy(&self) {
+    pub(crate) fn adopt_proxy(&self) {
         let mut proxy = lock(&self.proxy);
         if proxy.has_saved_state() {
             // The first sync tries again, and logs the error.
@@ -159,7 +159,7 @@ impl ServiceNetwork {
 
     /// Starts following the routes. Call this after the executors have recovered their tasks, and before they
     /// start new ones. The proxy's saved routes apply until the servers send theirs.
-    pub(super) fn start(self: &Arc<Self>, tasks: &Tasks) {
+    pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks) {
         let saved = self.client.table().unwrap_or_default();
         let services = saved.services.into_iter().map(|service| service.tenant);
         let tenants = services.chain(saved.instances.into_iter().map(|instance| instance.tenant)).collect();
@@ -181,11 +181,11 @@ impl ServiceNetwork {
         tasks.spawn_until_stop("agent.network.checks", OnFailure::StopProcess, checks::run(Arc::clone(self)));
     }
 
-    pub(super) fn set_routes(&self, routes: Routes) {
+    pub(crate) fn set_routes(&self, routes: Routes) {
         self.received.send_replace(Some(Arc::new(routes)));
     }
 
-    pub(super) fn set_servers(&self, servers: Vec<String>) {
+    pub(crate) fn set_servers(&self, servers: Vec<String>) {
         lock(&self.state).servers = servers;
     }
 
@@ -270,14 +270,14 @@ impl ServiceNetwork {
     }
 
     /// Returns true if the routes are recent enough to contain the names that an attempt expects.
-    pub(super) fn has_names_for(&self, launch: &Launch) -> bool {
+    pub(crate) fn has_names_for(&self, launch: &Launch) -> bool {
         let Some(discovery) = &launch.params.discovery else { return true };
         let (scope, own) = (Scope::of(launch), discovery.name.as_ref().map(|_| launch.attempt));
         lock(&self.state).routes.as_ref().is_some_and(|routes| routes.covers(&scope, own))
     }
 
     /// Waits for [`ServiceNetwork::has_names_for`], because routes and assignments arrive independently.
-    pub(super) async fn wait_for_names(&self, launch: &Launch) {
+    pub(crate) async fn wait_for_names(&self, launch: &Launch) {
         let started = Instant::now();
         while !self.has_names_for(launch) {
             if started.elapsed() > NAMES_TIMEOUT {
@@ -291,14 +291,14 @@ impl ServiceNetwork {
     }
 
     /// Returns true if the proxy may be sending load-balanced traffic to an attempt.
-    pub(super) fn needs_drain(&self, attempt: AttemptHandle) -> bool {
+    pub(crate) fn needs_drain(&self, attempt: AttemptHandle) -> bool {
         lock(&self.state)
             .task(attempt)
             .is_some_and(|task| task.is_announced && !task.endpoint.ports.is_empty())
     }
 
     /// Stops new traffic to an attempt, and waits until the traffic in progress has ended or has taken too long.
-    pub(super) async fn drain(&self, attempt: AttemptHandle) {
+    pub(crate) async fn drain(&self, attempt: AttemptHandle) {
         let Some(service) = lock(&self.state).task(attempt).and_then(|task| task.service.clone()) else {
             return;
         };
@@ -320,7 +320,7 @@ impl ServiceNetwork {
 
     /// Returns the address at which the agent reaches a port of a running attempt. Addresses are reused, so ask
     /// again for each connection.
-    pub(super) fn port_address(&self, attempt: AttemptHandle, port: &str) -> Option<SocketAddr> {
+    pub(crate) fn port_address(&self, attempt: AttemptHandle, port: &str) -> Option<SocketAddr> {
         let state = lock(&self.state);
         let task = state.task(attempt)?;
         let address =
@@ -329,14 +329,14 @@ impl ServiceNetwork {
     }
 
     /// Returns the proxy's counters, or `None` if it is not running. Blocks.
-    pub(super) fn counters(&self) -> Option<Counters> {
+    pub(crate) fn counters(&self) -> Option<Counters> {
         lock(&self.state).needed_at?;
         self.client.counters().ok()
     }
 
     /// Updates the node attributes that say where the proxy is, and what it cannot reach or open. Returns true if one has
     /// changed.
-    pub(super) fn advertise(&self, attributes: &mut BTreeMap<String, String>) -> bool {
+    pub(crate) fn advertise(&self, attributes: &mut BTreeMap<String, String>) -> bool {
         let state = lock(&self.state);
         let mut has_changed = false;
         for (name, value) in [
@@ -352,7 +352,7 @@ impl ServiceNetwork {
     }
 
     /// Returns what is wrong with the node's network, if the agent cannot repair it.
-    pub(super) fn problem(&self) -> Option<String> {
+    pub(crate) fn problem(&self) -> Option<String> {
         lock(&self.state).findings.problem.clone()
     }
 }

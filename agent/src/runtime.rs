@@ -25,46 +25,41 @@ use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_executors::executor::{Event, EventSink, Executor};
 use berth_proto::bearer::Bearer;
 use berth_tls::{Credentials, Dialer};
-use berth_types::id::{AttemptHandle, JournalId};
+use berth_types::id::JournalId;
 use berth_types::job_spec::ExecutorKind;
 use berth_types::model::NodeFacts;
 use berth_types::time::Millis;
 use tokio::runtime;
-use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::sync::{Mutex, mpsc};
 use tokio_util::sync::CancellationToken;
 
+use crate::cleanup::disk_quota::{self, DiskQuotas};
+use crate::cleanup::run_dirs::RunDirs;
 use crate::clock::Now;
-use crate::disk::retention::Retention;
 use crate::disk::{FsDisk, quota};
-use crate::effect::EffectResult;
 use crate::effect::runner::{EffectRunner, Paths};
 use crate::inventory::{Capacity, Inventory, SharedDir};
 use crate::journal;
-use crate::supervisor::{self, AttemptLocation, Input, LogSources, Recovery, Stats};
+use crate::network::ServiceNetwork;
+use crate::servers::{ServerFile, load_signed_epoch};
+use crate::services::Monitors;
+use crate::staging::{self, Stager};
+use crate::supervisor::handle::{AgentHandle, Request};
+use crate::supervisor::retention::Retention;
+use crate::supervisor::{self, Recovery};
 use connection::inspect::InspectHandler;
+use connection::log_upload;
 use connection::renewal::Renewer;
 pub use connection::secrets::SecretClient;
-use connection::{log_upload, restore};
 use contact::ContactFile;
-use disk_quota::DiskQuotas;
 use driver::Driver;
 use effect_thread::EffectThread;
-use network::ServiceNetwork;
-use server_list::ServerFile;
-pub use server_list::{save_servers, saved_servers};
 
 mod connection;
 mod contact;
-mod disk_quota;
 mod driver;
 mod effect_thread;
-pub mod locks;
 mod metrics;
-pub mod network;
-mod run_dirs;
-mod server_list;
-mod services;
-mod staging;
 
 /// Capacity of the executor event queue and of the request queue. Senders block when a queue is full.
 const QUEUE_CAPACITY: usize = 1024;
@@ -152,54 +147,6 @@ pub enum Error {
     Thread(#[source] io::Error),
 }
 
-/// A request to the driver.
-#[derive(Debug)]
-enum Request {
-    Input(Box<Input>),
-    /// The effect thread has finished a batch, with these results.
-    EffectsDone(Vec<EffectResult>),
-    Locate(AttemptHandle, oneshot::Sender<Option<AttemptLocation>>),
-    Writers(u64, oneshot::Sender<LogSources>),
-    Stats(oneshot::Sender<Stats>),
-    /// A load report for the leader. It is dropped if there is no session.
-    Load(berth_proto::agent::LoadReport),
-    /// Asks for the next disk cleanup to start within the given duration.
-    Cleanup(Duration),
-}
-
-/// Sends requests to a running agent. Cheap to clone.
-#[derive(Debug, Clone)]
-pub struct AgentHandle {
-    requests: mpsc::Sender<Request>,
-}
-
-impl AgentHandle {
-    /// Returns the location of an attempt's logs, or `None` if the attempt is unknown or the agent has
-    /// stopped.
-    pub async fn locate(&self, attempt: AttemptHandle) -> Option<AttemptLocation> {
-        let (reply, response) = oneshot::channel();
-        self.requests.send(Request::Locate(attempt, reply)).await.ok()?;
-        response.await.ok().flatten()
-    }
-
-    /// Returns the current statistics, or `None` if the agent has stopped.
-    pub async fn stats(&self) -> Option<Stats> {
-        let (reply, response) = oneshot::channel();
-        self.requests.send(Request::Stats(reply)).await.ok()?;
-        response.await.ok()
-    }
-
-    async fn writers(&self, cursor: u64) -> Option<LogSources> {
-        let (reply, response) = oneshot::channel();
-        self.requests.send(Request::Writers(cursor, reply)).await.ok()?;
-        response.await.ok()
-    }
-
-    async fn input(&self, input: Input) -> bool {
-        self.requests.send(Request::Input(Box::new(input))).await.is_ok()
-    }
-}
-
 /// Creates the channel for executor events. Pass the sink to each executor. The channel is bounded, and
 /// executor threads block when it is full.
 pub fn executor_events() -> (EventSink, Receiver<Event>) {
@@ -251,7 +198,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
     if config.servers.is_empty() {
         return Err(Error::NoServers);
     }
-    config.bearer.epoch = restore::load_signed_epoch(&config.data_dir);
+    config.bearer.epoch = load_signed_epoch(&config.data_dir);
     let mut inventory = inventory(&config)?;
     if let Some(network) = &config.network {
         network.adopt_proxy();
@@ -262,7 +209,7 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
     let (data_dir, boot_id) = (ensure_dir(config.data_dir.clone())?, boot_id()?);
     let contact = ContactFile::open(journal_id(&data_dir)?, &data_dir, &boot_id);
     let paths = Paths { data_dir: data_dir.clone(), contact: contact.path().to_owned() };
-    let run_dirs = run_dirs::RunDirs::new(inventory.run_dirs.clone());
+    let run_dirs = RunDirs::new(inventory.run_dirs.clone());
     let own_run_dirs = config.shared_dir.is_none();
     let quotas = config
         .disk
@@ -299,14 +246,20 @@ pub fn start(mut config: Config, mut deps: Deps, tasks: &Tasks) -> Result<AgentH
     let (requests, receiver) = mpsc::channel(QUEUE_CAPACITY);
     let handle = AgentHandle { requests };
     let upload_channel = log_upload::start(config.node.clone(), handle.clone(), tasks);
-    let blobs = connection::blobs::BlobClient::new(upload_channel.subscribe());
-    let stager = staging::Stager::new(blobs, &config, handle.clone(), tasks.clone(), boot_id);
+    let stager = Stager::new(staging::Deps {
+        sessions: upload_channel.subscribe(),
+        data_dir: &config.data_dir,
+        network: config.network.clone(),
+        stop_tasks_on_exit: config.stop_tasks_on_exit,
+        agent: handle.clone(),
+        tasks: tasks.clone(),
+        boot_id,
+    });
     deps.executors = deps.executors.into_iter().map(|executor| stager.wrap(executor)).collect();
     let inspectors =
         deps.executors.iter().filter_map(|executor| Some((executor.kind(), executor.inspector()?)));
     let inspectors: BTreeMap<_, _> = inspectors.collect();
-    let monitors =
-        services::Monitors::spawn(inspectors.clone(), config.network.clone(), handle.clone(), tasks);
+    let monitors = Monitors::spawn(inspectors.clone(), config.network.clone(), handle.clone(), tasks);
     let found = deps.executors.iter_mut().flat_map(|executor| {
         let known = opened.launches(executor.kind());
         executor.recover(known)

@@ -19,9 +19,9 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::AgentHandle;
-use super::network::ServiceNetwork;
 use crate::clock::{BootTime, Now};
+use crate::network::ServiceNetwork;
+use crate::supervisor::handle::AgentHandle;
 use crate::supervisor::{Input, Supervisor};
 use instance::Instance;
 use verdict::Verdict;
@@ -65,7 +65,7 @@ pub(crate) struct Monitors {
 
 impl Monitors {
     /// Creates an empty set, and starts reporting the node's load.
-    pub(super) fn spawn(
+    pub(crate) fn spawn(
         inspectors: BTreeMap<ExecutorKind, Arc<dyn Inspector>>,
         network: Option<Arc<ServiceNetwork>>,
         handle: AgentHandle,
@@ -77,7 +77,7 @@ impl Monitors {
         monitors
     }
 
-    pub(super) fn start(&self, attempt: AttemptHandle, supervisor: &Supervisor) {
+    pub(crate) fn start(&self, attempt: AttemptHandle, supervisor: &Supervisor) {
         let Some(instance) = self.describe(attempt, supervisor) else { return };
         let monitor =
             Arc::new(Monitor { instance, sample: watch::Sender::default(), stop: self.tasks.child_token() });
@@ -94,7 +94,7 @@ impl Monitors {
         });
     }
 
-    pub(super) fn stop(&self, attempt: AttemptHandle) {
+    pub(crate) fn stop(&self, attempt: AttemptHandle) {
         self.running.send_modify(|running| {
             if let Some(monitor) = running.remove(&attempt) {
                 monitor.stop.cancel();
@@ -103,7 +103,7 @@ impl Monitors {
     }
 
     /// Returns an attempt's metrics in the Prometheus text format, or `None` unless it is a running service.
-    pub(super) async fn scrape(&self, attempt: AttemptHandle) -> Option<String> {
+    pub(crate) async fn scrape(&self, attempt: AttemptHandle) -> Option<String> {
         let monitor = self.running.borrow().get(&attempt).cloned()?;
         Some(Box::pin(scrape::scrape(&monitor.instance, self.counters())).await)
     }

@@ -5,13 +5,14 @@
 //! Nothing here is journaled. To the supervisor the attempt is live throughout, so timeouts, disk quotas and stop
 //! requests apply. After a crash, the executor reports its result again and the outputs are stored again.
 
+mod blobs;
 mod inputs;
 mod outputs;
-pub(super) mod uploads;
+pub(crate) mod uploads;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -24,14 +25,16 @@ use berth_types::id::AttemptHandle;
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
-use super::connection::blobs::{BlobClient, Error};
-use super::network::ServiceNetwork;
-use super::{AgentHandle, Cancel, Config};
 use crate::clock::Now;
+use crate::network::ServiceNetwork;
+use crate::servers::ServerChannel;
 use crate::supervisor::Input;
+use crate::supervisor::handle::AgentHandle;
+use blobs::{BlobClient, Error};
 
 /// The number of a tenant's attempts that transfer data at once. The others wait.
 const SLOTS_PER_TENANT: u32 = 4;
@@ -41,7 +44,19 @@ const INPUT_TRIES: u32 = 15;
 
 type SharedExecutor = Arc<Mutex<Box<dyn Executor>>>;
 
-pub(super) struct Stager {
+/// The dependencies of a [`Stager`].
+pub(crate) struct Deps<'a> {
+    /// The channel of the latest session with the leader.
+    pub(crate) sessions: watch::Receiver<Option<ServerChannel>>,
+    pub(crate) data_dir: &'a Path,
+    pub(crate) network: Option<Arc<ServiceNetwork>>,
+    pub(crate) stop_tasks_on_exit: bool,
+    pub(crate) agent: AgentHandle,
+    pub(crate) tasks: Tasks,
+    pub(crate) boot_id: String,
+}
+
+pub(crate) struct Stager {
     blobs: BlobClient,
     uploads: uploads::Cache,
     network: Option<Arc<ServiceNetwork>>,
@@ -60,40 +75,33 @@ struct Attempt {
     dir: PathBuf,
     tenant: String,
     is_current_boot: bool,
-    stop: Cancel,
+    stop: CancellationToken,
 }
 
 impl Stager {
-    pub(super) fn new(
-        blobs: BlobClient,
-        config: &Config,
-        agent: AgentHandle,
-        tasks: Tasks,
-        boot_id: String,
-    ) -> Arc<Stager> {
-        let (attempts, slots) = (Mutex::default(), Mutex::default());
-        let uploads = uploads::Cache::new(&config.data_dir, &boot_id);
+    pub(crate) fn new(deps: Deps<'_>) -> Arc<Stager> {
+        let Deps { sessions, data_dir, network, stop_tasks_on_exit, agent, tasks, boot_id } = deps;
         Arc::new(Stager {
-            blobs,
-            uploads,
-            network: config.network.clone(),
-            stop_tasks_on_exit: config.stop_tasks_on_exit,
+            blobs: BlobClient::new(sessions),
+            uploads: uploads::Cache::new(data_dir, &boot_id),
+            network,
+            stop_tasks_on_exit,
             agent,
             tasks,
             runtime: Handle::current(),
             boot_id,
-            attempts,
-            slots,
+            attempts: Mutex::default(),
+            slots: Mutex::default(),
         })
     }
 
     /// Adds staging to an executor, whose events must pass through [`Stager::filter`].
-    pub(super) fn wrap(self: &Arc<Self>, executor: Box<dyn Executor>) -> Box<dyn Executor> {
+    pub(crate) fn wrap(self: &Arc<Self>, executor: Box<dyn Executor>) -> Box<dyn Executor> {
         Box::new(StagedExecutor { inner: Arc::new(Mutex::new(executor)), stager: Arc::clone(self) })
     }
 
     /// Returns the event, unless it is a result with outputs to store. The supervisor then receives it later.
-    pub(super) fn filter(self: &Arc<Self>, event: Event) -> Option<Event> {
+    pub(crate) fn filter(self: &Arc<Self>, event: Event) -> Option<Event> {
         match event {
             Event::Ended { attempt, end } if outputs::need_storing(&end) => {
                 self.finish(attempt, end);
@@ -103,17 +111,22 @@ impl Stager {
         }
     }
 
-    fn track(&self, launch: &Launch) -> Cancel {
+    fn track(&self, launch: &Launch) -> CancellationToken {
         let attempt = Attempt {
             dir: launch.dir.clone(),
             tenant: launch.params.labels.tenant.clone(),
             is_current_boot: launch.boot_id == self.boot_id,
-            stop: Cancel::new(),
+            stop: CancellationToken::new(),
         };
         lock(&self.attempts).entry(launch.attempt).or_insert(attempt).stop.clone()
     }
 
-    async fn prepare_and_start(self: Arc<Self>, mut launch: Launch, executor: SharedExecutor, stop: Cancel) {
+    async fn prepare_and_start(
+        self: Arc<Self>,
+        mut launch: Launch,
+        executor: SharedExecutor,
+        stop: CancellationToken,
+    ) {
         let attempt = launch.attempt;
         let prepared = stop.run_until_cancelled(self.prepare(&mut launch)).await;
         let start = move || {

@@ -23,18 +23,18 @@ pub use interface::{AttemptLocation, Config, Input, LogSources, Output, Stats};
 pub use startup::Recovery;
 
 use crate::clock::{BootTime, Now};
-use crate::disk::retention;
-use crate::effect::{Effect, EffectResult};
+use crate::effect::{Effect, EffectResult, Forgotten};
 use crate::protocol::{FromAgent, HighestFence, RefusalCode, ToAgent};
-use crate::session::{Session, Step};
-use attempts::{Attempts, Forgotten};
+use attempts::Attempts;
 use health::NodeHealth;
 use orphans::Orphans;
 use readiness::Readiness;
 use reports::Reports;
+use session::{Session, Step};
 
 pub mod attempts;
 mod disk_quota;
+pub(crate) mod handle;
 pub mod health;
 mod interface;
 mod lifecycle;
@@ -43,6 +43,8 @@ pub mod orphans;
 mod readiness;
 pub mod reconcile;
 pub mod reports;
+pub mod retention;
+pub mod session;
 mod startup;
 #[cfg(test)]
 mod tests;

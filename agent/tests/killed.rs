@@ -18,14 +18,14 @@ use std::time::{Duration, Instant};
 
 use berth_agent::clock::{BootTime, Now};
 use berth_agent::disk::FsDisk;
-use berth_agent::disk::retention::Retention;
 use berth_agent::effect::Effect;
 use berth_agent::effect::runner::{EffectRunner, Paths};
 use berth_agent::executor_events;
 use berth_agent::protocol::{
     Assignment, Desired, Fence, FromAgent, Intent, Launch, LeaderMessage, Program, ToAgent,
 };
-use berth_agent::session::SessionId;
+use berth_agent::supervisor::retention::Retention;
+use berth_agent::supervisor::session::SessionId;
 use berth_agent::supervisor::{Config, Input, Output, Recovery, Supervisor};
 use berth_executors::exec::{self, ExecExecutor, IsolationChoice};
 use berth_executors::executor::{Event, Executor, Health, Isolation};

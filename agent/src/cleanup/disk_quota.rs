@@ -30,7 +30,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_BLOCKED: usize = 100;
 
 #[derive(Debug)]
-pub(super) struct DiskQuotas {
+pub(crate) struct DiskQuotas {
     settings: Settings,
     data_dir: PathBuf,
     run_dirs: RunDirs,
@@ -53,7 +53,7 @@ pub(super) struct DiskQuotas {
 impl DiskQuotas {
     /// Sets up disk quotas for `data_dir`. If there is enough free space, preallocates a file that can be
     /// deleted when the disk fills up.
-    pub(super) fn open(
+    pub(crate) fn open(
         settings: Settings,
         data_dir: PathBuf,
         run_dirs: RunDirs,
@@ -87,13 +87,13 @@ impl DiskQuotas {
 
     /// Returns the tenants that were blocked when the previous agent process released the emergency disk
     /// space.
-    pub(super) fn previously_blocked(&self) -> BTreeMap<String, String> {
+    pub(crate) fn previously_blocked(&self) -> BTreeMap<String, String> {
         self.reserve.blocked()
     }
 
     /// Returns the number of bytes to free before the disk is healthy again, or 0 if it is not full. To avoid
     /// flapping, a healthy disk needs twice the minimum free space, plus room for the emergency reserve file.
-    pub(super) fn missing_bytes(&self) -> u64 {
+    pub(crate) fn missing_bytes(&self) -> u64 {
         let Some(space) = Space::of(&self.data_dir) else { return 0 };
         let target = match self.reserve.is_released() {
             true => self.reserve_size(space).saturating_add(2 * space.free_min()),
@@ -105,7 +105,7 @@ impl DiskQuotas {
 
     /// Measures disk usage and returns the actions that enforce the quotas. The caller passes them to the
     /// supervisor, which stops tasks and blocks tenants. The caller then calls [`DiskQuotas::reclaim`].
-    pub(super) fn evaluate(&mut self, users: &DiskUsers, stop: &impl Fn() -> bool) -> Actions {
+    pub(crate) fn evaluate(&mut self, users: &DiskUsers, stop: &impl Fn() -> bool) -> Actions {
         self.allocate_reserve();
         let Some(space) = Space::of(&self.data_dir) else { return Actions::default() };
         if self.settings.reserve != Some(0) && users.blocked.is_empty() {
@@ -147,13 +147,13 @@ impl DiskQuotas {
     }
 
     /// Makes the next evaluation measure all forgotten attempts again.
-    pub(super) fn clear_sizes(&mut self) {
+    pub(crate) fn clear_sizes(&mut self) {
         self.forgotten_sizes.clear();
     }
 
     /// Deletes the leftovers listed in `actions`, except for those in [`evictions`]. Also releases the emergency
     /// disk space or inodes if the disk is full and the tenants that filled it can no longer write.
-    pub(super) fn reclaim(&mut self, actions: &Actions, users: &DiskUsers, stop: &impl Fn() -> bool) {
+    pub(crate) fn reclaim(&mut self, actions: &Actions, users: &DiskUsers, stop: &impl Fn() -> bool) {
         self.blocked.set(actions.blocked.len().try_into().unwrap_or(i64::MAX));
         actions.delete.iter().for_each(|leftover| self.delete(leftover, users, stop));
         if let Some(retention) = self.settings.venv_retention {
@@ -367,7 +367,7 @@ impl DiskQuotas {
 }
 
 /// Returns the request to delete those leftovers in `actions` that the supervisor keeps track of.
-pub(super) fn evictions(actions: &Actions) -> Input {
+pub(crate) fn evictions(actions: &Actions) -> Input {
     let (mut attempts, mut uploads) = (Vec::new(), Vec::new());
     for leftover in &actions.delete {
         match leftover {
@@ -380,7 +380,7 @@ pub(super) fn evictions(actions: &Actions) -> Input {
 }
 
 /// Calls `on_drop` whenever free space drops significantly. Never returns.
-pub(super) async fn watch(data_dir: PathBuf, on_drop: impl Fn()) {
+pub(crate) async fn watch(data_dir: PathBuf, on_drop: impl Fn()) {
     let mut before: Option<Space> = None;
     loop {
         let dir = data_dir.clone();

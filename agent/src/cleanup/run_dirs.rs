@@ -22,8 +22,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
-use super::connection::ServerChannel;
 use crate::disk::{measure, trash};
+use crate::servers::ServerChannel;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
 /// Minimum time since the last write before a run directory is removed. Applies even to runs that are unknown
@@ -38,7 +38,7 @@ const OWNERS_TIMEOUT: Duration = Duration::from_secs(3);
 const TRASH: &str = ".berth-trash";
 
 #[derive(Debug, Clone)]
-pub(super) struct RunDirs {
+pub(crate) struct RunDirs {
     path: PathBuf,
     /// When the next sweep is due. A sweep holds the lock until it finishes, even if its session ends.
     due: Arc<Mutex<Instant>>,
@@ -47,17 +47,17 @@ pub(super) struct RunDirs {
 }
 
 impl RunDirs {
-    pub(super) fn new(path: PathBuf) -> RunDirs {
+    pub(crate) fn new(path: PathBuf) -> RunDirs {
         RunDirs { path, due: Arc::new(Mutex::new(Instant::now())), channel: watch::Sender::new(None) }
     }
 
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
     /// Asks the servers who owns the named run directories, blocking the thread. Returns `None` if the
     /// servers do not respond.
-    pub(super) fn owners(&self, names: &[String]) -> Option<BTreeMap<String, proto::RunDirOwner>> {
+    pub(crate) fn owners(&self, names: &[String]) -> Option<BTreeMap<String, proto::RunDirOwner>> {
         let mut owners = BTreeMap::new();
         for names in names.chunks(NAMES_MAX) {
             let mut servers = AgentsClient::new(self.channel.borrow().clone()?);
@@ -70,7 +70,7 @@ impl RunDirs {
     }
 
     /// Periodically removes unused run directories until the session ends.
-    pub(super) async fn sweep_periodically(&self, channel: ServerChannel, session: CancellationToken) {
+    pub(crate) async fn sweep_periodically(&self, channel: ServerChannel, session: CancellationToken) {
         self.channel.send_replace(Some(channel.clone()));
         loop {
             let mut due = Arc::clone(&self.due).lock_owned().await;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use super::{Disk, Durability, NewDir};
-use crate::jitter::Jitter;
+use crate::clock::jitter::Jitter;
 
 const EMFILE: i32 = 24;
 

@@ -1,4 +1,4 @@
-//! Makes calls for one instance, and performs the steps of [`crate::leader_fence`] before it returns a reply.
+//! Makes calls for one instance, and performs the steps of [`super::leader_fence`] before it returns a reply.
 
 use std::io;
 use std::path::PathBuf;
@@ -22,8 +22,8 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::Error;
+use super::leader_fence::{Renewed, Step, Verdict, WriteKind};
 use super::servers::{Connections, Renewal};
-use crate::leader_fence::{Renewed, Step, Verdict, WriteKind};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a request waits for the shim to record a task that has just started.

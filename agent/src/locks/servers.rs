@@ -27,9 +27,7 @@ use tonic::{Code, Status};
 
 use super::Error;
 use crate::clock::{BootTime, Now};
-use crate::runtime::connection::restore::load_signed_epoch;
-use crate::runtime::connection::{ServerChannel, endpoint, is_local};
-use crate::runtime::server_list::servers_in;
+use crate::servers::{ServerChannel, endpoint, is_local, load_signed_epoch, servers_in};
 
 /// How long a server has to answer before the next one is asked too.
 const HEDGE_DELAY: Duration = Duration::from_millis(250);

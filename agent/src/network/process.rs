@@ -20,7 +20,7 @@ use nix::sys::signal::Signal;
 use nix::unistd::geteuid;
 
 use super::{Config, POLL_INTERVAL, Routes};
-use crate::runtime::save_servers;
+use crate::servers::save_servers;
 
 /// The default port for connections between proxies.
 pub const PEER_PORT: u16 = 7074;

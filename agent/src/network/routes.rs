@@ -10,7 +10,7 @@ use berth_types::assignment::{Discovery, InstanceName, VirtualIp};
 use berth_types::id::AttemptHandle;
 use berth_types::job_spec::Leader;
 
-use crate::runtime::locks;
+use crate::locks;
 
 pub(super) type Names = BTreeMap<String, Ipv4Addr>;
 

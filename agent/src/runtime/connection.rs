@@ -4,7 +4,6 @@
 use std::error::Error as _;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use berth_daemon::tasks::{OnFailure, Tasks};
 use berth_proto::agent as proto;
@@ -22,20 +21,21 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::service::interceptor::InterceptedService;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tracing::Instrument as _;
 
-use super::network::ServiceNetwork;
-use super::run_dirs::RunDirs;
-use super::{AgentHandle, SecretClient};
+use super::SecretClient;
+use crate::cleanup::run_dirs::RunDirs;
+use crate::network::ServiceNetwork;
 use crate::protocol::{
     ElectionStatus, HighestFence, Intent, LeaderMessage, RefusalCode, Rejection, ToAgent, wire,
 };
-use crate::session::SessionId;
+use crate::servers::{ServerChannel, endpoint, is_local};
 use crate::supervisor::Input;
+use crate::supervisor::handle::AgentHandle;
+use crate::supervisor::session::SessionId;
 
-pub(super) mod blobs;
 pub(super) mod inspect;
 pub(super) mod log_stream;
 pub(super) mod log_upload;
@@ -46,7 +46,6 @@ pub(super) mod secrets;
 
 /// Capacity of the send queue. If it fills because the leader is not reading, the agent opens a new session.
 const QUEUE_CAPACITY: usize = 256;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay after a server has rejected the credentials. It is short, because only that server's clock may be
 /// wrong.
 const REJECTED_RETRY: Millis = Millis::from_secs(1);
@@ -233,15 +232,6 @@ async fn connect(address: &str, dialer: Dialer) -> Result<Channel, tonic::transp
     }
 }
 
-pub(super) fn endpoint(address: &str) -> Result<Endpoint, tonic::transport::Error> {
-    let uri = if is_local(address) { address.to_owned() } else { format!("http://{address}") };
-    Ok(Endpoint::from_shared(uri)?.connect_timeout(CONNECT_TIMEOUT))
-}
-
-pub(super) fn is_local(address: &str) -> bool {
-    address.starts_with("unix:")
-}
-
 /// Returns the innermost error in the chain, which is the OS error.
 fn root_cause(error: &tonic::transport::Error) -> String {
     let mut text = error.to_string();
@@ -252,9 +242,6 @@ fn root_cause(error: &tonic::transport::Error) -> String {
     }
     text
 }
-
-/// A channel that attaches the signed cluster epoch to every RPC.
-pub(super) type ServerChannel = InterceptedService<Channel, Bearer>;
 
 #[derive(Debug)]
 pub(super) struct ConnectionContext {

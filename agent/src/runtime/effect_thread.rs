@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 use berth_executors::executor::{Executor, Health};
 use berth_types::job_spec::ExecutorKind;
 
-use super::network::ServiceNetwork;
-use super::{AgentHandle, Request};
 use crate::disk::FsDisk;
 use crate::effect::Effect;
 use crate::effect::runner::EffectRunner;
 use crate::inventory::Inventory;
 use crate::journal;
+use crate::network::ServiceNetwork;
 use crate::supervisor::Input;
+use crate::supervisor::handle::{AgentHandle, Request};
 
 /// Interval for inspecting the host while everything is healthy.
 const PROBE_INTERVAL: Duration = Duration::from_secs(60);

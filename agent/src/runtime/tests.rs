@@ -10,7 +10,7 @@ use berth_proto::convert::assignment;
 use berth_proto::convert::report::REASON_TEXT_MAX;
 use berth_proto::v1::end_reason::Kind;
 use berth_types::command::AttemptUpdate;
-use berth_types::id::ClusterId;
+use berth_types::id::{AttemptHandle, ClusterId};
 use berth_types::model::Usage;
 use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Timestamp;

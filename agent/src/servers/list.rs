@@ -34,11 +34,11 @@ pub fn save_servers(dir: &Path, servers: &[String]) -> io::Result<()> {
 
 /// Writes the list in the background. A newer list replaces one that is still waiting to be written.
 #[derive(Debug)]
-pub(super) struct ServerFile(watch::Sender<Vec<String>>);
+pub(crate) struct ServerFile(watch::Sender<Vec<String>>);
 
 impl ServerFile {
     /// `dir` is the directory of the credentials. A node without one saves nothing.
-    pub(super) fn spawn(dir: Option<&Path>, tasks: &Tasks) -> ServerFile {
+    pub(crate) fn spawn(dir: Option<&Path>, tasks: &Tasks) -> ServerFile {
         let (sender, receiver) = watch::channel(Vec::new());
         if let Some(dir) = dir {
             tasks.spawn_until_stop("agent.servers", OnFailure::Log, save_changes(dir.to_owned(), receiver));
@@ -46,7 +46,7 @@ impl ServerFile {
         ServerFile(sender)
     }
 
-    pub(super) fn update(&self, servers: &[String]) {
+    pub(crate) fn update(&self, servers: &[String]) {
         if self.0.borrow().as_slice() != servers {
             self.0.send_replace(servers.to_vec());
         }

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 
 use crate::clock::BootTime;
-use crate::runtime::network::ServiceNetwork;
+use crate::network::ServiceNetwork;
 use crate::supervisor::AttemptLocation;
 
 /// The maximum size of a response's status line and headers.

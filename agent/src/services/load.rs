@@ -8,7 +8,7 @@ use berth_proxy::ServiceCounters;
 use tokio::time::{Instant, sleep};
 
 use super::Monitors;
-use crate::runtime::Request;
+use crate::supervisor::handle::Request;
 
 /// How often the proxy is asked for waiting connections, which are reported at once.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -20,7 +20,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Response, Status};
 
-use super::ServerChannel;
+use crate::servers::ServerChannel;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The lowest expected rate at which a server searches blobs for secrets.
@@ -32,7 +32,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const ROUNDS_MAX: usize = 3;
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub(super) enum Error {
     /// Retrying will not help.
     #[error("{0}")]
     Refused(String),
@@ -44,28 +44,28 @@ pub(crate) enum Error {
 
 /// The content of a blob to store.
 #[derive(Debug)]
-pub(crate) enum Content {
+pub(super) enum Content {
     File(File),
     Bytes(Vec<u8>),
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct BlobClient {
+pub(super) struct BlobClient {
     sessions: watch::Receiver<Option<ServerChannel>>,
 }
 
 impl BlobClient {
-    pub(crate) fn new(sessions: watch::Receiver<Option<ServerChannel>>) -> BlobClient {
+    pub(super) fn new(sessions: watch::Receiver<Option<ServerChannel>>) -> BlobClient {
         BlobClient { sessions }
     }
 
     /// Returns the channel of the latest session.
-    pub(crate) fn channel(&self) -> Option<ServerChannel> {
+    pub(super) fn channel(&self) -> Option<ServerChannel> {
         self.sessions.borrow().clone()
     }
 
     /// Stores blobs on a majority of the servers, for as long as the attempt's run is retained. Returns them in order.
-    pub(crate) async fn put(
+    pub(super) async fn put(
         &self,
         attempt: AttemptHandle,
         contents: Vec<Content>,
@@ -107,7 +107,7 @@ impl BlobClient {
 
     /// Reads one batch of ranges of the attempt's upload. The caller checks the digests, and sets `verify` to have the
     /// servers replace a corrupt copy.
-    pub(crate) async fn read_upload(
+    pub(super) async fn read_upload(
         &self,
         attempt: AttemptHandle,
         ranges: &[BlobRange],

@@ -10,9 +10,9 @@ use berth_types::blob::{BLOB_BYTES_MAX, Digest};
 use berth_types::id::AttemptHandle;
 use berth_types::model::{OUTPUT_BYTES_MAX, OutputLine, OutputPage, Outputs};
 
+use super::blobs::Content;
 use super::{BlobClient, Error, blocking};
-use crate::runtime::connection::blobs::Content;
-use crate::task_files;
+use crate::disk::task_files;
 
 /// The maximum number of output files. Their digests take half of a report.
 const FILES_MAX: usize = 500;

@@ -8,6 +8,7 @@ use berth_types::job_spec::{ExecutorKind, ServiceTask};
 use berth_types::time::{Millis, Timestamp};
 
 use crate::clock::BootTime;
+use crate::effect::Forgotten;
 use crate::journal::State;
 use crate::protocol::Launch;
 
@@ -31,20 +32,6 @@ pub struct Attempt {
     pub abandoned: bool,
     /// The result; `None` while any of its processes may be running.
     pub end: Option<AttemptUpdate>,
-}
-
-/// An attempt that the server no longer tracks. Only its logs are retained.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Forgotten {
-    /// The attempt's name, which is also the name of its directory.
-    pub name: String,
-    /// The tenant that is charged for the directory.
-    pub tenant: String,
-    pub kind: ExecutorKind,
-    pub at: Timestamp,
-    /// True if the attempt failed. Its logs are then retained longer, since users are more likely to need
-    /// them.
-    pub failed: bool,
 }
 
 /// All of the agent's attempts, indexed by their deadlines.

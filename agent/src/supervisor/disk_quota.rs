@@ -8,10 +8,9 @@ use berth_types::time::Millis;
 
 use super::{Output, Supervisor};
 use crate::clock::Now;
-use crate::effect::Effect;
+use crate::effect::{Effect, Forgotten};
 use crate::journal::StopCause;
 use crate::protocol::Launch;
-use crate::supervisor::attempts::Forgotten;
 use crate::supervisor::reconcile::Action;
 
 /// A snapshot of the attempts and tenants that use the disk.

@@ -9,11 +9,11 @@ use berth_types::job_spec::ExecutorKind;
 use berth_types::model::{HealthStatus, NodeFacts};
 
 use crate::clock::BootTime;
-use crate::disk::retention::Retention;
 use crate::effect::runner::Paths;
 use crate::effect::{Effect, EffectResult};
 use crate::protocol::{FromAgent, HighestFence, ToAgent};
-use crate::session::SessionId;
+use crate::supervisor::retention::Retention;
+use crate::supervisor::session::SessionId;
 
 #[derive(Debug, Clone)]
 pub struct Config {

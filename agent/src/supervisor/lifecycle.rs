@@ -12,10 +12,10 @@ use berth_types::time::{Millis, Timestamp};
 
 use super::{Output, Supervisor};
 use crate::clock::{BootTime, Now};
-use crate::effect::Effect;
+use crate::effect::{Effect, Forgotten};
 use crate::journal::{State, StopCause};
 use crate::protocol::{Assignment, Intent, Launch};
-use crate::supervisor::attempts::{Attempt, Forgotten};
+use crate::supervisor::attempts::Attempt;
 use crate::supervisor::reconcile::{Action, stop_grace};
 
 /// Maximum grace period for attempts that are stopped by an agent shutdown.

@@ -10,8 +10,8 @@ use crate::clock::Now;
 use crate::effect::Effect;
 use crate::protocol::fence::{self, RegistrationKind};
 use crate::protocol::{Fence, Hello, LeaderMessage, RefusalCode, Rejection};
-use crate::session::SessionId;
 use crate::supervisor::reconcile::{reconcile, stop_all};
+use crate::supervisor::session::SessionId;
 
 impl Supervisor {
     pub(super) fn hello(&self) -> Hello {

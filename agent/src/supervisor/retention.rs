@@ -85,7 +85,7 @@ mod tests {
     use berth_types::job_spec::ExecutorKind;
 
     use super::*;
-    use crate::supervisor::attempts::Forgotten;
+    use crate::effect::Forgotten;
 
     /// Returns four attempts, the oldest of which failed.
     fn four() -> Attempts {

@@ -13,14 +13,15 @@ use berth_types::time::Timestamp;
 use super::{Config, Output, Supervisor};
 use crate::clock::{BootTime, Now};
 use crate::disk::Disk;
+use crate::effect::Forgotten;
 use crate::journal::{self, Journal, JournalEntry};
 use crate::protocol::Intent;
-use crate::session::Session;
-use crate::supervisor::attempts::{Attempt, Attempts, Forgotten, has_failed};
+use crate::supervisor::attempts::{Attempt, Attempts, has_failed};
 use crate::supervisor::health::NodeHealth;
 use crate::supervisor::orphans::Orphans;
 use crate::supervisor::readiness::Readiness;
 use crate::supervisor::reports::Reports;
+use crate::supervisor::session::Session;
 
 /// An agent that has read its journal but not yet queried its executors.
 #[derive(Debug)]

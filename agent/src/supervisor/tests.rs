@@ -12,13 +12,13 @@ use berth_executors::executor::Event;
 use berth_types::model::NodeFacts;
 
 use super::*;
-use crate::disk::retention::Retention;
 use crate::disk::{Disk as _, SimulatedDisk};
 use crate::effect::runner::{EffectRunner, Paths};
 use crate::fixtures::{sample_launch, start, start_with, stop};
 use crate::journal;
 use crate::protocol::{Assignment, Desired, Fence, LeaderMessage, RefusalCode};
-use crate::session::SessionId;
+use crate::supervisor::retention::Retention;
+use crate::supervisor::session::SessionId;
 
 mod crashes;
 mod sessions;

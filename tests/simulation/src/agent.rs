@@ -9,10 +9,10 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use berth_agent::clock::{BootTime, Now};
-use berth_agent::disk::retention::Retention;
 use berth_agent::disk::{Disk, Durability, NewDir, SimulatedDisk};
 use berth_agent::effect::Effect;
 use berth_agent::effect::runner::{EffectRunner, Paths};
+use berth_agent::supervisor::retention::Retention;
 use berth_agent::supervisor::{Config, Input, Output, Recovery, Supervisor};
 use berth_executors::executor::{self, Executor as _};
 use berth_executors::fake::{FakeExecutor, World};

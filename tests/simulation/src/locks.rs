@@ -2,14 +2,14 @@
 //!
 //! Instances reach the servers without their agents, and sometimes freeze. Two things are checked: a running instance
 //! that believes it leads holds the lock, and the history of all calls is linearizable. The production
-//! [`berth_agent::leader_fence`] decides which replies an instance may believe, and when it is killed.
+//! [`berth_agent::locks::leader_fence`] decides which replies an instance may believe, and when it is killed.
 
 mod proxy;
 mod server;
 
 use std::collections::BTreeMap;
 
-use berth_agent::leader_fence::Deadline;
+use berth_agent::locks::leader_fence::Deadline;
 use berth_linearizability::{Action, Key, Operation, Outcome};
 use berth_types::id::{AttemptHandle, JobHandle, SessionId};
 use berth_types::kv::session_lifetime;

@@ -8,7 +8,7 @@ use tonic::transport::Server;
 use tonic::{Request, Response};
 
 use super::*;
-use crate::runtime::save_servers;
+use crate::servers::save_servers;
 
 #[derive(Debug, Default)]
 struct FaultyServer {

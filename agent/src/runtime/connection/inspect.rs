@@ -29,12 +29,12 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use super::ServerChannel;
 use crate::clock::Now;
-use crate::runtime::AgentHandle;
-use crate::runtime::services::Monitors;
+use crate::disk::task_files::{self, Roots};
+use crate::servers::ServerChannel;
+use crate::services::Monitors;
 use crate::supervisor::AttemptLocation;
-use crate::task_files::{self, Roots};
+use crate::supervisor::handle::AgentHandle;
 use slots::Slots;
 
 mod slots;

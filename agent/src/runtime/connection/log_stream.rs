@@ -9,10 +9,11 @@ use berth_types::id::AttemptHandle;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::{ConnectionContext, ServerChannel};
+use super::ConnectionContext;
 use crate::clock::Now;
 use crate::logs::{LogServer, OPEN_MAX, PollResult, invalid_request};
 use crate::protocol::HighestFence;
+use crate::servers::ServerChannel;
 
 /// Capacity of the send queue. Reading pauses while it is full.
 const QUEUE_CAPACITY: usize = 16;

@@ -11,10 +11,10 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::Status;
 
-use super::ServerChannel;
 use crate::clock::Now;
 use crate::logs::shipper::Shipper;
-use crate::runtime::AgentHandle;
+use crate::servers::ServerChannel;
+use crate::supervisor::handle::AgentHandle;
 
 /// Interval for polling for new and finished attempts.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -12,7 +12,7 @@ use berth_tls::{CredentialBundle, Credentials, HostKey, Keyring};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::ServerChannel;
+use crate::servers::ServerChannel;
 
 /// The pause between two requests. The server holds each request until something may have changed.
 const POLL_PAUSE: Duration = Duration::from_secs(1);

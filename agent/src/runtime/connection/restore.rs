@@ -3,33 +3,24 @@
 
 use std::collections::BTreeSet;
 use std::error::Error;
-use std::fs;
-use std::path::Path;
 use std::time::Duration;
 
 use berth_proto::agent::RecoverAttemptsRequest;
 use berth_proto::agent::agents_client::AgentsClient;
-use berth_proto::bearer::KnownEpoch;
 use berth_types::encoding::stored;
 use tokio::task::spawn_blocking;
 use tonic::metadata::MetadataMap;
 
-use super::{ConnectionContext, ServerChannel};
+use super::ConnectionContext;
 use crate::clock::Now;
 use crate::disk::FsDisk;
 use crate::journal::traces;
+use crate::servers::{EPOCH_FILE, ServerChannel};
 
-/// File in the data directory that stores the signed cluster epoch.
-const EPOCH_FILE: &str = "epoch";
 /// Target size of one message of recovered attempts, in bytes. A larger attempt gets a message of its own. It
 /// fits in one Raft log entry too, because its parameters take at most half of a launch spec.
 const PART_BYTES: usize = 128 * 1024;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-
-/// Loads the signed cluster epoch that an earlier agent process saved.
-pub(crate) fn load_signed_epoch(data_dir: &Path) -> KnownEpoch {
-    KnownEpoch::new(fs::read_to_string(data_dir.join(EPOCH_FILE)).ok().as_deref())
-}
 
 /// Saves the signed cluster epoch from a server's response metadata, without making the session wait for the
 /// disk.

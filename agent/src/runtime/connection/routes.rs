@@ -7,8 +7,9 @@ use berth_proto::agent::agents_client::AgentsClient;
 use berth_proto::convert::assignment::MESSAGE_BYTES_MAX;
 use tonic::Status;
 
-use super::{ConnectionContext, ServerChannel};
-use crate::runtime::network::{Routes, ServiceNetwork};
+use super::ConnectionContext;
+use crate::network::{Routes, ServiceNetwork};
+use crate::servers::ServerChannel;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 

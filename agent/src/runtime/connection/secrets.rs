@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
-use super::ServerChannel;
+use crate::servers::ServerChannel;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of tries per request. High enough to outlast a leader change.

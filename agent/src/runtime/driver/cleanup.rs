@@ -9,11 +9,11 @@ use berth_shim::TASK_DIR;
 use tokio::time::Instant;
 
 use super::{Driver, Request};
+use crate::cleanup::disk_quota;
 use crate::disk::quota::LARGE;
 use crate::disk::{TRASH, measure, trash};
 use crate::inventory::disk_shortage;
-use crate::runtime::disk_quota;
-use crate::runtime::staging::uploads;
+use crate::staging::uploads;
 use crate::supervisor::Input;
 
 /// Number of cleanups between size measurements of the directories of attempts that the servers no longer

@@ -4,9 +4,9 @@ use berth_types::job_spec::ExecutorKind;
 use berth_types::time::Timestamp;
 
 use super::*;
+use crate::effect::Forgotten;
 use crate::fixtures::{sample_launch, start, stop};
 use crate::journal::State;
-use crate::supervisor::attempts::Forgotten;
 
 const GENERATION: EntryId = EntryId { term: 1, index: 1 };
 

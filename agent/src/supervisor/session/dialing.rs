@@ -2,7 +2,7 @@
 
 use berth_types::time::Millis;
 
-use crate::jitter::Jitter;
+use crate::clock::jitter::Jitter;
 use crate::protocol::ServerAddress;
 
 /// Initial backoff, once every server has been tried.

@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 
 use berth_agent::protocol::{FromAgent, wire};
-use berth_agent::session::SessionId;
 use berth_agent::supervisor::Input;
+use berth_agent::supervisor::session::SessionId;
 use berth_proto::agent;
 use berth_scheduler::leader::ConnectionId;
 

@@ -1,6 +1,6 @@
 //! Passes each response through the production fence, as the node's proxy does.
 
-use berth_agent::leader_fence::{Renewed, Renewing, Step, Verdict, WriteKind};
+use berth_agent::locks::leader_fence::{Renewed, Renewing, Step, Verdict, WriteKind};
 use berth_linearizability::Outcome;
 use berth_proto::agent::KvOutcome;
 use berth_types::id::SessionId;

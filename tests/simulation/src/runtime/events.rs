@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-use berth_agent::session::SessionId;
+use berth_agent::supervisor::session::SessionId;
 use berth_types::time::Timestamp;
 use raft::eraftpb::Message;
 

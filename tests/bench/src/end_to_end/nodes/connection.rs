@@ -4,8 +4,8 @@ use std::future::ready;
 
 use anyhow::Result;
 use berth_agent::protocol::{FromAgent, wire};
-use berth_agent::session::SessionId;
 use berth_agent::supervisor::Input;
+use berth_agent::supervisor::session::SessionId;
 use berth_proto::agent as proto;
 use berth_proto::agent::agents_client::AgentsClient;
 use berth_proto::bearer::Bearer;

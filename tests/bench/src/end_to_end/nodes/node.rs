@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 use berth_agent::clock::Now;
-use berth_agent::disk::retention::Retention;
 use berth_agent::disk::{Disk, Durability, NewDir};
 use berth_agent::effect::runner::{EffectRunner, Paths};
+use berth_agent::supervisor::retention::Retention;
 use berth_agent::supervisor::{Config, Input, Output, Recovery, Supervisor};
 use berth_executors::executor::Event;
 use berth_executors::fake::{FakeExecutor, World};

@@ -1,0 +1,4 @@
+//! Frees disk space in the background: enforces the tenants' disk quotas, and removes the directories of old runs.
+
+pub(crate) mod disk_quota;
+pub(crate) mod run_dirs;

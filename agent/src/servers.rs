@@ -1,0 +1,36 @@
+//! What the agent and the proxy both need to reach the servers: their saved addresses, gRPC endpoints, and the signed
+//! cluster epoch that each request carries.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use berth_proto::bearer::{Bearer, KnownEpoch};
+use tonic::service::interceptor::InterceptedService;
+use tonic::transport::{Channel, Endpoint};
+
+pub(crate) use list::{ServerFile, servers_in};
+pub use list::{save_servers, saved_servers};
+
+mod list;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// File in the data directory that stores the signed cluster epoch.
+pub(crate) const EPOCH_FILE: &str = "epoch";
+
+/// A channel that attaches the signed cluster epoch to every RPC.
+pub(crate) type ServerChannel = InterceptedService<Channel, Bearer>;
+
+pub(crate) fn endpoint(address: &str) -> Result<Endpoint, tonic::transport::Error> {
+    let uri = if is_local(address) { address.to_owned() } else { format!("http://{address}") };
+    Ok(Endpoint::from_shared(uri)?.connect_timeout(CONNECT_TIMEOUT))
+}
+
+pub(crate) fn is_local(address: &str) -> bool {
+    address.starts_with("unix:")
+}
+
+/// Loads the signed cluster epoch that an earlier agent process saved.
+pub(crate) fn load_signed_epoch(data_dir: &Path) -> KnownEpoch {
+    KnownEpoch::new(fs::read_to_string(data_dir.join(EPOCH_FILE)).ok().as_deref())
+}

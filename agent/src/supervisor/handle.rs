@@ -1,0 +1,57 @@
+//! The queue through which the rest of the daemon reaches the driver, the thread that owns the supervisor.
+
+use std::time::Duration;
+
+use berth_types::id::AttemptHandle;
+use tokio::sync::{mpsc, oneshot};
+
+use super::{AttemptLocation, Input, LogSources, Stats};
+use crate::effect::EffectResult;
+
+/// A request to the driver.
+#[derive(Debug)]
+pub(crate) enum Request {
+    Input(Box<Input>),
+    /// The effect thread has finished a batch, with these results.
+    EffectsDone(Vec<EffectResult>),
+    Locate(AttemptHandle, oneshot::Sender<Option<AttemptLocation>>),
+    Writers(u64, oneshot::Sender<LogSources>),
+    Stats(oneshot::Sender<Stats>),
+    /// A load report for the leader. It is dropped if there is no session.
+    Load(berth_proto::agent::LoadReport),
+    /// Asks for the next disk cleanup to start within the given duration.
+    Cleanup(Duration),
+}
+
+/// Sends requests to a running agent. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct AgentHandle {
+    pub(crate) requests: mpsc::Sender<Request>,
+}
+
+impl AgentHandle {
+    /// Returns the location of an attempt's logs, or `None` if the attempt is unknown or the agent has
+    /// stopped.
+    pub async fn locate(&self, attempt: AttemptHandle) -> Option<AttemptLocation> {
+        let (reply, response) = oneshot::channel();
+        self.requests.send(Request::Locate(attempt, reply)).await.ok()?;
+        response.await.ok().flatten()
+    }
+
+    /// Returns the current statistics, or `None` if the agent has stopped.
+    pub async fn stats(&self) -> Option<Stats> {
+        let (reply, response) = oneshot::channel();
+        self.requests.send(Request::Stats(reply)).await.ok()?;
+        response.await.ok()
+    }
+
+    pub(crate) async fn writers(&self, cursor: u64) -> Option<LogSources> {
+        let (reply, response) = oneshot::channel();
+        self.requests.send(Request::Writers(cursor, reply)).await.ok()?;
+        response.await.ok()
+    }
+
+    pub(crate) async fn input(&self, input: Input) -> bool {
+        self.requests.send(Request::Input(Box::new(input))).await.is_ok()
+    }
+}
