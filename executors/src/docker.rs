@@ -58,7 +58,6 @@ use container::volumes;
 pub use container::volumes::VolumeConfig;
 pub use disconnect::DisconnectConfig;
 pub use images::gc::ImageConfig;
-pub use images::reference::Registry;
 pub use storage::{ENGINE_DIRS_FILE, engine_dirs};
 
 mod attempt;

@@ -37,12 +37,12 @@ pub enum Error {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Registry {
-    pub(super) host: Host,
-    pub(super) port: Option<u16>,
+    pub(crate) host: Host,
+    pub(crate) port: Option<u16>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Host {
+pub(crate) enum Host {
     Address(IpAddr),
     Name(String),
 }
@@ -52,7 +52,7 @@ impl Registry {
         Registry { host: Host::Name(DOCKER_HUB.to_owned()), port: None }
     }
 
-    pub(super) fn is_docker_hub(&self) -> bool {
+    pub(crate) fn is_docker_hub(&self) -> bool {
         *self == Registry::docker_hub()
     }
 }
@@ -114,7 +114,7 @@ impl From<Registry> for String {
 /// A validated image name. It is displayed in canonical form.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Reference {
-    pub(super) registry: Registry,
+    pub(crate) registry: Registry,
     repository: String,
     /// `:` and a tag, or `@` and a digest.
     version: String,
@@ -122,7 +122,7 @@ pub(crate) struct Reference {
 
 impl Reference {
     /// Returns the ways in which an operator might write this image, with and without its version.
-    pub(super) fn spellings(&self) -> Vec<String> {
+    pub(crate) fn spellings(&self) -> Vec<String> {
         let mut names = vec![format!("{}/{}", self.registry, self.repository)];
         if self.registry.is_docker_hub() {
             names.push(self.repository.strip_prefix(LIBRARY).unwrap_or(&self.repository).to_owned());

@@ -27,7 +27,7 @@ use berth_types::encoding::hash;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 
-pub(crate) use firewall::{DEFAULT_PORTS, is_cloud_endpoint};
+pub(crate) use firewall::is_cloud_endpoint;
 pub use firewall::{Firewall, cloud_endpoint_error};
 pub(crate) use routing::isolate_bridge_ports;
 

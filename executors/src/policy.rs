@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use berth_types::job_spec::{Permission, SecurityOptions};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use containers::ImageAccess;
+pub(crate) use containers::{DEFAULT_PORTS, ImageAccess};
 pub use containers::{PortRange, RegistryGrant};
 pub(crate) use grant::granted;
 pub use grant::{Grant, Grantable, Switch, Tenants};

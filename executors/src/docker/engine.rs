@@ -26,10 +26,10 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use super::images::reference::Reference;
 use super::socket_path;
 use crate::cgroups::containers;
 use crate::executor::{Health, Isolation};
+use crate::image_reference::Reference;
 use crate::networks::{self, Firewall};
 
 pub(super) use responses::{FileStat, PullProgress};

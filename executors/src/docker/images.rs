@@ -24,15 +24,14 @@ use tokio::time::{Instant, sleep};
 use super::Config;
 use super::engine::{self, Engine, PullProgress};
 use crate::executor::Launch;
+use crate::image_reference::{self, Reference, Registry};
 use crate::policy::{ImageAccess, RegistryGrant};
 use crate::secrets::SecretError;
 use credentials::Credentials;
 use gc::PulledImage;
-use reference::{Reference, Registry};
 
 mod credentials;
 pub(super) mod gc;
-pub(super) mod reference;
 mod registry;
 
 /// Maximum number of attempts to pull an image when the registry or the network fails.
@@ -52,7 +51,7 @@ pub(super) enum Error {
     #[error("{0}")]
     Engine(#[from] engine::Error),
     #[error("cannot use the task's image: {0}; use a name such as `registry.example.com/team/app:1.2`")]
-    Invalid(#[from] reference::Error),
+    Invalid(#[from] image_reference::Error),
     #[error("cannot use image `{0}`: this node's policy offers it only to other tenants")]
     Reserved(String),
     #[error(

@@ -6,7 +6,6 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
-use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -18,7 +17,7 @@ use berth_types::assignment::VirtualIp;
 use super::ruleset::Position::{First, Last};
 use super::ruleset::{Installed, Ruleset};
 use super::{CONTAINER_BRIDGE, RANGE_TEXT, VETH_PREFIX, interface_prefix, lock, prefix, routing};
-use crate::policy::{Grant, granted};
+use crate::policy::{DEFAULT_PORTS, Grant, granted};
 
 /// Matches all host interfaces that lead to tasks.
 const FROM_TASKS: &str = "berth+";
@@ -42,8 +41,6 @@ pub(super) const CLOUD_ENDPOINTS: [(Ipv4Addr, u32); 4] = [
 /// The metadata services of AWS and Google Cloud. They need no rules, because tasks cannot use IPv6.
 const CLOUD_ENDPOINTS_V6: [Ipv6Addr; 2] =
     [Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254), Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)];
-/// Default ports of Berth's servers and agents. Tasks cannot connect to these ports on any host.
-pub(crate) const DEFAULT_PORTS: RangeInclusive<u16> = 7070..=7074;
 /// Maximum number of attempts to resolve a server's host name.
 const RESOLVE_ATTEMPTS: u32 = 1_000;
 const RESOLVE_RETRY_DELAY: Duration = Duration::from_secs(10);

@@ -7,9 +7,10 @@ use berth_types::model::DEFAULT_TENANT;
 use serde::{Deserialize, Serialize};
 
 use super::{Grant, Grantable, Policy, Tenants, granted};
-use crate::docker::Registry;
-use crate::networks::DEFAULT_PORTS;
+use crate::image_reference::Registry;
 
+/// Default ports of Berth's servers and agents. Tasks cannot connect to these ports on any host.
+pub(crate) const DEFAULT_PORTS: RangeInclusive<u16> = 7070..=7074;
 /// Default port of the web UI. Unlike [`DEFAULT_PORTS`], tasks may connect to it.
 const WEB_UI_PORT: u16 = 7080;
 

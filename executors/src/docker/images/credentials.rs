@@ -10,7 +10,7 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bollard::auth::DockerCredentials;
 use serde::Deserialize;
 
-use super::reference::Registry;
+use crate::image_reference::Registry;
 
 /// The address by which engines identify Docker Hub in credentials.
 const DOCKER_HUB_ADDRESS: &str = "https://index.docker.io/v1/";

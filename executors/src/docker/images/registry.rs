@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use super::reference::{Host, Registry};
+use crate::image_reference::{Host, Registry};
 use crate::networks;
 use crate::policy::Policy;
 
