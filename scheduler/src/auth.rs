@@ -52,6 +52,9 @@ pub use rejections::Rejections;
 pub(crate) use relayed::Source;
 pub use token_use::TokenUse;
 
+/// The subdirectory of the data directory that holds TLS certificates and keys.
+pub const KEYS: &str = "keys";
+
 /// The sender of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {

@@ -9,6 +9,7 @@ use berth_raft::membership::MemberId;
 use berth_raft::node::INITIALIZED_MARKER;
 use berth_types::id::ClusterId;
 
+pub use crate::auth::KEYS;
 use crate::auth::sso;
 use crate::raft_log::rate_limit::RateLimit;
 use crate::recovery::scheduled_backups;
@@ -147,8 +148,6 @@ fn check_distinct(members: &[(MemberId, String)]) -> Result<(), Error> {
 
 /// Maximum time to wait for tasks during shutdown.
 pub const STOP_DEADLINE: Duration = Duration::from_secs(10);
-/// The subdirectory of the data directory that holds TLS certificates and keys.
-pub const KEYS: &str = "keys";
 
 #[cfg(test)]
 mod tests {

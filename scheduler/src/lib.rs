@@ -4,7 +4,7 @@
 //! ```text
 //!   server                                          starts and stops everything below
 //!   api                                             gRPC services
-//!   autoscaler ──> notifier    recovery ──> config    standby
+//!   autoscaler ──> notifier    config ──> recovery    standby
 //!   leader    logs, metrics ──> auth    health    blobs
 //!   raft_log ──> clock                              proposals, the state machine, views of the state
 //! ```

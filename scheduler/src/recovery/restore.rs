@@ -21,9 +21,9 @@ use futures_util::future::join_all;
 
 use super::backup::{self, Backup, Metadata};
 use super::epoch_fencing::FORMER_SERVERS_FILE;
+use crate::auth::KEYS;
 use crate::blobs::Disk;
 use crate::clock;
-use crate::config::KEYS;
 use crate::health::state_hash::{self, StateHashCheck};
 use crate::raft_log::state_machine::ClusterStateMachine;
 
