@@ -1,7 +1,9 @@
 //! Subcommand dispatch. Each subcommand has its own module, grouped by subsystem.
 
 pub(crate) mod access;
+pub(crate) mod cli;
 pub(crate) mod cluster;
+mod completion;
 pub(crate) mod daemon;
 pub(crate) mod data;
 pub(crate) mod jobs;
@@ -10,8 +12,8 @@ pub(crate) mod runs;
 use std::ffi::OsString;
 use std::pin::pin;
 
-use crate::args::{Cli, Command, help};
 use crate::commands::access::login;
+use crate::commands::cli::{Cli, Command, help};
 use crate::commands::jobs::explain;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;

@@ -4,7 +4,6 @@
 //! Both run in the given task group, and stop when its cancellation token fires.
 
 mod executors;
-pub(crate) mod join;
 pub(crate) mod web_ui;
 
 use std::fs;
@@ -13,10 +12,11 @@ use std::path::Path;
 use std::sync::Arc;
 
 use berth_agent::disk::quota;
-use berth_agent::disk::retention::Retention;
 use berth_agent::inventory::{Capacity, SharedDir};
-use berth_agent::runtime::network::{self, ServiceNetwork};
+use berth_agent::network::{self, ServiceNetwork};
 use berth_agent::runtime::{self, Deps, SecretClient, executor_events};
+use berth_agent::servers::saved_servers;
+use berth_agent::supervisor::retention::Retention;
 use berth_client::{Credentials, IdempotencyKey, JoinedServer};
 use berth_daemon::datadir::{self, DataDir};
 use berth_daemon::metrics::{Endpoint, Health, Registry, Status};
@@ -39,9 +39,9 @@ use tokio_util::sync::CancellationToken;
 
 use self::executors::ExecutorFactory;
 use crate::config;
-use crate::daemons::join::JoinToken;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
+use crate::join::{self, JoinToken};
 use crate::session::local_socket;
 
 /// In-memory mount for task secrets, under the agent's data directory.
@@ -311,7 +311,7 @@ fn blocked_addresses(config: &config::Agent) -> Vec<String> {
 
 /// Returns the server addresses for an agent, including those that it saved if it has joined a cluster.
 fn server_addresses(config: &config::Agent, keys: Option<&Credentials>) -> Vec<String> {
-    let saved = keys.map(runtime::saved_servers).unwrap_or_default();
+    let saved = keys.map(saved_servers).unwrap_or_default();
     if config.servers == config::Agent::default().servers && !saved.is_empty() {
         return saved;
     }

@@ -12,7 +12,6 @@ use crate::failure::exit::Exit;
 
 mod request;
 pub(crate) mod exit;
-pub(crate) mod largest_node;
 
 /// A command's error: the message, further details and a remedy.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use berth_agent::runtime;
+use berth_agent::servers::save_servers;
 use berth_client::{Client, Config, Credentials, Error, HostKey, Identity, JoinedServer};
 use berth_durable::write_private_file;
 use berth_proto::bearer;
@@ -153,7 +153,7 @@ async fn join_as_node(
     let joined = join_token.call_any(config, async |client| client.join_node(node, &key).await).await?;
     // List the join token's servers first, since they are known to be reachable from here.
     let others = joined.servers.into_iter().filter(|server| !join_token.servers.contains(server));
-    runtime::save_servers(dir, &join_token.servers.iter().cloned().chain(others).collect::<Vec<_>>())?;
+    save_servers(dir, &join_token.servers.iter().cloned().chain(others).collect::<Vec<_>>())?;
     let installed = joined.credentials.map(|bundle| Credentials::install(dir, &key, &bundle)).transpose();
     let installed = installed.map_err(credentials_error)?.map(Arc::new);
     write_private_file(&dir.join(JOINED_WITH), join_token.hash().as_bytes())?;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   main ─ shim? ──> berth_shim::main            before any thread or runtime exists
-//!     └─ args ──> commands ──> berth_client ──> servers
+//!     └─ clap ──> commands ──> berth_client ──> servers
 //!                   │   └──> view (tables) or json ──> stdout
 //!                   └──────> daemons: server, agent, dev
 //! ```
@@ -18,7 +18,9 @@ mod config;
 mod daemons;
 mod doctor;
 mod failure;
+mod join;
 mod output;
+mod progress;
 mod session;
 mod spec_file;
 mod transfer_program;
@@ -35,7 +37,7 @@ use berth_json as json;
 use clap::{ArgMatches, CommandFactory, FromArgMatches};
 use clap_complete::CompleteEnv;
 
-use crate::args::Cli;
+use crate::commands::cli::{Cli, help, token_tenant};
 
 /// Uses mimalloc, because the system allocator accounted for much of the CPU time in benchmarks. See
 /// `docs/adr/0049`.
@@ -49,10 +51,10 @@ fn main() -> ExitCode {
     }
     // Handles a shell completion request, if this is one, and exits.
     CompleteEnv::with_factory(Cli::command).complete();
-    if let Some(tenant) = args::token_tenant::look_up(&args) {
+    if let Some(tenant) = token_tenant::look_up(&args) {
         session::contexts::TOKEN_TENANT.get_or_init(|| tenant);
     }
-    let mut command = args::help::add_examples(Cli::command());
+    let mut command = help::add_examples(Cli::command());
     let parsed = command.try_get_matches_from_mut(&args);
     let key = parsed.as_ref().ok().and_then(supplied_key);
     let cli = match parsed

@@ -1,7 +1,5 @@
-//! Terminal output: data goes to stdout, everything else to stderr. The submodules format tables, units and progress.
+//! Terminal output: data goes to stdout, everything else to stderr. The submodules format tables and units.
 
-pub(crate) mod live_display;
-pub(crate) mod run_progress;
 pub(crate) mod table;
 pub(crate) mod terminal;
 pub(crate) mod units;

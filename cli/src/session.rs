@@ -2,6 +2,7 @@
 
 pub(crate) mod cache;
 pub(crate) mod contexts;
+pub(crate) mod global;
 pub(crate) mod local_socket;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -10,10 +11,10 @@ use berth_client::{Client, Config};
 use tokio::time::sleep;
 
 use crate::args::duration::DurationArg;
-use crate::args::global::{DEFAULT_SERVER, Global};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::session::contexts::Contexts;
+use crate::session::global::{DEFAULT_SERVER, Global};
 
 /// Delay before reporting that no server has responded.
 const SLOW_RESPONSE_DELAY: Duration = Duration::from_secs(1);
@@ -109,7 +110,7 @@ impl Session {
 mod tests {
     use clap::{CommandFactory, Parser};
 
-    use crate::args::Cli;
+    use crate::commands::cli::Cli;
 
     #[test]
     fn cli_definition_is_valid() {

@@ -1,24 +1,19 @@
-//! The command line: subcommands, global options, value types, help and shell completion.
+//! The top level of the command line: its subcommands, its help, and the default tenant.
 
-pub(crate) mod completion;
-pub(crate) mod duration;
-pub(crate) mod global;
 pub(crate) mod help;
-pub(crate) mod selector;
-pub(crate) mod timestamp;
 pub(crate) mod token_tenant;
 
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-use crate::args::global::Global;
 use crate::commands::access::{audit, channel, context, login, secret, tenant, token};
 use crate::commands::cluster::{node, operator, pool, ui};
 use crate::commands::daemon::{agent, config, dev, server};
 use crate::commands::data::{connection, cp, lineage, repair, transfer, volume};
 use crate::commands::jobs::{batch, calendar, event, explain, import, job, schedule, semaphore, service};
 use crate::commands::runs::{exec, logs, notify, progress, queue, run, search, top, why};
+use crate::session::global::Global;
 
 /// Berth is a multi-tenant cluster scheduler for batch jobs, data pipelines and services
 #[derive(Debug, Parser)]
@@ -174,7 +169,7 @@ mod tests {
 
     #[test]
     fn commands_in_comparison_table_parse() {
-        let rows = include_str!("../../docs/reference/commands-compared.md")
+        let rows = include_str!("../../../docs/reference/commands-compared.md")
             .lines()
             .filter(|line| line.starts_with("| "));
         let commands = rows.filter_map(|row| row.split(" | ").nth(1)?.strip_prefix('`')?.strip_suffix('`'));
@@ -192,7 +187,7 @@ mod tests {
     #[test]
     fn commands_and_fields_in_migration_guide_exist() {
         let rows =
-            include_str!("../../docs/guides/migration.md").lines().filter(|line| line.starts_with("| "));
+            include_str!("../../../docs/guides/migration.md").lines().filter(|line| line.starts_with("| "));
         let ours = rows.filter_map(|row| row.split(" | ").nth(1));
         for code in ours.flat_map(|cell| cell.split('`').skip(1).step_by(2)) {
             if code.starts_with("berth ") {

@@ -8,10 +8,10 @@ use berth_types::job_spec::CONNECTION_PREFIX;
 use clap_complete::engine::CompletionCandidate;
 use futures_util::{StreamExt, TryStreamExt};
 
-use crate::args::global::Global;
 use crate::output::labels;
 use crate::session::Session;
 use crate::session::contexts::default_tenant;
+use crate::session::global::Global;
 
 /// Timeout for fetching completions. Kept short, because the user cannot type while it runs.
 const TIMEOUT: Duration = Duration::from_millis(800);

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::backup::Backup;
 use super::sso::Sso;
 use crate::args::duration::DurationArg;
-use crate::daemons::join::{JoinToken, MEMBER};
+use crate::join::{JoinToken, MEMBER};
 use crate::output::units;
 use crate::session::local_socket;
 

@@ -9,7 +9,7 @@ use berth_proto::convert::job_spec;
 use clap::Parser as _;
 use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag};
 
-use crate::args::Cli;
+use crate::commands::cli::Cli;
 use crate::config::Settings;
 
 /// Placeholders that readers replace with their own values.

@@ -3,8 +3,8 @@
 use clap::{Arg, Command, CommandFactory as _};
 
 use super::markdown_line;
-use crate::args::Cli;
-use crate::args::help;
+use crate::commands::cli::Cli;
+use crate::commands::cli::help;
 
 pub(super) fn page() -> String {
     let mut berth = help::add_examples(Cli::command()).disable_help_subcommand(true).disable_help_flag(true);

@@ -10,8 +10,8 @@ use futures_util::{Stream, StreamExt};
 
 use crate::failure::Failure;
 use crate::output::info;
-use crate::output::live_display::{self, Panel};
 use crate::output::{labels, units};
+use crate::progress::live_display::{self, Panel};
 use crate::view::progress::{MAX_BARS, Milestones};
 use crate::view::{progress as bars, run as view};
 

@@ -50,7 +50,7 @@ impl std::fmt::Debug for Context {
     }
 }
 
-/// The tenant of `BERTH_TOKEN`, if [`crate::args::token_tenant`] found one.
+/// The tenant of `BERTH_TOKEN`, if [`crate::commands::cli::token_tenant`] found one.
 pub(crate) static TOKEN_TENANT: OnceLock<String> = OnceLock::new();
 
 /// The tenant to use when none is specified: that of `BERTH_TOKEN` or of the current context's token, falling

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use clap::{Command, CommandFactory as _};
 
-use crate::args::Cli;
+use crate::commands::cli::Cli;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 
@@ -46,7 +46,7 @@ mod tests {
     use clap::{CommandFactory, Parser};
 
     use super::*;
-    use crate::args::{Cli, split_args};
+    use crate::commands::cli::{Cli, split_args};
 
     /// Returns the leaf subcommands that have no example.
     fn missing_examples(command: &Command, path: &str) -> Vec<String> {

@@ -7,10 +7,10 @@ use std::time::Duration;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command, CommandFactory, FromArgMatches};
 
-use crate::args::Cli;
-use crate::args::global::{Global, TOKEN_VARIABLE};
+use crate::commands::cli::Cli;
 use crate::session::Session;
 use crate::session::contexts::{DEFAULT_TENANT, default_tenant};
+use crate::session::global::{Global, TOKEN_VARIABLE};
 
 /// Timeout for the lookup. Kept short, because some commands also work without a server.
 const TIMEOUT: Duration = Duration::from_secs(3);

@@ -4,7 +4,7 @@ use berth_client::api::NodeBinding;
 use clap::Args;
 use clap_complete::engine::ArgValueCandidates;
 
-use crate::args::completion;
+use crate::commands::completion;
 
 #[derive(Debug, Default, PartialEq, Args)]
 pub(crate) struct BindingFlags {

@@ -13,8 +13,8 @@ use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;
 
 use super::binding::BindingFlags;
-use crate::args::completion;
 use crate::args::duration::DurationArg;
+use crate::commands::completion;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;

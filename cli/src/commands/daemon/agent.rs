@@ -7,12 +7,12 @@ use berth_daemon::tasks::Tasks;
 use berth_daemon::{shutdown, telemetry};
 use clap::Args;
 
-use crate::args::global::Global;
 use crate::commands::daemon::server::wait_for_shutdown;
 use crate::daemons::{self, TaskLifetime};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::session::Session;
+use crate::session::global::Global;
 
 /// Specify the servers with --server or BERTH_SERVER. Flags override BERTH_* environment variables, which
 /// override the configuration file; see `berth config show`.

@@ -1,6 +1,6 @@
 //! `berth proxy`: the service proxy, which an agent starts as a separate process (ADR 120).
 
-use berth_agent::runtime::locks::LockApi;
+use berth_agent::locks::LockApi;
 use berth_daemon::{open_files, telemetry};
 use berth_proxy::{Config, Server};
 use berth_types::encoding::stored;

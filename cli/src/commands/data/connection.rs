@@ -16,7 +16,7 @@ use clap::{Subcommand, ValueEnum};
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::{Value, json};
 
-use crate::args::completion;
+use crate::commands::completion;
 use crate::commands::data::one_off_job;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
-use crate::output::live_display::Bar;
+use crate::progress::live_display::Bar;
 use crate::session::Session;
 use crate::transfer_program;
 

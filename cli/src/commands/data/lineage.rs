@@ -4,7 +4,7 @@ use clap::Args;
 use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;
 
-use crate::args::completion;
+use crate::commands::completion;
 use crate::commands::jobs::job::split_qualified;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;

@@ -11,7 +11,7 @@ use crate::commands::runs::run::exit_code;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::output::labels::{self, short_id};
-use crate::output::run_progress::{self, WaitOutcome};
+use crate::progress::run_progress::{self, WaitOutcome};
 use crate::session::Session;
 
 /// Maximum number of tasks whose output is printed.

@@ -7,7 +7,7 @@ use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;
 
 use super::lineage::is_uri;
-use crate::args::completion;
+use crate::commands::completion;
 use crate::commands::jobs::batch::StartArgs;
 use crate::commands::jobs::job::{JobArg, split_qualified};
 use crate::failure::Failure;

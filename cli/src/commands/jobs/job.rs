@@ -7,6 +7,7 @@ mod checkout;
 mod control;
 mod example;
 mod files;
+mod largest_node;
 mod prune;
 mod run;
 mod specs;
@@ -26,7 +27,8 @@ use clap_complete::engine::ArgValueCandidates;
 use jiff::tz::TimeZone;
 use serde_json::json;
 
-use crate::args::{completion, selector};
+use crate::args::selector;
+use crate::commands::completion;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;

@@ -227,7 +227,7 @@ mod tests {
     use serde_json::Value;
 
     use super::*;
-    use crate::args::{Cli, Command};
+    use crate::commands::cli::{Cli, Command};
 
     fn preview(arguments: &[&str]) -> Preview {
         let arguments = ["berth", "schedule", "preview"].iter().chain(arguments);

@@ -13,7 +13,8 @@ use clap_complete::engine::ArgValueCandidates;
 use serde_json::json;
 
 use super::job::ApplyServices;
-use crate::args::{completion, selector};
+use crate::args::selector;
+use crate::commands::completion;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;

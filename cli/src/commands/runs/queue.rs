@@ -5,7 +5,7 @@ use clap_complete::engine::ArgValueCandidates;
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::json;
 
-use crate::args::completion;
+use crate::commands::completion;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::output::units;

@@ -9,7 +9,7 @@ use berth_client::api::{TaskUsage, Usage, UsageReply};
 use clap::Args;
 use clap_complete::engine::ArgValueCandidates;
 
-use crate::args::completion;
+use crate::commands::completion;
 use crate::commands::runs::run::find;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;

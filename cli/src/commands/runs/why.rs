@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::run::{Named, resolve};
 use super::task_name;
-use crate::args::completion;
+use crate::commands::completion;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;

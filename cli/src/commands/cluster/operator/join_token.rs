@@ -7,9 +7,9 @@ use serde_json::json;
 
 use crate::args::duration::DurationArg;
 use crate::commands::cluster::binding::BindingFlags;
-use crate::daemons::join::JoinToken;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
+use crate::join::JoinToken;
 use crate::session::Session;
 
 #[derive(Debug, Args)]

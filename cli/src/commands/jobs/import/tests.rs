@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 
 use super::Import;
 use super::outcome::check;
-use crate::args::{Cli, Command, split_args};
+use crate::commands::cli::{Cli, Command, split_args};
 
 const CHRONOS: &str = include_str!("../../../../../examples/import/chronos.json");
 const SLURM: &str = include_str!("../../../../../examples/import/align.sbatch");

@@ -6,8 +6,9 @@ use clap_complete::engine::ArgValueCandidates;
 use serde_json::{Value, json};
 
 use super::JobArg;
+use crate::args::selector;
 use crate::args::timestamp::TimestampArg;
-use crate::args::{completion, selector};
+use crate::commands::completion;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::json;

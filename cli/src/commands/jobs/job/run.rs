@@ -17,14 +17,14 @@ use serde_json::{Value, json};
 
 use super::registered_spec;
 use super::specs::Batch;
-use crate::args::completion;
 use crate::args::duration::DurationArg;
 use crate::args::timestamp::PastTimestampArg;
+use crate::commands::completion;
 use crate::commands::jobs::calendar;
+use crate::commands::jobs::job::largest_node;
 use crate::commands::runs::run::{report_waiting, wait};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
-use crate::failure::largest_node;
 use crate::output::labels::short_id;
 use crate::session::Session;
 use crate::session::contexts::{default_tenant, split_qualified};

@@ -7,9 +7,9 @@ use berth_spec::{Diagnostic, Parsed};
 use berth_types::job_spec::{CALLED_BY_PATH, UpstreamJobs};
 use serde_json::Value;
 
+use crate::commands::jobs::job::largest_node;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
-use crate::failure::largest_node;
 use crate::output::color;
 use crate::session::Session;
 use crate::spec_file::{self, Pinner, Spec};

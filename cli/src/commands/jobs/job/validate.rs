@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use super::files::SpecFiles;
 use super::specs::{self, Batch, JobNames};
+use crate::commands::jobs::job::largest_node;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
-use crate::failure::largest_node;
 use crate::output::color;
 use crate::session::Session;
 use crate::spec_file::{self, Pinner, Spec, UploadArgs};

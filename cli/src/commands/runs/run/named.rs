@@ -10,7 +10,7 @@ use clap::Args;
 use clap_complete::engine::ArgValueCandidates;
 use futures_util::{StreamExt, TryStreamExt};
 
-use crate::args::completion;
+use crate::commands::completion;
 use crate::commands::jobs::service::Selection;
 use crate::failure::Failure;
 use crate::failure::exit::Exit;

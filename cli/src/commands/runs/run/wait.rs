@@ -11,8 +11,8 @@ use super::{RunArg, failed_tasks, suggest_retry};
 use crate::failure::Failure;
 use crate::failure::exit::Exit;
 use crate::output::labels::{self, short_id};
-use crate::output::run_progress::{self, WaitOutcome};
 use crate::output::units;
+use crate::progress::run_progress::{self, WaitOutcome};
 use crate::session::Session;
 use crate::{json, view};
 

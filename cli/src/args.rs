@@ -1,0 +1,5 @@
+//! The value types of command-line options.
+
+pub(crate) mod duration;
+pub(crate) mod selector;
+pub(crate) mod timestamp;
