@@ -1,8 +1,15 @@
-//! Checks for forbidden direct or transitive dependencies between crates.
+//! Checks for forbidden direct or transitive dependencies between crates, and for import cycles within them.
 
-use anyhow::{Result, ensure};
+mod modules;
+mod tokens;
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
 
 use crate::command::{cargo, quiet};
+use crate::workspace;
+use modules::Layers;
 
 /// Packages and their forbidden dependencies. The shim runs once per task and outlives its agent, so it has
 /// no async runtime. The Raft log and the proxy know nothing about jobs. The web UI reaches servers only as an API client.
@@ -19,8 +26,114 @@ const FORBIDDEN: [(&str, &[&str]); 9] = [
     ("berth-raft", &["berth-types", "berth-daemon"]),
 ];
 
-/// Checks each package's dependency tree as resolved by cargo.
+/// The top-level modules of each crate, from the lowest layer to the highest.
+const LAYERS: &[Layers] = &[
+    Layers {
+        root: "agent/src/lib.rs",
+        order: &[
+            "clock",
+            "protocol",
+            "disk",
+            "inventory",
+            "journal",
+            "effect",
+            "supervisor",
+            "logs",
+            "servers",
+            "locks",
+            "network",
+            "services",
+            "staging",
+            "cleanup",
+            "runtime",
+        ],
+        unrestricted: &[],
+    },
+    Layers {
+        root: "scheduler/src/lib.rs",
+        order: &[
+            "clock",
+            "shared_rate",
+            "raft_log",
+            "auth",
+            "blobs",
+            "health",
+            "leader",
+            "logs",
+            "metrics",
+            "standby",
+            "notifier",
+            "autoscaler",
+            "recovery",
+            "config",
+            "api",
+            "server",
+        ],
+        unrestricted: &[],
+    },
+    Layers {
+        root: "executors/src/lib.rs",
+        order: &[
+            "inspect",
+            "executor",
+            "devices",
+            "discovery",
+            "secrets",
+            "staging",
+            "volumes",
+            "image_reference",
+            "policy",
+            "networks",
+            "cgroups",
+            "exec",
+            "docker",
+            "fake",
+            "contract",
+        ],
+        unrestricted: &[],
+    },
+    Layers {
+        root: "cli/src/main.rs",
+        order: &[
+            "failure",
+            "output",
+            "args",
+            "session",
+            "view",
+            "progress",
+            "spec_file",
+            "transfer_program",
+            "join",
+            "config",
+            "daemons",
+            "doctor",
+            "commands",
+        ],
+        unrestricted: &[],
+    },
+];
+
 pub(super) fn check() -> Result<()> {
+    check_crates()?;
+    LAYERS.iter().try_for_each(check_modules)
+}
+
+fn check_modules(layers: &Layers) -> Result<()> {
+    let violations = layers
+        .find_violations(|path| fs::read_to_string(workspace::root().join(path)))
+        .with_context(|| format!("cannot read the modules of {}", layers.root))?;
+    ensure!(
+        violations.is_empty(),
+        "{}\nMove the shared code to a lower module, or update `LAYERS` in {}.",
+        violations.join("\n"),
+        file!()
+    );
+    println!("the modules of {} refer only to lower layers", layers.root);
+    Ok(())
+}
+
+/// Checks each package's dependency tree as resolved by cargo.
+fn check_crates() -> Result<()> {
     for (package, forbidden) in FORBIDDEN {
         let tree = quiet(&mut cargo(&["tree", "-p", package, "-e", "normal", "--prefix", "none"]))?;
         let found = find_packages(&tree, forbidden);
