@@ -32,6 +32,14 @@ fn broken_links(page: &Page, pages: &[Page]) -> Vec<String> {
 }
 
 #[test]
+fn index_lists_every_decision_record() {
+    let index = include_str!("../../adr/README.md");
+    for name in SOURCES.iter().filter_map(|(path, _)| path.strip_prefix("adr/")) {
+        assert!(name == "README.md" || index.contains(name), "{name} is not listed in docs/adr/README.md");
+    }
+}
+
+#[test]
 fn all_links_resolve_and_all_pages_are_listed() {
     assert_eq!(problems(SOURCES), [""; 0]);
     let readme = Page::render("../README.md", include_str!("../../../README.md"));
