@@ -3,13 +3,32 @@
 use std::collections::BTreeMap;
 
 use berth_types::job_spec::{JobSpec, Notify, Param, Schedule, TaskSpec, UpstreamResult};
-use berth_types::time::Millis;
 use serde_json::{Value, json};
 use unicode_segmentation::UnicodeSegmentation;
 
 use crate::width::{cluster_columns, truncate};
-use crate::write::tasks::Tasks;
-use crate::write::{data_fields, kind, list_of, metadata_fields, schedule_fields, service};
+use crate::write::node::{INDENT, Map, Node};
+use crate::write::tasks::{Tasks, list_of};
+use crate::write::{Purpose, job_fields, schedule_fields, service, tenancy};
+
+/// The job fields that a diff lists first. The others follow in the order of the document.
+const LEADING_FIELDS: [&str; 13] = [
+    "kind",
+    "priority",
+    "schedule",
+    "depends_on_past",
+    "concurrency",
+    "semaphores",
+    "notify",
+    "deadline",
+    "timeout",
+    "queue_timeout",
+    "cleanup_timeout",
+    "after",
+    "params",
+];
+/// The name and the tenant identify the job, and `for_each_tenant` is compared part by part.
+const SKIPPED_FIELDS: [&str; 3] = ["name", "tenant", "for_each_tenant"];
 
 /// Maximum displayed width of a value, in terminal columns.
 const VALUE_COLUMNS_MAX: usize = 60;
@@ -106,58 +125,18 @@ fn excerpt(value: &str, same: usize) -> String {
 
 /// Returns all differences, job-level fields first. Task order is ignored.
 pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
-    let mut changes: Vec<Change> = [
-        Change::between("kind", kind(before).to_owned(), kind(after).to_owned()),
-        Change::between("priority", before.priority.to_string(), after.priority.to_string()),
-        Change::between("schedule", schedule(before.schedule.as_ref()), schedule(after.schedule.as_ref())),
-        Change::between(
-            "depends_on_past",
-            before.depends_on_past.to_string(),
-            after.depends_on_past.to_string(),
-        ),
-        Change::between("concurrency", concurrency(before), concurrency(after)),
-        Change::between(
-            "semaphores",
-            super::semaphores(&before.semaphores),
-            super::semaphores(&after.semaphores),
-        ),
-        Change::between("notify", notify(before.notify.as_deref()), notify(after.notify.as_deref())),
-        Change::between("deadline", deadline(before), deadline(after)),
-        Change::between("timeout", duration(before.timeout), duration(after.timeout)),
-        Change::between("queue_timeout", duration(before.queue_timeout), duration(after.queue_timeout)),
-        Change::between("cleanup_timeout", duration(before.cleanup_timeout), duration(after.cleanup_timeout)),
-        Change::between("after", upstream_jobs(before), upstream_jobs(after)),
-        Change::between("params", params(before), params(after)),
-        (before.upload != after.upload).then(|| Change::new(ChangeKind::Changed, "uploaded directory")),
-    ]
-    .into_iter()
-    .flatten()
-    .collect();
-    let optional = |job: &JobSpec| metadata_fields(&job.metadata).into_iter().chain(data_fields(job));
-    for ((field, old), (_, new)) in optional(before).zip(optional(after)) {
-        let text = |text: Option<String>| text.unwrap_or_else(|| "none".to_owned());
-        changes.extend(Change::between(field, text(old), text(new)));
-    }
-    let [old, new] = [before, after].map(super::tenancy::fields);
-    for field in new.keys().chain(old.keys().filter(|field| !new.contains_key(*field))) {
-        let [old, new] =
-            [&old, &new].map(|fields| fields.get(field).map_or("none", String::as_str).to_owned());
-        changes.extend(Change::between(field, old, new));
-    }
+    let mut changes = job_changes(before, after);
     if let (Some(old), Some(new)) = (before.instance_task(), after.instance_task()) {
-        compare(
-            "",
-            &service::document_fields(before, old),
-            &service::document_fields(after, new),
-            &mut changes,
-        );
+        let old = service::document_fields(before, old, Purpose::Diff);
+        let new = service::document_fields(after, new, Purpose::Diff);
+        compare("", &old, &new, &mut changes);
         return changes;
     }
     let path = |task: &TaskSpec| {
         format!("{}.{}", if task.service.is_some() { "services" } else { "tasks" }, task.name)
     };
-    let old = Tasks::of(before);
-    let new = Tasks::of(after);
+    let old = Tasks::of(before, Purpose::Diff);
+    let new = Tasks::of(after, Purpose::Diff);
     let mut unmatched = BTreeMap::from_iter(old.listed().map(|(position, task)| (&task.name, position)));
     for (position, task) in new.listed() {
         let name = path(task);
@@ -166,8 +145,13 @@ pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
             Some(old_position) => {
                 let from = list_of(&before.tasks[old_position]);
                 changes.extend(Change::between(&name, format!("in {from}"), format!("in {}", list_of(task))));
-                // The order of dependencies is not significant.
-                compare(&name, &old.fields(old_position, true), &new.fields(position, true), &mut changes);
+                // The members of a group are compared as tasks of their own.
+                compare(
+                    &name,
+                    &old.fields(old_position, Vec::new()),
+                    &new.fields(position, Vec::new()),
+                    &mut changes,
+                );
             }
         }
     }
@@ -176,38 +160,77 @@ pub fn changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
     changes
 }
 
+/// Compares the fields that precede the tasks, each as a whole.
+fn job_changes(before: &JobSpec, after: &JobSpec) -> Vec<Change> {
+    let old = job_fields(before);
+    let new = job_fields(after);
+    let change = |key| Change::between(key, describe(before, &old, key), describe(after, &new, key));
+    let mut changes: Vec<Change> = LEADING_FIELDS.into_iter().filter_map(change).collect();
+    if before.upload != after.upload {
+        changes.push(Change::new(ChangeKind::Changed, "uploaded directory"));
+    }
+    let others =
+        new.fields().filter(|(key, _)| !LEADING_FIELDS.contains(key) && !SKIPPED_FIELDS.contains(key));
+    changes.extend(others.filter_map(|(key, _)| change(key)));
+
+    let old = tenancy::parts(before);
+    let new = tenancy::parts(after);
+    for path in new.keys().chain(old.keys().filter(|path| !new.contains_key(*path))) {
+        changes.extend(Change::between(path, text_or(old.get(path), "none"), text_or(new.get(path), "none")));
+    }
+    changes
+}
+
 /// Compares two maps recursively, reporting each change at the most deeply nested field that differs.
-fn compare<T: AsRef<str>>(parent: &str, old: &[(&str, T)], new: &[(&str, T)], changes: &mut Vec<Change>) {
-    let path = |name: &str| if parent.is_empty() { name.to_owned() } else { format!("{parent}.{name}") };
-    for (name, value) in new {
-        let (field, value) = (path(name), value.as_ref());
-        let Some((_, before)) = old.iter().find(|(other, _)| other == name) else {
-            changes.push(Change { after: Some(value.to_owned()), ..Change::new(ChangeKind::Added, field) });
+fn compare(parent: &str, old: &Map, new: &Map, changes: &mut Vec<Change>) {
+    let path = |key: &str| {
+        let name = key.strip_prefix('"').and_then(|rest| rest.strip_suffix('"')).unwrap_or(key);
+        if parent.is_empty() { name.to_owned() } else { format!("{parent}.{name}") }
+    };
+    // A block, such as `env`, is indented as it is in an entry of `tasks`.
+    let text = |value: &Node| value.indented(3 * INDENT).to_string();
+    for (key, after) in new.entries() {
+        let Some(before) = old.get(key) else {
+            changes.push(Change { after: Some(text(after)), ..Change::new(ChangeKind::Added, path(key)) });
             continue;
         };
-        match (map_entries(before.as_ref()), map_entries(value)) {
-            (Some(old), Some(new)) => compare(&field, &old, &new, changes),
-            _ => changes.extend(Change::between(&field, before.as_ref().to_owned(), value.to_owned())),
+        match (before, after) {
+            (Node::Map(old) | Node::BlockMap(old), Node::Map(new) | Node::BlockMap(new))
+                if !before.is_empty() && !after.is_empty() =>
+            {
+                compare(&path(key), old, new, changes);
+            }
+            _ => changes.extend(Change::between(&path(key), text(before), text(after))),
         }
     }
-    for (name, value) in old.iter().filter(|(name, _)| new.iter().all(|(other, _)| other != name)) {
-        let before = Some(value.as_ref().to_owned());
-        changes.push(Change { before, ..Change::new(ChangeKind::Removed, path(name)) });
+    for (key, before) in old.entries().filter(|(key, _)| new.get(key).is_none()) {
+        changes.push(Change { before: Some(text(before)), ..Change::new(ChangeKind::Removed, path(key)) });
     }
 }
 
-fn duration(duration: Option<Millis>) -> String {
-    duration.map_or_else(|| "none".to_owned(), |duration| duration.to_string())
+/// Returns the value of a job field as YAML, or in words where those are shorter.
+fn describe(job: &JobSpec, fields: &Map, key: &str) -> String {
+    match key {
+        "schedule" => schedule(job.schedule.as_ref()),
+        "notify" => notify(job.notify.as_deref()),
+        "deadline" => deadline(job),
+        "after" => upstream_jobs(job),
+        "params" => params(job),
+        "depends_on_past" => text_or(fields.get(key), "false"),
+        "concurrency" => text_or(fields.get(key), "default"),
+        "semaphores" => text_or(fields.get(key), "{  }"),
+        _ => text_or(fields.get(key), "none"),
+    }
+}
+
+fn text_or(value: Option<&Node>, unset: &str) -> String {
+    value.map_or_else(|| unset.to_owned(), Node::to_string)
 }
 
 fn schedule(schedule: Option<&Schedule>) -> String {
     let Some(schedule) = schedule else { return "on demand".to_owned() };
     let fields = schedule_fields(schedule).into_iter().map(|(name, value)| format!("{name}: {value}"));
     fields.collect::<Vec<_>>().join(", ")
-}
-
-fn concurrency(job: &JobSpec) -> String {
-    super::schedule::concurrency(job).unwrap_or_else(|| "default".to_owned())
 }
 
 fn notify(notify: Option<&[Notify]>) -> String {
@@ -249,46 +272,6 @@ fn params(job: &JobSpec) -> String {
     } else {
         job.params.iter().map(param).collect::<Vec<_>>().join(", ")
     }
-}
-
-/// Splits a serialized map into its entries. Returns `None` if the value is not a map.
-fn map_entries(value: &str) -> Option<Vec<(&str, &str)>> {
-    if let Some(lines) = value.strip_prefix('\n') {
-        return lines.lines().map(split_entry).collect();
-    }
-    split(value.strip_prefix("{ ")?.strip_suffix(" }")?).into_iter().map(split_entry).collect()
-}
-
-/// Splits `a: 1, b: [2, 3]` at commas outside quotes and brackets.
-fn split(text: &str) -> Vec<&str> {
-    let (mut parts, mut from) = (Vec::new(), 0);
-    let (mut depth, mut quoted, mut escaped) = (0, false, false);
-    for (at, c) in text.char_indices() {
-        match c {
-            _ if escaped => escaped = false,
-            '\\' if quoted => escaped = true,
-            '"' => quoted = !quoted,
-            _ if quoted => {}
-            '{' | '[' => depth += 1,
-            '}' | ']' => depth -= 1,
-            ',' if depth == 0 => {
-                parts.push(&text[from..at]);
-                from = at + 1;
-            }
-            _ => {}
-        }
-    }
-    parts.push(&text[from..]);
-    parts
-}
-
-/// Splits `name: value`, removing any quotes around the name.
-fn split_entry(text: &str) -> Option<(&str, &str)> {
-    let text = text.trim();
-    if let Some(rest) = text.strip_prefix('"') {
-        return rest.split_once("\": ");
-    }
-    text.split_once(": ")
 }
 
 #[cfg(test)]
@@ -364,21 +347,16 @@ tasks:
     }
 
     #[test]
-    fn splits_entries_at_top_level_commas() {
-        let value = r#"{ from: "a, \"b", drop: ["x", "y"], rename: { "c": "d" } }"#;
-        let found = map_entries(value).unwrap();
-        assert_eq!(
-            found,
-            [("from", r#""a, \"b""#), ("drop", r#"["x", "y"]"#), ("rename", r#"{ "c": "d" }"#)]
-        );
-        let lines = "\n      \"HOST\": \"db: 1\"\n      \"PORT\": \"2\"";
-        assert_eq!(map_entries(lines).unwrap(), [("HOST", "\"db: 1\""), ("PORT", "\"2\"")]);
-        assert_eq!(map_entries("[1, 2]"), None);
+    fn punctuation_in_a_string_does_not_split_it() {
+        let with = |text: &str| job(&format!("{BEFORE}    files: {{ 'a, b': 'c: \", {text}' }}\n"));
+        let lines: Vec<String> = changes(&with("{"), &with("]")).iter().map(Change::line).collect();
+        assert_eq!(lines, [r#"~ tasks.old.files.a, b.text: "c: \", {" -> "c: \", ]""#]);
     }
 
     #[test]
     fn excerpts_are_measured_in_columns() {
-        let (wide, accented) = ("日", "e\u{301}");
+        let wide = "日";
+        let accented = "e\u{301}";
         let value = format!("{}本{}", wide.repeat(50), wide.repeat(50));
         assert_eq!(excerpt(&value, 50), format!("...{}本{}...", wide.repeat(7), wide.repeat(22)));
         assert_eq!(excerpt(&accented.repeat(60), 59), accented.repeat(60));

@@ -1,8 +1,10 @@
-use berth_types::job_spec::{CatchUp, Dst, JobSpec, Overlap, Pattern, Recurrence, Schedule};
+//! Serializes `schedule` and `concurrency`.
+
+use berth_types::job_spec::{CatchUp, Dst, Overlap, Pattern, Recurrence, Schedule};
 use berth_types::time::Millis;
 use berth_types::time::business::BusinessDays;
 
-use super::{double_quote, list, map};
+use super::node::{Map, Node, list, plain, quoted};
 
 /// Pattern kinds, in spec field order.
 const KINDS: [&str; 5] = ["every", "at", "cron", "iso", "calendar"];
@@ -10,80 +12,74 @@ const KINDS: [&str; 5] = ["every", "at", "cron", "iso", "calendar"];
 /// Returns a schedule's fields as (spec key, YAML value) pairs, as written by [`super::to_yaml`]. Fields at
 /// their default are omitted.
 pub fn schedule_fields(schedule: &Schedule) -> Vec<(&'static str, String)> {
+    fields(schedule, false).fields().filter_map(|(key, value)| Some((key, value?.to_string()))).collect()
+}
+
+/// Returns a schedule's fields. With `needs_catch_up`, they include `catch_up` even if it has its usual default.
+pub(super) fn fields(schedule: &Schedule, needs_catch_up: bool) -> Map {
     // The policy is written with `concurrency`.
     let Schedule { when, overlap: _, catch_up, jitter, count } = schedule;
     let Recurrence { patterns: included, except, timezone, dst, not_before, not_after, business_days } = when;
     let is_quartz = included.iter().chain(except).any(|pattern| matches!(pattern, Pattern::Quartz(_)));
-    let mut fields = patterns(included);
-    let others = [
-        is_quartz.then(|| ("dialect", "quartz".to_owned())),
-        (!except.is_empty()).then(|| ("except", flow_map(&patterns(except)))),
-        business_days.as_ref().map(|rule| ("business_days", format_business_days(rule))),
-        (!timezone.is_empty()).then(|| ("timezone", double_quote(timezone))),
-        (*dst != Dst::default()).then(|| ("dst", dst.as_str().to_owned())),
-        not_before.map(|at| ("not_before", double_quote(&at.rfc3339()))),
-        not_after.map(|at| ("not_after", double_quote(&at.rfc3339()))),
-        count.map(|count| ("count", count.to_string())),
-        (*jitter != Millis(0)).then(|| ("jitter", jitter.to_string())),
-        (*catch_up != CatchUp::default()).then(|| ("catch_up", format_catch_up(catch_up))),
-    ];
-    fields.extend(others.into_iter().flatten());
-    fields
+    let has_catch_up = needs_catch_up || *catch_up != CatchUp::default();
+    patterns(included)
+        .optional("dialect", is_quartz.then(|| plain("quartz")))
+        .non_empty("except", patterns(except))
+        .optional("business_days", business_days.as_deref().map(business_day_rule))
+        .non_empty("timezone", quoted(timezone))
+        .optional("dst", (*dst != Dst::default()).then(|| plain(dst.as_str())))
+        .optional("not_before", not_before.map(|at| quoted(at.rfc3339())))
+        .optional("not_after", not_after.map(|at| quoted(at.rfc3339())))
+        .optional("count", count.map(plain))
+        .optional("jitter", (*jitter != Millis(0)).then(|| plain(jitter)))
+        .optional("catch_up", has_catch_up.then(|| catch_up_policy(catch_up)))
 }
 
 /// Returns the value of a job's `concurrency`, or `None` if the job has neither a limit of its own nor a schedule.
-pub(super) fn concurrency(job: &JobSpec) -> Option<String> {
-    let overlap = job.schedule.as_ref().map(|schedule| schedule.overlap);
-    Some(match (job.concurrency_limit, overlap) {
-        (None, None) => return None,
-        (Some(limit), None) => limit.to_string(),
-        (None, Some(Overlap::AllowAll)) => "unlimited".to_owned(),
-        (None, Some(overlap)) => format!("{{ overlap: {} }}", overlap.as_str()),
-        (Some(limit), Some(Overlap::AllowAll)) => format!("{{ limit: {limit}, overlap: buffer_all }}"),
-        (Some(limit), Some(overlap)) => format!("{{ limit: {limit}, overlap: {} }}", overlap.as_str()),
-    })
-}
-
-/// Formats fields as a flow mapping.
-pub(super) fn flow_map(fields: &[(&str, String)]) -> String {
-    map(fields.iter().map(|(name, value)| format!("{name}: {value}")))
+pub(super) fn concurrency(limit: Option<u32>, schedule: Option<&Schedule>) -> Option<Node> {
+    let overlap = match schedule.map(|schedule| schedule.overlap) {
+        None => return limit.map(plain),
+        Some(Overlap::AllowAll) if limit.is_none() => return Some(plain("unlimited")),
+        Some(Overlap::AllowAll) => plain("buffer_all"),
+        Some(overlap) => plain(overlap.as_str()),
+    };
+    Some(Map::new().optional("limit", limit.map(plain)).field("overlap", overlap).into())
 }
 
 /// Returns one field per pattern kind, with a single value or a list.
-fn patterns(patterns: &[Pattern]) -> Vec<(&'static str, String)> {
-    let of_kind = |kind| {
-        let mut values: Vec<String> =
+fn patterns(patterns: &[Pattern]) -> Map {
+    KINDS.into_iter().fold(Map::new(), |fields, kind| {
+        let mut values: Vec<Node> =
             patterns.iter().filter(|pattern| pattern.keyword() == kind).map(value).collect();
-        match values.len() {
-            0 => None,
-            1 => values.pop().map(|only| (kind, only)),
-            _ => Some((kind, list(values.into_iter()))),
-        }
-    };
-    KINDS.into_iter().filter_map(of_kind).collect()
+        fields.optional(kind, if values.len() > 1 { Some(Node::List(values)) } else { values.pop() })
+    })
 }
 
-fn value(pattern: &Pattern) -> String {
+fn value(pattern: &Pattern) -> Node {
     match pattern {
-        Pattern::Every(interval) => interval.to_string(),
-        Pattern::At(timestamp) => double_quote(&timestamp.rfc3339()),
+        Pattern::Every(interval) => plain(interval),
+        Pattern::At(timestamp) => quoted(timestamp.rfc3339()),
         Pattern::Cron(text) | Pattern::Quartz(text) | Pattern::Iso(text) | Pattern::Calendar(text) => {
-            double_quote(text)
+            quoted(text)
         }
     }
 }
 
-fn format_business_days(BusinessDays { calendar, of_month, roll }: &BusinessDays) -> String {
-    let calendar = calendar.iter().map(|name| format!("calendar: {}", double_quote(name)));
-    let days =
-        (!of_month.is_empty()).then(|| format!("of_month: {}", list(of_month.iter().map(i32::to_string))));
-    map(calendar.chain(days).chain([format!("roll: {}", roll.as_str())]))
+fn business_day_rule(BusinessDays { calendar, of_month, roll }: &BusinessDays) -> Map {
+    Map::new()
+        .optional("calendar", calendar.as_ref().map(quoted))
+        .non_empty("of_month", list(of_month, plain))
+        .field("roll", plain(roll.as_str()))
 }
 
-fn format_catch_up(CatchUp { missed, window, max }: &CatchUp) -> String {
-    let limits =
-        [window.map(|window| ("window", window.to_string())), max.map(|max| ("max", max.to_string()))];
-    let mut fields = vec![("policy", missed.as_str().to_owned())];
-    fields.extend(limits.into_iter().flatten());
-    if fields.len() == 1 { missed.as_str().to_owned() } else { flow_map(&fields) }
+fn catch_up_policy(CatchUp { missed, window, max }: &CatchUp) -> Node {
+    let policy = plain(missed.as_str());
+    if window.is_none() && max.is_none() {
+        return policy;
+    }
+    Map::new()
+        .field("policy", policy)
+        .optional("window", window.map(plain))
+        .optional("max", max.map(plain))
+        .into()
 }

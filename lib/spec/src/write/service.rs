@@ -1,120 +1,115 @@
-//! Serializes the fields of services, as (spec key, YAML value) pairs.
+//! Serializes the fields of services.
 
 use berth_types::job_spec::{
-    Autoscaling, Cron, Health, HealthCheck, JobSpec, Leader, MetricsEndpoint, Replicas, ScaleTarget,
-    ScaleWindow, ServicePort, ServiceSpec, ServiceTask, TaskSpec, UpdatePolicy,
+    Autoscaling, Cron, Health, HealthCheck, JobSpec, Leader, MetricsEndpoint, Recycle, Replicas, Restart,
+    ScaleTarget, ScaleWindow, ServicePort, ServiceSpec, ServiceTask, TaskSpec, UpdatePolicy,
 };
 
-use super::{bytes, list, literals, map, milli, task_fields};
-use crate::diagnostic::wording::double_quote;
+use super::node::{Map, list, literal, plain, quoted};
+use super::{Purpose, milli, size, task};
 
 /// Returns the top-level fields of a `kind: Service` that a job does not have.
-pub(super) fn document_fields(job: &JobSpec, task: &TaskSpec) -> Vec<(&'static str, String)> {
-    let Some(ServiceSpec { replicas, update, recycle, leader }) = job.service.as_deref() else {
-        return Vec::new();
-    };
+pub(super) fn document_fields(job: &JobSpec, task: &TaskSpec, purpose: Purpose) -> Map {
+    let Some(service) = job.service.as_deref() else { return Map::new() };
+    let ServiceSpec { replicas, update, recycle: Recycle { age, cron }, leader } = service;
     let replicas = match replicas {
-        Replicas::Fixed(count) => count.to_string(),
-        Replicas::PerNode => "per_node".to_owned(),
-        Replicas::Auto(scaling) => autoscaling(scaling),
+        Replicas::Fixed(count) => plain(count),
+        Replicas::PerNode => plain("per_node"),
+        Replicas::Auto(scaling) => autoscaling(scaling).into(),
     };
-    let mut fields = vec![("replicas", replicas)];
-    fields.extend(task_fields(task, Vec::new()));
     let UpdatePolicy { max_parallel, min_healthy, canary, overlap, auto_revert } = update;
-    let update = [
-        format!("max_parallel: {max_parallel}, min_healthy: {min_healthy}, canary: {canary}"),
-        format!("overlap: {overlap}, auto_revert: {auto_revert}"),
-    ];
-    fields.push(("update", map(update)));
-    let memory = task.service.as_ref().and_then(|service| service.recycle_memory);
-    let recycle = [
-        recycle.age.map(|age| format!("age: {age}")),
-        memory.map(|memory| format!("memory: {}", bytes(memory))),
-        recycle.cron.as_ref().map(cron_fields),
-    ];
-    if recycle.iter().any(Option::is_some) {
-        fields.push(("recycle", map(recycle.into_iter().flatten())));
-    }
-    fields.extend(leader.as_ref().map(|leader| ("leader", leader_fields(leader))));
-    fields
+    let update = Map::new()
+        .field("max_parallel", plain(max_parallel))
+        .field("min_healthy", plain(min_healthy))
+        .field("canary", plain(canary))
+        .field("overlap", plain(overlap))
+        .field("auto_revert", plain(auto_revert));
+    let recycle = Map::new()
+        .optional("age", age.map(plain))
+        .optional("memory", task.service.as_ref().and_then(|service| service.recycle_memory).map(size))
+        .chain(cron.as_ref().map(cron_fields).unwrap_or_default());
+    Map::new()
+        .field("replicas", replicas)
+        .chain(task::fields(task, Vec::new(), purpose))
+        .field("update", update)
+        .non_empty("recycle", recycle)
+        .optional("leader", leader.as_ref().map(leader_fields))
 }
 
-fn leader_fields(Leader { lock, publish, publish_replicas }: &Leader) -> String {
-    let mut fields = vec![format!("lock: {}", double_quote(lock))];
-    for (field, ports) in [("publish", publish), ("publish_replicas", publish_replicas)] {
-        let entries = ports.iter().map(|(name, port)| format!("{}: {port}", double_quote(name)));
-        fields.extend((!ports.is_empty()).then(|| format!("{field}: {}", map(entries))));
-    }
-    map(fields)
+fn leader_fields(Leader { lock, publish, publish_replicas }: &Leader) -> Map {
+    let [leader, replicas] = [publish, publish_replicas]
+        .map(|ports| Map::named(ports.iter().map(|(name, port)| (name, plain(port)))));
+    Map::new()
+        .field("lock", quoted(lock))
+        .non_empty("publish", leader)
+        .non_empty("publish_replicas", replicas)
 }
 
 /// Returns the fields that a service's task has in addition to those of other tasks.
-pub(super) fn process_fields(service: &ServiceTask) -> Vec<(&'static str, String)> {
+pub(super) fn process_fields(service: &ServiceTask) -> Map {
     let ServiceTask { ports, health, restart, metrics, recycle_memory: _, drain_timeout } = service;
-    let fields = [
-        (!ports.is_empty()).then(|| ("ports", map(ports.iter().map(port)))),
-        Some(("health", health_check(health))),
-        Some(("restart", format!("{{ initial: {}, max: {} }}", restart.initial, restart.max))),
-        drain_timeout.map(|timeout| ("drain_timeout", timeout.to_string())),
-        metrics.as_ref().map(|MetricsEndpoint { port, path }| {
-            ("metrics", format!("{{ port: {}, path: {} }}", double_quote(port), double_quote(path)))
-        }),
-    ];
-    fields.into_iter().flatten().collect()
+    let Restart { initial, max } = restart;
+    let metrics = metrics.as_ref().map(|MetricsEndpoint { port, path }| {
+        Map::new().field("port", quoted(port)).field("path", quoted(path))
+    });
+    Map::new()
+        .non_empty("ports", Map::named(ports.iter().map(port)))
+        .field("health", health_check(health))
+        .field("restart", Map::new().field("initial", plain(initial)).field("max", plain(max)))
+        .optional("drain_timeout", drain_timeout.map(plain))
+        .optional("metrics", metrics)
 }
 
-fn port(ServicePort { name, port, protocol, publish, proxy_protocol }: &ServicePort) -> String {
-    let header = if *proxy_protocol { ", proxy_protocol: true" } else { "" };
-    let publish = publish.map(|port| format!(", publish: {port}")).unwrap_or_default();
-    format!("{}: {{ port: {port}, protocol: {}{publish}{header} }}", double_quote(name), protocol.as_str())
+fn port(ServicePort { name, port, protocol, publish, proxy_protocol }: &ServicePort) -> (&String, Map) {
+    let fields = Map::new()
+        .field("port", plain(port))
+        .field("protocol", plain(protocol.as_str()))
+        .optional("publish", publish.map(plain))
+        .flag("proxy_protocol", *proxy_protocol);
+    (name, fields)
 }
 
-fn health_check(
-    Health { check, interval, timeout, failures, start_timeout, replace_after }: &Health,
-) -> String {
-    let polling = format!("every: {interval}, timeout: {timeout}, failures: {failures}");
+fn health_check(Health { check, interval, timeout, failures, start_timeout, replace_after }: &Health) -> Map {
+    let polling = Map::new()
+        .field("every", plain(interval))
+        .field("timeout", plain(timeout))
+        .field("failures", plain(failures));
     let check = match check {
-        HealthCheck::Running => None,
-        HealthCheck::Tcp { port } => Some(format!("tcp: true, port: {}, {polling}", double_quote(port))),
-        HealthCheck::Http { port, path, host, status } => {
-            let host =
-                host.as_ref().map(|host| format!(", host: {}", double_quote(host))).unwrap_or_default();
-            let status = status.map(|status| format!(", status: {status}")).unwrap_or_default();
-            Some(format!(
-                "http: {}{host}{status}, port: {}, {polling}",
-                double_quote(path),
-                double_quote(port)
-            ))
+        HealthCheck::Running => Map::new(),
+        HealthCheck::Tcp { port } => Map::new().flag("tcp", true).field("port", quoted(port)).chain(polling),
+        HealthCheck::Http { port, path, host, status } => Map::new()
+            .field("http", quoted(path))
+            .optional("host", host.as_ref().map(quoted))
+            .optional("status", status.map(plain))
+            .field("port", quoted(port))
+            .chain(polling),
+        HealthCheck::Command(command) => Map::new().field("command", list(command, literal)).chain(polling),
+        HealthCheck::Notify { watchdog } => {
+            Map::new().flag("notify", true).optional("watchdog", watchdog.map(plain))
         }
-        HealthCheck::Command(command) => Some(format!("command: {}, {polling}", literals(command))),
-        HealthCheck::Notify { watchdog: None } => Some("notify: true".to_owned()),
-        HealthCheck::Notify { watchdog: Some(period) } => Some(format!("notify: true, watchdog: {period}")),
     };
-    map(check.into_iter().chain([format!("start_timeout: {start_timeout}, replace_after: {replace_after}")]))
+    check.field("start_timeout", plain(start_timeout)).field("replace_after", plain(replace_after))
 }
 
-fn autoscaling(Autoscaling { min, max, target, idle, schedule }: &Autoscaling) -> String {
+fn autoscaling(Autoscaling { min, max, target, idle, schedule }: &Autoscaling) -> Map {
     let target = target.as_ref().map(|target| match target {
-        ScaleTarget::Cpu(percent) => format!("cpu: {percent}%"),
-        ScaleTarget::Connections(count) => format!("connections: {count}"),
+        ScaleTarget::Cpu(percent) => Map::new().field("cpu", plain(format_args!("{percent}%"))),
+        ScaleTarget::Connections(count) => Map::new().field("connections", plain(count)),
         ScaleTarget::Metric { name, value_milli } => {
-            format!("metric: {}, value: {}", double_quote(name), milli(*value_milli))
+            Map::new().field("metric", quoted(name)).field("value", plain(milli(*value_milli)))
         }
     });
-    let windows = schedule.iter().map(|ScaleWindow { cron, duration, min }| {
-        format!("{{ {}, for: {duration}, min: {min} }}", cron_fields(cron))
+    let windows = list(schedule, |ScaleWindow { cron, duration, min }| {
+        cron_fields(cron).field("for", plain(duration)).field("min", plain(min))
     });
-    let fields = [
-        Some(format!("min: {min}, max: {max}")),
-        target.map(|target| format!("target: {{ {target} }}")),
-        (*min == 0).then(|| format!("idle: {idle}")),
-        (!schedule.is_empty()).then(|| format!("schedule: {}", list(windows))),
-    ];
-    map(fields.into_iter().flatten())
+    Map::new()
+        .field("min", plain(min))
+        .field("max", plain(max))
+        .optional("target", target)
+        .optional("idle", (*min == 0).then(|| plain(idle)))
+        .non_empty("schedule", windows)
 }
 
-fn cron_fields(Cron { expression, timezone }: &Cron) -> String {
-    let zone =
-        if timezone.is_empty() { String::new() } else { format!(", timezone: {}", double_quote(timezone)) };
-    format!("cron: {}{zone}", double_quote(expression))
+fn cron_fields(Cron { expression, timezone }: &Cron) -> Map {
+    Map::new().field("cron", quoted(expression)).non_empty("timezone", quoted(timezone))
 }

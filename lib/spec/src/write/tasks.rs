@@ -1,18 +1,17 @@
 //! Serializes the tasks of a job as a user writes them: groups hold their members, and tasks their postconditions.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 
 use berth_types::job_spec::{
     ControlFlow, Count, JobSpec, ParamKind, ProgramSpec, TaskRole, TaskSpec, Trigger, local_name,
     resolve_name, scope_of,
 };
 
-use super::{list, list_of, literals, task_field, task_fields, template, transfer};
-use crate::diagnostic::wording::double_quote;
+use super::node::{Map, Node, list, literal, plain, quoted};
+use super::{Purpose, task, transfer};
 
-/// The number of spaces by which the members of a group are indented beyond it.
-const GROUP_INDENT: usize = 4;
+/// The positions of the listed tasks, by the name of their group.
+type Members<'a> = BTreeMap<Option<&'a str>, Vec<usize>>;
 
 /// Returns the field that a spec uses for these items.
 pub(crate) fn count_field(job: &JobSpec, count: &Count) -> &'static str {
@@ -25,44 +24,46 @@ pub(crate) fn count_field(job: &JobSpec, count: &Count) -> &'static str {
     }
 }
 
-/// Appends the lists `services`, `tasks`, `on_failure` and `finally`.
-pub(super) fn write(job: &JobSpec, text: &mut String) {
-    let tasks = Tasks::of(job);
-    let mut members: BTreeMap<Option<&str>, Vec<usize>> = BTreeMap::new();
-    for (position, task) in tasks.listed() {
-        members.entry(scope_of(&task.name)).or_default().push(position);
-    }
-    let mut top_level = members.remove(&None).unwrap_or_default();
-    top_level.sort_by_key(|position| job.tasks[*position].service.is_none());
-    let mut pending = Vec::from_iter(top_level.into_iter().rev().map(|position| (position, 0)));
-    let mut current = None;
-    while let Some((position, depth)) = pending.pop() {
-        let task = &job.tasks[position];
-        if current.replace(list_of(task)) != Some(list_of(task)) {
-            let _ = writeln!(text, "{}:", list_of(task));
-        }
-        let indent = " ".repeat(depth * GROUP_INDENT);
-        for (index, (field, value)) in tasks.fields(position, false).into_iter().enumerate() {
-            let mark = if index == 0 { "-" } else { " " };
-            for line in format!("  {mark} {}", task_field(task, field, value)).split('\n') {
-                let _ = writeln!(text, "{}{line}", if line.is_empty() { "" } else { &indent });
-            }
-        }
-        let inner = members.remove(&Some(task.name.as_str())).unwrap_or_default();
-        pending.extend(inner.into_iter().rev().map(|position| (position, depth + 1)));
-    }
+/// Returns the key of the list that holds a task.
+pub(super) fn list_of(task: &TaskSpec) -> &'static str {
+    if task.service.is_some() { "services" } else { task.role.as_str() }
 }
 
 /// The tasks of a job, with an index by name.
 pub(super) struct Tasks<'a> {
     job: &'a JobSpec,
+    purpose: Purpose,
     /// The name of a group stands for its exit.
     by_name: BTreeMap<&'a str, &'a TaskSpec>,
 }
 
 impl<'a> Tasks<'a> {
-    pub(super) fn of(job: &'a JobSpec) -> Tasks<'a> {
-        Tasks { job, by_name: job.tasks.iter().map(|task| (task.name.as_str(), task)).collect() }
+    pub(super) fn of(job: &'a JobSpec, purpose: Purpose) -> Tasks<'a> {
+        Tasks { job, purpose, by_name: job.tasks.iter().map(|task| (task.name.as_str(), task)).collect() }
+    }
+
+    /// Returns the lists `services`, `tasks`, `on_failure` and `finally`.
+    pub(super) fn lists(&self) -> Map {
+        let mut members = Members::new();
+        for (position, task) in self.listed() {
+            members.entry(scope_of(&task.name)).or_default().push(position);
+        }
+        let mut top_level = members.remove(&None).unwrap_or_default();
+        top_level.sort_by_key(|position| self.job.tasks[*position].service.is_none());
+        let key = |position: usize| list_of(&self.job.tasks[position]);
+        top_level
+            .chunk_by(|a, b| key(*a) == key(*b))
+            .map(|positions| (key(positions[0]), Node::BlockList(self.nest(positions, &mut members))))
+            .collect()
+    }
+
+    /// Returns the tasks at `positions`. Each group takes its own tasks out of `members`.
+    fn nest(&self, positions: &[usize], members: &mut Members<'a>) -> Vec<Map> {
+        let with_members = |&position: &usize| {
+            let own = members.remove(&Some(self.job.tasks[position].name.as_str())).unwrap_or_default();
+            self.fields(position, self.nest(&own, members))
+        };
+        positions.iter().map(with_members).collect()
     }
 
     /// Returns the tasks that a spec lists, with their positions. The entry of a group stands for it.
@@ -83,8 +84,8 @@ impl<'a> Tasks<'a> {
         full.rmatch_indices('.').map(|(dot, _)| &full[dot + 1..]).find(means_target).unwrap_or(full)
     }
 
-    /// Returns the fields of a listed task as (spec key, YAML value) pairs. `sorts_after` puts `after` in alphabetical order.
-    pub(super) fn fields(&self, position: usize, sorts_after: bool) -> Vec<(&'static str, String)> {
+    /// Returns the fields of a listed task, or of a group with the given members.
+    pub(super) fn fields(&self, position: usize, members: Vec<Map>) -> Map {
         let task = &self.job.tasks[position];
         let last = if task.is_entry() { self.by_name[task.name.as_str()] } else { task };
         let ControlFlow {
@@ -101,7 +102,7 @@ impl<'a> Tasks<'a> {
             is_postcondition: _,
         } = &task.flow;
         let mut after = Vec::from_iter(task.dependencies().map(|at| self.reference(task, at)));
-        if sorts_after {
+        if self.purpose == Purpose::Diff {
             after.sort_unstable();
         }
         let has_rule =
@@ -109,39 +110,37 @@ impl<'a> Tasks<'a> {
         let declared = self.job.data.as_ref().map_or(&[][..], |data| &data.outputs);
         let written = outputs.iter().filter_map(|at| declared.get(usize::from(*at)));
         let check = self.job.tasks.get(position + 1).filter(|next| next.flow.is_postcondition);
-        let flag = |field, is_set: bool| is_set.then(|| (field, "true".to_owned()));
-        let fields = [
-            Some(("name", double_quote(local_name(&task.name)))),
-            (!after.is_empty()).then(|| ("after", list(after.iter().copied().map(double_quote)))),
-            has_rule.then(|| ("trigger_rule", task.trigger.as_str().to_owned())),
-            condition.as_ref().map(|condition| ("if", double_quote(condition.text()))),
-            flag("setup", *setup),
-            last.flow.allow_failure.map(|allowed| ("allow_failure", allowed.to_string())),
-            flag("fail_fast", last.flow.fail_fast),
-            (!skip_exit_codes.is_empty())
-                .then(|| ("skip_exit_codes", list(skip_exit_codes.iter().map(i32::to_string)))),
-            self.items(task).map(|items| (count_field(self.job, &task.count), items)),
-            last.placement.max_parallel.map(|limit| ("max_parallel", limit.to_string())),
-            (!outputs.is_empty()).then(|| ("outputs", list(written.map(|output| template(&output.uri.0))))),
-            match check.map(|check| &check.program) {
-                Some(ProgramSpec::Wait(wait)) => Some(("postconditions", transfer::wait(wait))),
-                _ => None,
-            },
-        ];
-        task_fields(task, fields.into_iter().flatten().collect())
+        let postconditions = match check.map(|check| &check.program) {
+            Some(ProgramSpec::Wait(wait)) => Some(transfer::wait(wait)),
+            _ => None,
+        };
+        Map::new()
+            .field("name", quoted(local_name(&task.name)))
+            .non_empty("after", list(after, quoted))
+            .optional("trigger_rule", has_rule.then(|| plain(task.trigger.as_str())))
+            .optional("if", condition.as_ref().map(|condition| quoted(condition.text())))
+            .flag("setup", *setup)
+            .optional("allow_failure", last.flow.allow_failure.map(plain))
+            .flag("fail_fast", last.flow.fail_fast)
+            .non_empty("skip_exit_codes", list(skip_exit_codes, plain))
+            .optional(count_field(self.job, &task.count), self.items(task))
+            .optional("max_parallel", last.placement.max_parallel.map(plain))
+            .non_empty("outputs", list(written, |output| quoted(&output.uri.0)))
+            .optional("postconditions", postconditions)
+            .chain(task::fields(task, members, self.purpose))
     }
 
-    /// Formats a task's own items. A member of a mapped group has none.
-    fn items(&self, task: &TaskSpec) -> Option<String> {
+    /// Returns a task's own items. A member of a mapped group has none.
+    fn items(&self, task: &TaskSpec) -> Option<Node> {
         let group = scope_of(&task.name).and_then(|scope| self.by_name.get(scope));
         Some(match &task.count {
             _ if group.is_some_and(|group| group.count != Count::Single) => return None,
             Count::Single => return None,
-            Count::Fixed(count) => count.to_string(),
-            Count::Param(name) => double_quote(&format!("${{params.{name}}}")),
-            Count::Each(values) => literals(values),
+            Count::Fixed(count) => plain(count),
+            Count::Param(name) => quoted(format_args!("${{params.{name}}}")),
+            Count::Each(values) => list(values, literal),
             Count::LengthOf { task: source, key } => {
-                double_quote(&format!("${{tasks.{}.outputs.{key}}}", self.reference(task, *source)))
+                quoted(format_args!("${{tasks.{}.outputs.{key}}}", self.reference(task, *source)))
             }
         })
     }
