@@ -49,24 +49,24 @@ object! {
     /// A job defines which tasks to run, when to run them, and for which tenant.
     JobFields, "the job" {
         /// Spec format version: `berth/v1`.
-        required api_version as "apiVersion": ApiVersion, aka "version", aka "api";
+        required api_version as "apiVersion": ApiVersion, in Service, aka "version", aka "api";
         /// Document type: `Job` runs to completion, and `Service` runs until it is stopped.
-        required kind: Kind, aka "type";
+        required kind: Kind, in Service, aka "type";
         /// Job name, unique within the tenant.
-        required name: Name, aka "job", aka "id", aka "metadata";
+        required name: Name, in Service, aka "job", aka "id", aka "metadata";
         /// Tenant that owns the job. Runs count against its quota.
-        optional tenant: Name = "default", aka "namespace", aka "project", aka "user";
+        optional tenant: Name = "default", in Service, aka "namespace", aka "project", aka "user";
         /// Makes the job a template: it does not run itself, and each direct child of `tenant` gets an instance that
         /// runs with the child's own quota, connections and secrets. Either `true`, or a map with values per tenant.
         optional for_each_tenant: TenancyShape, aka "per_tenant", aka "children";
         /// What the job does. It is shown in the CLI and the web UI.
-        optional description: FreeText, aka "doc", aka "doc_md", aka "summary";
+        optional description: FreeText, in Service, aka "doc", aka "doc_md", aka "summary";
         /// Person or team to contact about the job. It grants no access.
-        optional owner: FreeText, aka "owners", aka "maintainer", aka "contact";
+        optional owner: FreeText, in Service, aka "owners", aka "maintainer", aka "contact";
         /// Up to 32 labels, such as `{ team: data }`. Commands select jobs and their runs with `-l team=data`.
-        optional labels: Labels, aka "tags", aka "annotations";
+        optional labels: Labels, in Service, aka "tags", aka "annotations";
         /// Priority from 0 to 100. Within a tenant, higher priorities are scheduled first.
-        optional priority: integer!(PRIORITY) = "50", aka "prio", aka "nice";
+        optional priority: integer!(PRIORITY) = "50", in Service, aka "prio", aka "nice";
         /// Starts runs on a schedule. Without a schedule or another trigger, the job runs only on demand.
         optional schedule: ScheduleFields, aka "trigger", aka "triggers", aka "when";
         /// Maximum number of runs in progress: a number, `unlimited`, or a map that also says what happens to a
@@ -78,7 +78,7 @@ object! {
         optional semaphores: Semaphores, aka "synchronization", aka "mutex", aka "lock", aka "pool";
         /// Channel or list of channels to notify when the job starts failing and when it recovers. Defaults
         /// to the tenant's channels. Use `[]` to disable notifications.
-        optional notify: NotifyList, aka "notifications", aka "alerts", aka "email", aka "mailto";
+        optional notify: NotifyList, in Service, aka "notifications", aka "alerts", aka "email", aka "mailto";
         /// Maximum duration of a run. When it expires, the running `tasks` are stopped and the run fails. No
         /// limit by default.
         optional timeout: Timeout, aka "run_timeout", aka "max_runtime", aka "time_limit", aka "dagrun_timeout";

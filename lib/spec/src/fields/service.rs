@@ -5,42 +5,15 @@ use std::sync::LazyLock;
 use super::task::Wait;
 use super::{JobFields, TaskFields, Timeout};
 use crate::reader::Spanned;
-use crate::reader::object::{Field, Layout, Object, object};
+use crate::reader::object::{Field, Layout, Object, Scope, object};
 use crate::shape::amount::{Amount, Memory};
 use crate::shape::service::{CpuPercent, PortMap, PublishedPorts, ReplicasShape};
 use crate::shape::text::{Flag, FreeText, Name, ProtocolWord};
 use crate::shape::value::Literal;
 use crate::shape::{Shape, integer, millis};
 
-/// The fields of a job that a `kind: Service` also has.
-const JOB_FIELDS: [&str; 9] =
-    ["apiVersion", "kind", "name", "tenant", "description", "owner", "labels", "priority", "notify"];
-/// The fields of a task that every service also has.
-const TASK_FIELDS: [&str; 18] = [
-    "exec",
-    "python",
-    "docker",
-    "fake",
-    "resources",
-    "env",
-    "connections",
-    "stop_grace",
-    "stop_signal",
-    "stop_scope",
-    "network",
-    "on_disconnect",
-    "constraints",
-    "volumes",
-    "files",
-    "distinct",
-    "spread",
-    "security",
-];
-/// The fields of a task that only a run-scoped service also has.
-const STEP_FIELDS: [&str; 5] = ["name", "after", "trigger_rule", "if", "count"];
-
-/// Returns the named fields of a layout, with the descriptions that they have in a service.
-fn borrow(layout: &Layout, names: &[&str]) -> Vec<Field> {
+/// Returns the fields of a layout that are marked with `scope`, with the descriptions that they have in a service.
+fn borrow(layout: &Layout, scope: Scope) -> Vec<Field> {
     let adapt = |field: Field| match field.name {
         "name" => Field {
             doc: &["Service name, which is also its host name: letters, digits and hyphens."],
@@ -57,13 +30,13 @@ fn borrow(layout: &Layout, names: &[&str]) -> Vec<Field> {
         },
         _ => field,
     };
-    layout.fields.iter().filter(|field| names.contains(&field.name)).cloned().map(adapt).collect()
+    layout.fields.iter().filter(|field| field.also_in == Some(scope)).cloned().map(adapt).collect()
 }
 
 /// Returns the layout of a document with `kind: Service`.
 pub(crate) fn document_layout() -> Layout {
     static FIELDS: LazyLock<Vec<Field>> = LazyLock::new(|| {
-        let mut task = borrow(&TaskFields::LAYOUT, &TASK_FIELDS);
+        let mut task = borrow(&TaskFields::LAYOUT, Scope::Service);
         for field in &mut task {
             field.doc = match field.name {
                 "volumes" => &[
@@ -77,7 +50,7 @@ pub(crate) fn document_layout() -> Layout {
                 _ => field.doc,
             };
         }
-        let job = borrow(&JobFields::LAYOUT, &JOB_FIELDS);
+        let job = borrow(&JobFields::LAYOUT, Scope::Service);
         [&job[..], ProcessFields::LAYOUT.fields, ServiceFields::LAYOUT.fields, &task[..]].concat()
     });
     Layout { fields: FIELDS.as_slice(), ..ServiceFields::LAYOUT }
@@ -86,8 +59,8 @@ pub(crate) fn document_layout() -> Layout {
 /// Returns the layout of an entry of `services`.
 pub(crate) fn entry_layout() -> Layout {
     static FIELDS: LazyLock<Vec<Field>> = LazyLock::new(|| {
-        let (step, task) =
-            (borrow(&TaskFields::LAYOUT, &STEP_FIELDS), borrow(&TaskFields::LAYOUT, &TASK_FIELDS));
+        let step = borrow(&TaskFields::LAYOUT, Scope::RunService);
+        let task = borrow(&TaskFields::LAYOUT, Scope::Service);
         [&step[..], ProcessFields::LAYOUT.fields, &task[..]].concat()
     });
     Layout { fields: FIELDS.as_slice(), ..ProcessFields::LAYOUT }

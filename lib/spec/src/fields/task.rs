@@ -36,17 +36,17 @@ object! {
     /// A named step of the job. Each task has exactly one executor.
     TaskFields, "task" {
         /// Task name, unique within its group or job. Outside its group, a task is called `GROUP.NAME`.
-        required name: Name, aka "id", aka "task";
+        required name: Name, in RunService, aka "id", aka "task";
         /// Upstream tasks or groups that must finish first. They must succeed, unless `trigger_rule` says otherwise.
-        optional after: Vec<Spanned<TaskName>>, aka "depends_on", aka "dependson", aka "depends", aka "needs", aka "requires",
-            aka "dependencies", aka "upstream";
+        optional after: Vec<Spanned<TaskName>>, in RunService, aka "depends_on", aka "dependson",
+            aka "depends", aka "needs", aka "requires", aka "dependencies", aka "upstream";
         /// Decides whether this task starts, based on the results of the tasks in `after`. The rules have the same
         /// names as in Airflow. Defaults to `all_success`. If the rule is not met, the task is skipped, or fails if an
         /// upstream failure is the cause.
-        optional trigger_rule: TriggerWord, aka "when", aka "on_failure";
+        optional trigger_rule: TriggerWord, in RunService, aka "when", aka "on_failure";
         /// Condition in CEL, such as `params.full && int(tasks.count.outputs.rows) > 0`. It is evaluated once
         /// `trigger_rule` is met, and the task is skipped if it is false.
-        optional condition as "if": PredicateText, aka "condition", aka "only_if", aka "run_if";
+        optional condition as "if": PredicateText, in RunService, aka "condition", aka "only_if", aka "run_if";
         /// Failures that neither fail the run nor block the tasks after this task or group: `true`, or with `count` or
         /// `for_each`, a number of items or a percentage such as `5%`.
         optional allow_failure: AllowFailureShape, aka "continue_on_error", aka "continue-on-error", aka "continueon",
@@ -61,7 +61,8 @@ object! {
         optional skip_exit_codes: OneOrMore<integer!(RETRY_EXIT_CODE)>, aka "skip_on_exit_code";
         /// Makes the task an array of this many items, which `${task.index}` tells apart. Accepts a number, or an
         /// integer parameter (`"${params.n}"`).
-        optional count: CountShape, aka "parallelism", aka "replicas", aka "instances", aka "array", aka "completions";
+        optional count: CountShape, in RunService, aka "parallelism", aka "replicas", aka "instances",
+            aka "array", aka "completions";
         /// Makes the task an array with one item per value, which is available as `${task.value}`. Accepts a list
         /// (`[de, fr]`), a list parameter (`"${params.regions}"`) or an upstream task's output
         /// (`"${tasks.split.outputs.parts}"`). If the value is a map or a JSON object, `${task.value.NAME}` is one of its fields.
@@ -74,11 +75,12 @@ object! {
         /// across all jobs of the tenant, like Airflow's pools. Create them with `berth semaphore set`.
         optional semaphores: Semaphores, aka "pool", aka "pool_slots", aka "synchronization", aka "mutex", aka "lock";
         /// Runs a command on the node, in a sandbox.
-        executor exec: ExecFields, aka "command", aka "cmd", aka "run", aka "script", aka "shell", aka "process";
+        executor exec: ExecFields, in Service, aka "command", aka "cmd", aka "run", aka "script",
+            aka "shell", aka "process";
         /// Runs a Python program with its dependencies, in a sandbox. It supports every setting of an `exec` task.
-        executor python: PythonShape, aka "py", aka "python_callable";
+        executor python: PythonShape, in Service, aka "py", aka "python_callable";
         /// Runs a Docker container.
-        executor docker: DockerFields, aka "container", aka "image", aka "podman";
+        executor docker: DockerFields, in Service, aka "container", aka "image", aka "podman";
         /// Copies files between stores and nodes. An interrupted transfer resumes where it stopped.
         executor transfer: TransferShape, aka "copy", aka "cp", aka "sync";
         /// Waits for conditions (a sensor), using minimal resources. Accepts a location that must exist, such
@@ -101,69 +103,69 @@ object! {
         /// Runs another job of the tenant and waits for it. The task runs on no node and holds no resources.
         executor job: ChildJobFields, aka "trigger_dag_id", aka "templateref", aka "workflow", aka "uses";
         /// Simulates work, for testing. Runs only on nodes that enable this executor.
-        hidden fake: FakeFields;
+        hidden fake: FakeFields, in Service;
         /// Makes this entry a group, which has a result of its own. It can set `after`, `trigger_rule`, `if`, `allow_failure`,
         /// `count`, `for_each`, `max_parallel` and `fail_fast`. Each item moves through the tasks on its own.
         executor tasks: Members, aka "group", aka "steps";
         /// Resource requests and limits for each instance of the task.
-        optional resources: ResourceFields = "{}", aka "resource", aka "limits", aka "requests";
+        optional resources: ResourceFields = "{}", in Service, aka "resource", aka "limits", aka "requests";
         /// Environment variables. `${...}` variables in strings are expanded, and numbers are passed exactly
         /// as written.
-        optional env: Env, aka "environment", aka "envs", aka "variables", aka "vars";
+        optional env: Env, in Service, aka "environment", aka "envs", aka "variables", aka "vars";
         /// Connections to pass as environment variables. `[crm]` sets `CRM_HOST`, `CRM_PORT`, `CRM_DATABASE`,
         /// `CRM_USER`, `CRM_PASSWORD`, `CRM_SSLMODE` and `CRM_URL`. A map chooses the prefixes: `{ crm: PG }`
         /// sets `PGHOST`, `PGPASSWORD` and so on. Variables in `env` take precedence.
-        optional connections: Connections, aka "connection";
+        optional connections: Connections, in Service, aka "connection";
         /// Retry policy. By default, the task is attempted once.
         optional retry: RetryFields, aka "retries", aka "restart", aka "backofflimit";
         /// Maximum duration of each attempt. No limit by default.
         optional timeout: Timeout, aka "timeout_seconds", aka "max_runtime", aka "deadline", aka "time_limit";
         /// Grace period between the stop signal and SIGKILL. It ends early once all of the task's processes
         /// have exited.
-        optional stop_grace: Grace = "10s", aka "grace_period", aka "kill_timeout",
+        optional stop_grace: Grace = "10s", in Service, aka "grace_period", aka "kill_timeout",
             aka "terminationgraceperiodseconds";
         /// Signal that asks an `exec` or `docker` task to stop: `SIGTERM` (default), `SIGINT`, `SIGHUP`,
         /// `SIGQUIT`, `SIGUSR1`, `SIGUSR2` or `SIGWINCH`.
-        optional stop_signal: StopSignalWord, aka "kill_signal", aka "stopsignal", aka "signal";
+        optional stop_signal: StopSignalWord, in Service, aka "kill_signal", aka "stopsignal", aka "signal";
         /// Processes that receive the stop signal. `all` (default) signals every process of the task. `main`
         /// signals only the process that the command started, for programs that stop their own workers.
-        optional stop_scope: StopScopeWord, aka "kill_mode", aka "killmode";
+        optional stop_scope: StopScopeWord, in Service, aka "kill_mode", aka "killmode";
         /// Network access. `outbound` (default) is a private network with outbound access to other hosts.
         /// `none` disables networking. `host` shares the node's network, if the node's policy allows it. On
         /// nodes whose agent does not run as root, `exec` tasks use the node's network by default.
-        optional network: NetworkWord, aka "net", aka "network_mode", aka "networking";
+        optional network: NetworkWord, in Service, aka "net", aka "network_mode", aka "networking";
         /// Behavior while the node is disconnected from the servers. `{ stop_after: 10m }` stops the task
         /// after this duration, and reschedules it once it is guaranteed to have stopped. `keep_running` lets
         /// it run, and reschedules it only if its host is confirmed dead. `replace` reschedules it
         /// immediately, so two attempts may run concurrently. Defaults to the cluster's setting, initially `{
         /// stop_after: 10m }`.
-        optional on_disconnect: OnDisconnectShape;
+        optional on_disconnect: OnDisconnectShape, in Service;
         /// Placement constraints on node attributes, as listed by `berth node show`. Examples: `class == db`,
         /// `kernel.version >= 6.1`, `zone in (a, b)`, `gpu.model` (attribute is set), `!gpu.model` (attribute
         /// is not set). Accepts one constraint, or a list that must all match.
-        optional constraints: OneOrMore<ConstraintText>, aka "constraint", aka "node_selector", aka "nodeselector",
-            aka "affinity";
+        optional constraints: OneOrMore<ConstraintText>, in Service, aka "constraint", aka "node_selector",
+            aka "nodeselector", aka "affinity";
         /// Persistent volumes to mount: `data:/var/lib/data`, or `data:/var/lib/data:ro` for read-only. A
         /// volume belongs to the tenant and outlives the run. It is created on the node of the first task
         /// that uses it, and later tasks are placed on that node.
-        optional volumes: VolumeList, aka "volume", aka "mounts", aka "volume_mounts", aka "volumemounts";
+        optional volumes: VolumeList, in Service, aka "volume", aka "mounts", aka "volume_mounts", aka "volumemounts";
         /// Files to create in the working directory before the task starts, keyed by relative path. Each is
         /// either a string, in which variables are expanded, or a download: `{ url: "https://...", checksum:
         /// "sha256:..." }`.
-        optional files: FileMap, aka "file", aka "templates", aka "template", aka "artifacts", aka "artifact",
-            aka "configs";
+        optional files: FileMap, in Service, aka "file", aka "templates", aka "template", aka "artifacts",
+            aka "artifact", aka "configs";
         /// Anti-affinity. With `node`, each node runs at most one task of the array at a time.
-        optional distinct: DistinctWord, aka "distinct_hosts", aka "anti_affinity";
+        optional distinct: DistinctWord, in Service, aka "distinct_hosts", aka "anti_affinity";
         /// Spreads the array's running tasks across the values of a node attribute, as capacity allows: `{
         /// over: rack }` or `{ over: dc, shares: { dc1: 70, dc2: 30 } }`.
-        optional spread: SpreadFields, aka "topologyspreadconstraints";
+        optional spread: SpreadFields, in Service, aka "topologyspreadconstraints";
         /// Enables gang scheduling: either all tasks of the array are placed together, or none are. A gang
         /// has at most 1,000 tasks.
         optional gang: Flag, aka "coscheduling", aka "all_at_once";
         /// Maximum time a gang waits for capacity before it fails. Defaults to `1h`.
         optional gang_timeout: Timeout;
         /// Additional privileges. The task is placed only on nodes whose policy allows them.
-        optional security: RightsFields = "{}", aka "securitycontext", aka "privileges",
+        optional security: RightsFields = "{}", in Service, aka "securitycontext", aka "privileges",
             aka "capabilities", aka "privileged", aka "user";
         /// Datasets that the task reads. They are added to the job's `inputs`. If no job produces an input,
         /// only this task waits for it to exist.

@@ -75,6 +75,7 @@ fn option_field(option: &'static Definition) -> Field {
         doc: slice::from_ref(&option.help),
         presence: Presence::Optional,
         default: option.default,
+        also_in: None,
         aka: option.aka,
         schema: &option.kind,
     }
@@ -86,6 +87,7 @@ fn group_field(group: &'static Group) -> Field {
         doc: slice::from_ref(&group.help),
         presence: Presence::Optional,
         default: Some("{}"),
+        also_in: None,
         aka: &[],
         schema: group,
     }

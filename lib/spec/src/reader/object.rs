@@ -19,9 +19,19 @@ pub(crate) struct Field {
     pub(crate) presence: Presence,
     /// The default value, as source text that is parsed if the field is absent.
     pub(crate) default: Option<&'static str>,
+    pub(crate) also_in: Option<Scope>,
     /// Common incorrect names for the field, used for suggestions.
     pub(crate) aka: &'static [&'static str],
     pub(crate) schema: &'static dyn Schema,
+}
+
+/// Where else a field of a job or a task is valid.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// The field is valid in a `kind: Service`. If it is a task field, it is also valid in a job's `services`.
+    Service,
+    /// The field is valid in a job's `services`, but not in a `kind: Service`.
+    RunService,
 }
 
 /// The source of a value's JSON Schema.
@@ -169,7 +179,7 @@ fn join_lines(doc: &[&str]) -> String {
 ///
 /// ```text
 /// /// User documentation.
-/// presence name [as "key"]: Shape [= "default"] [, aka "incorrect name"]*;
+/// presence name [as "key"]: Shape [= "default"] [, in Scope] [, aka "incorrect name"]*;
 /// ```
 ///
 /// Also generates a struct with a [`Slot`](crate::reader::Slot) for each field. Each field is parsed by its
@@ -180,7 +190,8 @@ macro_rules! object {
         $name:ident, $title:literal $(, others $other:ty)? {
             $(
                 $(#[doc = $doc:literal])+
-                $presence:ident $field:ident $(as $key:literal)? : $shape:ty $(= $default:literal)? $(, aka $aka:literal)*;
+                $presence:ident $field:ident $(as $key:literal)? : $shape:ty $(= $default:literal)?
+                    $(, in $scope:ident)? $(, aka $aka:literal)*;
             )+
         }
     ) => {
@@ -205,6 +216,7 @@ macro_rules! object {
                     doc: &[$($doc),+],
                     presence: object!(@presence $presence),
                     default: object!(@option $($default)?),
+                    also_in: object!(@option $($crate::reader::object::Scope::$scope)?),
                     aka: &[$($aka),*],
                     schema: &(<$shape as $crate::shape::Shape>::schema as fn() -> serde_json::Value),
                 }),+],
