@@ -1,6 +1,8 @@
 //! Generates the JSON Schema and the Markdown reference from the field definitions.
 
 pub(crate) mod explain;
+#[cfg(test)]
+mod python;
 
 use std::fmt::Write;
 

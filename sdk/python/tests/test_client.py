@@ -9,7 +9,6 @@ from cluster import Cluster, fake, shell
 
 import berth
 from berth._logs import LineSplitter
-from berth._spec import JobFields, TaskFields
 
 
 def test_runs_file_with_parameters_in_token_tenant(client: berth.Client, tmp_path: Path) -> None:
@@ -133,19 +132,6 @@ def test_sync_client_has_all_methods_and_works_in_event_loop(client: berth.Clien
 
     assert asyncio.run(notebook()).status == "succeeded"
     assert {name for name in vars(berth.AsyncClient) if name[0] != "_"} <= set(vars(berth.Client))
-
-
-def test_typed_fields_match_spec_schema(cluster: Cluster) -> None:
-    job = cluster.berth("schema")["oneOf"][0]["properties"]
-    assert job.keys() ^ JobFields.__optional_keys__ == {
-        "apiVersion",
-        "kind",
-        "name",
-        "tasks",
-        "finally",
-        "on_failure",
-    }
-    assert job["tasks"]["items"]["properties"].keys() ^ TaskFields.__optional_keys__ == {"name", "if", "if_"}
 
 
 def test_calendars(client: berth.Client) -> None:

@@ -11,7 +11,7 @@ use crate::shape::Shape;
 use crate::shape::job::TaskList;
 use crate::syntax::tree::{self, Node};
 
-const GROUP_FIELDS: [&str; 10] = [
+pub(crate) const GROUP_FIELDS: [&str; 10] = [
     "name",
     "after",
     "trigger_rule",

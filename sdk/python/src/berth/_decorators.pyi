@@ -1,10 +1,20 @@
-from collections.abc import Callable, Iterable
-from typing import Any, Generic, ParamSpec, Self, TypeVar, Unpack, overload
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Generic, Literal, ParamSpec, Self, TypeVar, Unpack, overload
 
-from ._spec import FunctionFields, FunctionJobFields, GroupFields, Job, StrPath
+from ._fields import GroupFields, JobFields, SharedFields, Table
+from ._spec import Job, StrPath
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+class FunctionFields(SharedFields, total=False):
+    requirements: Sequence[str]
+    secrets: Sequence[str]
+    serializer: Literal["pickle"]
+
+class FunctionJobFields(JobFields, total=False):
+    requirements: Sequence[str]
+    python: Table
 
 class _Decorated(Generic[P, R]):
     __wrapped__: Callable[P, R]

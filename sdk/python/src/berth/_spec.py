@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from datetime import date, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, TypedDict
+from typing import TYPE_CHECKING, Any
 
 from . import _context
 from ._errors import Invalid
@@ -16,107 +16,12 @@ from ._errors import Invalid
 if TYPE_CHECKING:
     from typing import Unpack
 
-    Table = Mapping[str, Any]
-    Duration = str | timedelta
+    from ._fields import JobFields, TaskFields
+
     StrPath = str | os.PathLike[str]
 
 MOUNT_POINT = "/berth/files"
 _SPEC_DIR = re.compile(r"(?<!\$)\$\{spec\.dir\}")
-
-
-class JobFields(TypedDict, total=False):
-    tenant: str
-    description: str
-    owner: str
-    labels: Mapping[str, str]
-    priority: int
-    schedule: Table
-    concurrency: int | str | Table
-    semaphores: str | Sequence[str] | Mapping[str, int]
-    notify: str | Table | Sequence[str | Table]
-    timeout: Duration
-    queue_timeout: Duration
-    cleanup_timeout: Duration
-    deadline: Duration | Table
-    after: Sequence[str] | Table
-    depends_on_past: bool
-    for_each_tenant: bool | Table
-    events: Table
-    inputs: str | Table | Sequence[str | Table]
-    outputs: str | Table | Sequence[str | Table]
-    window: str | Table
-    on_stale: str
-    params: Table
-    defaults: Table
-    services: Sequence[Table]
-
-
-class GroupFields(TypedDict, total=False):
-    after: Sequence[object]
-    trigger_rule: str
-    if_: object
-    allow_failure: bool | int | str
-    fail_fast: bool
-    max_parallel: int
-
-
-class SharedFields(GroupFields, total=False):
-    """The task fields that are also valid for function tasks."""
-
-    setup: bool
-    skip_exit_codes: int | Sequence[int]
-    python: Table
-    exec: Table
-    docker: Table
-    resources: Table
-    env: Table
-    connections: str | Sequence[str] | Table
-    retry: Table
-    timeout: Duration
-    stop_grace: Duration
-    stop_signal: str
-    stop_scope: str
-    network: str
-    on_disconnect: str | Table
-    constraints: str | Sequence[str]
-    volumes: Sequence[str]
-    files: Table
-    semaphores: str | Sequence[str] | Mapping[str, int]
-    distinct: str
-    spread: Table
-    gang: bool
-    gang_timeout: Duration
-    security: Table
-    inputs: str | Table | Sequence[str | Table]
-    outputs: str | Table | Sequence[str | Table]
-    preconditions: str | Table | Sequence[str | Table]
-    postconditions: str | Table | Sequence[str | Table]
-
-
-class FunctionFields(SharedFields, total=False):
-    requirements: Sequence[str]
-    secrets: Sequence[str]
-    serializer: Literal["pickle"]
-
-
-class FunctionJobFields(JobFields, total=False):
-    requirements: Sequence[str]
-    python: Table
-
-
-class TaskFields(SharedFields, total=False):
-    count: int | str
-    for_each: str | Sequence[str | Table]
-    transfer: Table
-    wait: str | Table | Sequence[str | Table]
-    delay: Duration
-    wait_for_run: str | Table
-    remote: Table
-    sql: Table
-    duckdb: Table
-    approval: Table
-    job: Table
-    tasks: Sequence[Table]
 
 
 class Spec:

@@ -13,7 +13,7 @@ from .placeholders import Condition, link
 if TYPE_CHECKING:
     from typing import Unpack
 
-    from .._spec import TaskFields
+    from .._fields import TaskFields
     from .graph import Graph
 
 
