@@ -65,7 +65,7 @@ impl Autoscaler {
         loop {
             sleep(POLL_INTERVAL.max(took * IDLE_FACTOR)).await;
             let view = self.log.latest();
-            if view.state.tables().pools.iter().all(|(_, pool)| pool.spec.scaling.is_none()) {
+            if view.state.tables().pools().iter().all(|(_, pool)| pool.spec.scaling.is_none()) {
                 continue;
             }
             let (now, started) = (self.log.clocks().cluster_time(&view.state), Instant::now());

@@ -123,7 +123,7 @@ impl BlobStore {
     pub(crate) fn complete_index(&self) -> u64 {
         let view = self.log.latest();
         let Some((index, hash)) = *self.reconciled.borrow() else { return 0 };
-        if hash == view.state.tables().blobs.hash() { view.applied.index } else { index }
+        if hash == view.state.tables().blobs().hash() { view.applied.index } else { index }
     }
 
     /// Serves another member's request.
@@ -216,7 +216,7 @@ impl BlobStore {
     /// Opens this member's copy of a blob, after fetching it if necessary. The blob need not be committed yet.
     pub(crate) async fn open(&self, key: BlobKey) -> Result<File, Error> {
         let (tenant, digest) = key;
-        let size = self.log.latest().state.tables().blobs.get(&key).ok_or(Error::NotFound(digest))?.size;
+        let size = self.log.latest().state.tables().blobs().get(&key).ok_or(Error::NotFound(digest))?.size;
         if let Some(file) = self.replica.on_disk(tenant, move |disk| disk.open(key)).await? {
             return Ok(file);
         }

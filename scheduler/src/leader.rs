@@ -282,7 +282,7 @@ impl Leader {
     /// desired state.
     fn check_sessions(&mut self, view: &View) {
         let ready = |node: NodeHandle| {
-            let record = view.state.tables().nodes.get(node);
+            let record = view.state.tables().nodes().get(node);
             record.filter(|record| record.state == NodeState::Ready).map(|record| record.epoch)
         };
         self.processes.retain(|node, _| ready(*node).is_some());
@@ -428,7 +428,7 @@ impl Leader {
     }
 
     fn propose_reports(&mut self, connection: ConnectionId, report: Box<NodeReport>) {
-        let name = self.view.state.tables().nodes.get(report.node).map(|node| node.name.clone());
+        let name = self.view.state.tables().nodes().get(report.node).map(|node| node.name.clone());
         self.propose(
             Purpose::Reports(connection, report.clone()),
             Command::Report(*report),
@@ -443,7 +443,7 @@ impl Leader {
         let Some(session) = self.sessions.get_mut(&connection) else { return };
         session.begin(&self.view);
         let (Some((node, epoch)), process) = (session.served(), session.process()) else { return };
-        let record = self.view.state.tables().nodes.get(node);
+        let record = self.view.state.tables().nodes().get(node);
         let Some(reported) = record.filter(|record| record.epoch == epoch).map(|record| record.reported)
         else {
             return self.reject(connection, Code::StaleEpoch, "the node has re-registered; register again");

@@ -101,19 +101,19 @@ impl Collector for SchedulerCollector {
         let view = self.log.latest();
         let (index, tables) = (view.state.index(), view.state.tables());
         let waiting =
-            index.queue.iter().map(|key| u64::from(view.state.placeable(view.state.step(key.step)))).sum();
-        gauge(e, "active_runs", "Runs that have not finished", count(index.active_runs.len()))?;
+            index.queue().iter().map(|key| u64::from(view.state.placeable(view.state.step(key.step)))).sum();
+        gauge(e, "active_runs", "Runs that have not finished", count(index.active_runs().len()))?;
         gauge(e, "waiting_tasks", "Tasks waiting for placement", waiting)?;
         gauge(e, "live_attempts", "Attempts that have not finished", count(index.live()))?;
-        gauge(e, "registered_nodes", "Registered nodes, including lost ones", count(tables.nodes.len()))?;
-        let unhealthy = tables.nodes.iter().filter(|(_, node)| node.unhealthy.is_some()).count();
+        gauge(e, "registered_nodes", "Registered nodes, including lost ones", count(tables.nodes().len()))?;
+        let unhealthy = tables.nodes().iter().filter(|(_, node)| node.unhealthy.is_some()).count();
         gauge(
             e,
             "unhealthy_nodes",
             "Nodes excluded from placement because they are unhealthy",
             count(unhealthy),
         )?;
-        let lost = tables.nodes.iter().filter(|(_, node)| matches!(node.state, NodeState::Lost { .. }));
+        let lost = tables.nodes().iter().filter(|(_, node)| matches!(node.state, NodeState::Lost { .. }));
         let lost =
             lost.filter(|(handle, node)| node.drain.is_none() || index.attempts_on(*handle).next().is_some());
         gauge(
@@ -122,7 +122,7 @@ impl Collector for SchedulerCollector {
             "Nodes whose lease has expired, excluding drained nodes that have no attempts",
             count(lost.count()),
         )?;
-        let schedulable = tables.nodes.iter().filter(|(_, node)| {
+        let schedulable = tables.nodes().iter().filter(|(_, node)| {
             node.state == NodeState::Ready && node.drain.is_none() && node.unhealthy.is_none()
         });
         gauge(e, "schedulable_nodes", "Nodes that accept new tasks", count(schedulable.count()))?;
@@ -130,7 +130,7 @@ impl Collector for SchedulerCollector {
             e,
             "disconnected_nodes",
             "Lost nodes that may still be running tasks",
-            count(index.disconnected.len()),
+            count(index.disconnected().len()),
         )?;
         gauge(e, "cluster_level", "Feature level of the cluster", tables.header.feature_level.into())?;
         gauge(
@@ -139,7 +139,7 @@ impl Collector for SchedulerCollector {
             "Highest feature level that this server supports",
             level::MAX_SUPPORTED.into(),
         )?;
-        gauge(e, "registered_jobs", "Registered jobs", count(tables.jobs.len()))?;
+        gauge(e, "registered_jobs", "Registered jobs", count(tables.jobs().len()))?;
         gauge(
             e,
             "leading_servers",
@@ -187,9 +187,11 @@ fn shortage_level(space: DiskSpace) -> u64 {
 
 fn failed_notifications(state: &State, now: Timestamp) -> u64 {
     let at = Timestamp(now.0.saturating_sub(ABANDONED_WINDOW_MS));
-    let undelivered =
-        state.index().notifications.range((NotificationState::Abandoned { at }, NotificationHandle(0))..);
-    let notifications = undelivered.filter_map(|(_, handle)| state.tables().notifications.get(handle));
+    let undelivered = state
+        .index()
+        .notification_states()
+        .range((NotificationState::Abandoned { at }, NotificationHandle(0))..);
+    let notifications = undelivered.filter_map(|(_, handle)| state.tables().notifications().get(handle));
     count(
         notifications
             .filter(|notification| !notification.error.is_empty() && notification.event.trigger().is_some())
@@ -199,7 +201,7 @@ fn failed_notifications(state: &State, now: Timestamp) -> u64 {
 
 /// Encodes the allocatable and allocated resources of ready nodes.
 fn capacity(encoder: &mut DescriptorEncoder<'_>, state: &State) -> fmt::Result {
-    let ready = || state.tables().nodes.iter().filter(|(_, node)| node.state == NodeState::Ready);
+    let ready = || state.tables().nodes().iter().filter(|(_, node)| node.state == NodeState::Ready);
     for (resource, name) in [(CPU, "cpu_millicores"), (MEMORY, "memory_bytes")] {
         let allocatable = ready().filter_map(|(_, node)| node.facts.capacity.get(resource).copied());
         let allocatable = allocatable.fold(0, u64::saturating_add);
@@ -225,7 +227,7 @@ fn shares(encoder: &mut DescriptorEncoder<'_>, state: &State) -> fmt::Result {
     let help = "Disk space of all tenants' uploads and large outputs";
     gauge(encoder, "blob_space_used_bytes", help, state.blob_space_used())?;
     gauge(encoder, "blob_space_bytes", "The value of `berth operator blob-space`", state.blob_space())?;
-    let shares = state.index().tenants.values().map(|tenant| state.share(*tenant, SharedResource::Memory));
+    let shares = state.index().tenants().values().map(|tenant| state.share(*tenant, SharedResource::Memory));
     let nearly_full = shares.filter(|share| share.room <= share.held / 4).count();
     let help = "Tenants that hold at least 80% of their share of the state memory";
     gauge(encoder, "nearly_full_tenants", help, count(nearly_full))

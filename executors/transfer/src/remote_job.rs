@@ -5,7 +5,7 @@
 //! key (ADR 71). This module makes those decisions for every kind of service; an `Api` only sends requests.
 //!
 //! Each attempt reports a [`RemoteJobState`], from which the servers prepare the next attempt
-//! (`scheduler/state/src/assignment/transfer.rs`).
+//! (`scheduler/state/src/runs/assignment/transfer.rs`).
 
 mod client;
 mod generic;

@@ -71,7 +71,7 @@ pub fn simulate_run(
         };
         let is_last = command == Command::Reserve(Vec::new());
         let mut events = simulate(&mut state, command, now).events;
-        for attempt in state.index().stopping.clone() {
+        for attempt in state.index().stopping().clone() {
             let report = stopped_report(&state, attempt, now);
             events.extend(simulate(&mut state, report, now).events);
         }

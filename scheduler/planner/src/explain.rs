@@ -78,7 +78,7 @@ pub fn task_wait_reason(state: &State, handle: TaskHandle) -> Option<WaitReason>
     if !state.may_run(step) || step.state != StepState::Open {
         return None;
     }
-    match state.tables().tasks.get(handle).map(|task| &task.state) {
+    match state.tables().tasks().get(handle).map(|task| &task.state) {
         Some(TaskState::Blocked(BlockedOn::Condition)) => Some(WaitReason::Condition),
         Some(TaskState::Blocked(BlockedOn::Upstream)) => {
             Some(blocked(state, run, step, Some(state.task(handle).index)))
@@ -97,7 +97,7 @@ pub fn find_forbidden(state: &State, spec: &JobSpec) -> Option<(u16, Permission)
     let nodes = || {
         state
             .tables()
-            .nodes
+            .nodes()
             .iter()
             .filter(|(_, node)| matches!(node.state, NodeState::Ready | NodeState::Lost { .. }))
     };
@@ -115,7 +115,7 @@ pub fn find_forbidden(state: &State, spec: &JobSpec) -> Option<(u16, Permission)
 pub fn tasks_ahead(state: &State, tenant: TenantHandle, priority: u8) -> u64 {
     let first = QueueKey { tenant, rank: 0, step: StepHandle(0) };
     let last = QueueKey { tenant, rank: u8::MAX - 1 - priority, step: StepHandle(u64::MAX) };
-    let steps = state.index().queue.range(first..=last);
+    let steps = state.index().queue().range(first..=last);
     steps.map(|key| u64::from(state.placeable(state.step(key.step)))).sum()
 }
 
@@ -184,7 +184,7 @@ fn blame_services(state: &State, run: &Run, mut reason: WaitReason) -> WaitReaso
 fn unplaced(state: &State, run: &Run, step: &Step) -> WaitReason {
     let handle = run.step(step.position);
     if let Some(what) =
-        state.tables().reservations.get(&handle).and_then(|own| reserved::describe(state, own))
+        state.tables().reservations().get(&handle).and_then(|own| reserved::describe(state, own))
     {
         return WaitReason::Placement { what };
     }
@@ -215,7 +215,7 @@ fn retry(state: &State, task: TaskHandle, at: Timestamp) -> WaitReason {
     }
     let latest = state.task(task).latest;
     let message =
-        state.tables().progress.get(&latest).map(|message| message.note.clone()).unwrap_or_default();
+        state.tables().progress().get(&latest).map(|message| message.note.clone()).unwrap_or_default();
     let after = match &state.attempt(latest).state {
         AttemptState::Ended { reason, .. } => reason.clone(),
         AttemptState::Starting | AttemptState::Running | AttemptState::Stopping(_) => EndReason::Succeeded,

@@ -103,7 +103,7 @@ struct Measurement {
 impl ReplicaScaler {
     /// Replaces a node's report. A node can speak only for its own attempts, and for tenants that may use it.
     pub fn record(&mut self, state: &State, node: NodeHandle, mut report: LoadReport, now: Millis) {
-        let (tables, Some(host)) = (state.tables(), state.tables().nodes.get(node)) else { return };
+        let (tables, Some(host)) = (state.tables(), state.tables().nodes().get(node)) else { return };
         report.instances.retain(|load| {
             state.is_service_attempt(load.attempt) && state.attempt(load.attempt).node == node
         });
@@ -120,7 +120,7 @@ impl ReplicaScaler {
             if let Some(history) = self.histories.get_mut(&job) {
                 history.busy = now;
             }
-            if waiting > 0 && tables.services.get(&job).is_some_and(|service| service.replicas == 0) {
+            if waiting > 0 && tables.services().get(&job).is_some_and(|service| service.replicas == 0) {
                 self.wake_ups.insert(job, ServiceDecision::Scale { job, from: 0, to: 1 });
             }
         }
@@ -156,7 +156,7 @@ impl ReplicaScaler {
         self.reports.retain(|_, (received, _)| now < *received + REPORT_AGE_MAX);
         self.histories.retain(|job, _| autoscaling(state, *job).is_some());
         let samples = Samples::of(self.reports.values().map(|(_, report)| report));
-        for (&job, service) in state.tables().services.iter() {
+        for (&job, service) in state.tables().services().iter() {
             let Some(spec) = running_spec(state, job) else { continue };
             let owner = schedule_owner(state, job);
             let mut schedules = Schedules { calendar: &mut *calendar, owner, time };
@@ -200,7 +200,7 @@ fn schedule_owner(state: &State, job: JobHandle) -> ScheduleOwner<'_> {
 
 /// Returns the spec of a service, unless it is stopped or does not exist.
 fn running_spec(state: &State, job: JobHandle) -> Option<&ServiceSpec> {
-    let job = state.tables().jobs.get(job).filter(|job| job.enabled && !job.deleted)?;
+    let job = state.tables().jobs().get(job).filter(|job| job.enabled && !job.deleted)?;
     state.spec(job.spec).service.as_deref()
 }
 
@@ -267,11 +267,11 @@ impl Samples {
             Measurement { is_busy: connections.is_some() || is_updating, ..Measurement::default() };
         let steps = state.index().active_runs_of(job).map(|run| state.step(state.run(run).step(0)));
         for attempt in steps.filter(|step| step.live > 0).filter_map(|step| state.latest_attempt(step, 0)) {
-            if state.index().stopping.contains(&attempt) {
+            if state.index().stopping().contains(&attempt) {
                 continue;
             }
             // The load of a start says nothing. An overloaded instance may fail its check, however, and must still count.
-            let was_ready = state.tables().health.get(&attempt).is_some_and(|health| health.was_ready);
+            let was_ready = state.tables().health().get(&attempt).is_some_and(|health| health.was_ready);
             let load = self
                 .instances
                 .get(&attempt)

@@ -34,7 +34,7 @@ pub fn decide(state: &State, known: &[String], idleness: &IdleTracker, now: Time
     }
     let mut simulation = Simulation::new(state, now);
     let pools =
-        || state.tables().pools.iter().filter_map(|(name, pool)| Some((name, pool.spec.scaling.as_ref()?)));
+        || state.tables().pools().iter().filter_map(|(name, pool)| Some((name, pool.spec.scaling.as_ref()?)));
     for (pool, scaling) in pools().filter(|(_, scaling)| known.contains(&scaling.provider)) {
         changes.extend(growth(state, pool, scaling, &mut simulation));
     }

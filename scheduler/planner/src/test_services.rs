@@ -19,7 +19,7 @@ pub(crate) fn web(tenant: &str, fields: &str) -> Command {
 
 /// Returns the commands that make all live instances ready.
 pub(crate) fn health_reports(state: &State) -> Vec<Command> {
-    let unready = state.tables().health.iter().filter(|(_, health)| !health.status.ready);
+    let unready = state.tables().health().iter().filter(|(_, health)| !health.status.ready);
     let reports = unready.map(|(&attempt, _)| {
         let (node, status) =
             (state.attempt(attempt).node, HealthStatus { ready: true, ..HealthStatus::default() });

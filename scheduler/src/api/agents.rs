@@ -61,7 +61,7 @@ pub(super) fn own_attempt<'a>(
     state: &'a State,
     handle: AttemptHandle,
 ) -> Result<&'a Step, Status> {
-    let attempt = state.tables().attempts.get(handle).filter(|attempt| attempt.is_live());
+    let attempt = state.tables().attempts().get(handle).filter(|attempt| attempt.is_live());
     let attempt =
         attempt.ok_or_else(|| Status::not_found("the attempt does not exist or has already finished"))?;
     let (node, step) = (state.node(attempt.node), state.step_of_attempt(handle));
@@ -357,7 +357,7 @@ fn log_assignments(session: &Span, log: &Log, message: &agent::ToAgent) {
 
 fn owner(state: &State, dir: &str) -> Option<agent::RunDirOwner> {
     if let Some((tenant, name, number)) = Volume::parse_dir_name(dir) {
-        let volume = state.tables().volumes.get(&(state.tenant_named(tenant)?, name.to_owned()))?;
+        let volume = state.tables().volumes().get(&(state.tenant_named(tenant)?, name.to_owned()))?;
         return (volume.number == number)
             .then(|| agent::RunDirOwner { tenant: tenant.to_owned(), in_use: true });
     }

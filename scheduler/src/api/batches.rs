@@ -94,7 +94,7 @@ impl Batches for Api {
         }
         let (view, scope) = (admitted.read(stale_ok).await?, admitted.scope().clone());
         let state = &view.state;
-        let batches = state.tables().batches.iter().rev().filter(|(_, batch)| {
+        let batches = state.tables().batches().iter().rev().filter(|(_, batch)| {
             can_see_tenant(&scope, state, batch.tenant)
                 && (job.is_empty() || (batch.job == job && state.tenant(batch.tenant).name == tenant))
                 && (kind.is_empty() || batch.work.as_str() == kind)
@@ -161,6 +161,6 @@ fn repair_request(
 
 /// Finds a batch. One that belongs to a tenant outside the scope is reported as unknown.
 fn find_batch<'a>(state: &'a State, scope: &Scope, id: u64) -> Result<&'a Batch, Status> {
-    let batch = state.tables().batches.get(&id).filter(|batch| can_see_tenant(scope, state, batch.tenant));
+    let batch = state.tables().batches().get(&id).filter(|batch| can_see_tenant(scope, state, batch.tenant));
     batch.ok_or_else(|| rejection_status(Rejection::UnknownBatch(id)))
 }

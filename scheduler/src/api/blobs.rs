@@ -100,7 +100,7 @@ impl<'a> TenantBlobs<'a> {
             Some(run) => state.holds_blob(BlobHolder::Run(run), key),
             None => state.stored_blob(key).is_some(),
         };
-        manifest.is_none_or(|manifest| state.tables().manifests.get(&(self.tenant, manifest)).is_some())
+        manifest.is_none_or(|manifest| state.tables().manifests().get(&(self.tenant, manifest)).is_some())
             && blobs.iter().all(|blob| is_committed((self.tenant, blob.digest)))
     }
 
@@ -138,7 +138,7 @@ impl<'a> TenantBlobs<'a> {
         self.view
             .state
             .tables()
-            .blobs
+            .blobs()
             .get(&(self.tenant, blob.digest))
             .filter(|record| record.size == blob.size)
     }
@@ -202,7 +202,7 @@ impl Blobs for Api {
             TenantBlobs::of_tenant(admitted, &request.tenant).await?;
         let digest = convert::digest_from_proto(&request.digest, "digest").map_err(malformed)?;
         let mut blob = view.state.stored_blob((tenant, digest)).ok_or(Error::NotFound(digest))?;
-        let is_manifest = view.state.tables().manifests.get(&(tenant, digest)).is_some();
+        let is_manifest = view.state.tables().manifests().get(&(tenant, digest)).is_some();
         // Viewers see the manifest's digest in the spec, and it would lead them to all uploaded files. They need the
         // pins to plan a deployment.
         let is_pins = request.path.split_once('/').is_some_and(|(dir, _)| dir == PINS_DIR);
@@ -264,7 +264,7 @@ impl AttemptBlobs for Api {
         let manifest = state.manifest_of(state.spec(state.run(run).spec));
         let (owner, manifest) =
             manifest.ok_or_else(|| error_status(ErrorCode::UnknownBlob, "the run has no upload"))?;
-        let files = state.tables().manifests.get(&(owner, manifest)).cloned().unwrap_or_default();
+        let files = state.tables().manifests().get(&(owner, manifest)).cloned().unwrap_or_default();
         if let Some(other) = ranges
             .iter()
             .find(|range| range.digest != manifest && files.binary_search(&range.digest).is_err())

@@ -277,6 +277,6 @@ pub(super) fn find_job(state: &State, scope: &Scope, job: &str) -> Result<JobHan
 /// Finds the most recent deleted job of this name that still has runs.
 pub(super) fn find_deleted_job(state: &State, scope: &Scope, job: &str) -> Option<JobHandle> {
     let owner = state.tenant_named(scope.top()?)?;
-    let jobs = state.tables().jobs.iter().filter(|(_, known)| known.deleted && known.tenant == owner);
+    let jobs = state.tables().jobs().iter().filter(|(_, known)| known.deleted && known.tenant == owner);
     jobs.filter(|(_, known)| known.name == job).map(|(handle, _)| handle).max()
 }

@@ -61,7 +61,7 @@ impl Lineage for Api {
 }
 
 fn visible_datasets(state: &State, scope: &Scope) -> Vec<DatasetHandle> {
-    let datasets = state.tables().datasets.iter().map(|(dataset, _)| *dataset);
+    let datasets = state.tables().datasets().iter().map(|(dataset, _)| *dataset);
     datasets.filter(|dataset| can_see_dataset(scope, state, *dataset)).collect()
 }
 

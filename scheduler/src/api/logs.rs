@@ -191,7 +191,7 @@ pub(super) fn find_attempt(
                 "the task has not started yet".to_owned(),
             ),
         })?;
-    let node = state.tables().nodes.get(node).map(|node| node.name.clone());
+    let node = state.tables().nodes().get(node).map(|node| node.name.clone());
     let locator = v1::LogLocator {
         run: state.run(run).id.to_string(),
         task: state.task_spec(step).name.clone(),

@@ -22,7 +22,7 @@ impl Nodes for Api {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Cluster)?;
         let view = admitted.read(request.stale_ok).await?;
         let (nodes, next_page_token) = pagination::paginate(
-            view.state.index().nodes.range(request.page_token..),
+            view.state.index().nodes().range(request.page_token..),
             pagination::size(request.page_size),
             |(_, handle)| render::node(&view.state, **handle),
             |(name, _)| (*name).clone(),

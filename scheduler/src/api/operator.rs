@@ -276,7 +276,7 @@ impl Operator for Api {
         // Agents connect only to the leader.
         require_leader(log).await?;
         let view = admitted.read(false).await?;
-        let nodes = view.state.tables().nodes.iter().map(|(_, node)| node);
+        let nodes = view.state.tables().nodes().iter().map(|(_, node)| node);
         let ready = nodes.filter(|node| node.state == NodeState::Ready);
         let unauthenticated: Vec<&str> =
             ready.map(|node| node.name.as_str()).filter(|name| !server.known_agents.contains(name)).collect();
@@ -317,9 +317,9 @@ impl Operator for Api {
         };
         let index = view.state.index();
         let ready =
-            view.state.tables().nodes.iter().filter(|(_, node)| node.state == NodeState::Ready).count();
+            view.state.tables().nodes().iter().filter(|(_, node)| node.state == NodeState::Ready).count();
         let waiting =
-            index.queue.iter().map(|key| u64::from(view.state.placeable(view.state.step(key.step)))).sum();
+            index.queue().iter().map(|key| u64::from(view.state.placeable(view.state.step(key.step)))).sum();
         let header = view.state.tables().header;
         let clock = log.time().skew.filter(ClockSkew::is_alarm).map(|doubt| doubt.to_string());
         let disk = log.disk_space().alarm().map(str::to_owned);
@@ -362,7 +362,7 @@ impl Operator for Api {
             alarms,
             alarm_kinds,
             nodes_ready: ready as u64,
-            active_runs: index.active_runs.len() as u64,
+            active_runs: index.active_runs().len() as u64,
             tasks_waiting: waiting,
             tasks_running: index.live() as u64,
             time_ms: clock::now().wall.0,

@@ -199,7 +199,7 @@ fn resolve_run(
 /// full ID.
 fn find_replayed_run(state: &State, run: &str, key: Option<RequestId>) -> Option<RunId> {
     let run: RunId = run.parse().ok()?;
-    state.tables().requests.get(&key?)?;
+    state.tables().requests().get(&key?)?;
     (!state.has_run(run)).then_some(run)
 }
 
@@ -236,7 +236,7 @@ fn task_page(
     };
     let pass = |failures: bool, token| {
         let sizes = steps.iter().filter_map(move |handle| {
-            let step = state.tables().steps.get(*handle)?;
+            let step = state.tables().steps().get(*handle)?;
             let is_skipped = request.skip_arrays && state.task_spec(step).count != Count::Single;
             (!is_skipped).then_some((*handle, if failures { step.opened } else { step.size }))
         });
@@ -270,7 +270,7 @@ fn task_page(
 
 /// Returns `true` if a task ran and failed. Skipped, cancelled and upstream-failed tasks do not count.
 fn has_failed(state: &State, task: TaskHandle) -> bool {
-    match state.tables().tasks.get(task).map(|task| &task.state) {
+    match state.tables().tasks().get(task).map(|task| &task.state) {
         Some(TaskState::Ended(
             EndReason::Cancelled(_) | EndReason::Skipped(_) | EndReason::UpstreamFailed,
         )) => false,

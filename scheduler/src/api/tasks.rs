@@ -196,7 +196,7 @@ impl Authorized<'_> {
     fn check_upload_access(&self, run: &Run) -> Result<(), Status> {
         let view = self.server.log.latest();
         let expired = || error_status(ErrorCode::UnknownRun, format!("run `{}` not found", run.id));
-        let spec = &view.state.tables().specs.get(run.spec).ok_or_else(expired)?.spec;
+        let spec = &view.state.tables().specs().get(run.spec).ok_or_else(expired)?.spec;
         let Some(parent) = spec.template_tenant().filter(|_| spec.upload.is_some()) else { return Ok(()) };
         let parent = &view.state.tenant(parent).name;
         if self.caller_scope().includes(parent) {

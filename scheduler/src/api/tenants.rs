@@ -76,7 +76,7 @@ impl Tenants for Api {
         let top =
             (!request.tenant.is_empty()).then(|| find_tenant(&view.state, &request.tenant)).transpose()?;
         let (mut sums, since) = metering::sums(&view.state, days, admitted.server.log.time().time);
-        let seen = view.state.index().tenants.iter().filter(|(name, tenant)| {
+        let seen = view.state.index().tenants().iter().filter(|(name, tenant)| {
             admitted.caller_scope().includes(name) && view.state.index().quotas.is_within(**tenant, top)
         });
         let tenants = seen.map(|(_, tenant)| {
@@ -101,7 +101,7 @@ impl Tenants for Api {
     ) -> Result<Response<v1::ListTenantsReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |_| Resource::Visible)?;
         let view = admitted.read(request.stale_ok).await?;
-        let named = view.state.index().tenants.range(request.page_token..);
+        let named = view.state.index().tenants().range(request.page_token..);
         let (tenants, next_page_token) = pagination::paginate(
             named.filter(|(name, _)| admitted.scope().includes(name)),
             pagination::size(request.page_size),
@@ -128,11 +128,11 @@ impl Tenants for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let tables = view.state.tables();
-        let volumes = tables.volumes.iter().filter_map(|((tenant, name), volume)| {
+        let volumes = tables.volumes().iter().filter_map(|((tenant, name), volume)| {
             let tenant = &view.state.tenant(*tenant).name;
             let wanted = request.tenant.is_empty() || request.tenant == *tenant;
             let node = match &volume.files {
-                FileLocation::Node(node) => tables.nodes.get(*node).map(|node| node.name.clone()),
+                FileLocation::Node(node) => tables.nodes().get(*node).map(|node| node.name.clone()),
                 FileLocation::Shared(_) => None,
             };
             (wanted && admitted.scope().includes(tenant)).then(|| v1::VolumeView {

@@ -198,7 +198,7 @@ pub(crate) fn check_token(log: &Log, hash: TokenHash) -> Result<Caller, AuthErro
         return Err(AuthError::CutOff);
     }
     let view = log.latest();
-    match view.state.tables().tokens.get(&hash) {
+    match view.state.tables().tokens().get(&hash) {
         Some(token) if log.is_token_expired(&view.state, token) => Err(AuthError::InvalidToken),
         Some(token) => Ok(Caller { token: Some(hash), ..caller_from_token(&view.state, token) }),
         None if log.is_leader() => Err(AuthError::InvalidToken),

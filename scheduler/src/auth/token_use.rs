@@ -54,7 +54,7 @@ impl TokenUse {
     fn due(&self, state: &State) -> HashMap<TokenHash, Timestamp> {
         let mut due = HashMap::new();
         self.lock().retain(|hash, used| {
-            let Some(token) = state.tables().tokens.get(hash) else { return false };
+            let Some(token) = state.tables().tokens().get(hash) else { return false };
             if token.last_used.is_none_or(|recorded| recorded.0.abs_diff(used.0) >= RECORD_INTERVAL_MS) {
                 due.insert(*hash, *used);
             }

@@ -134,7 +134,7 @@ impl Vault {
     ) -> Result<Vec<(String, String)>, String> {
         let handle = state.tenant_named(tenant);
         let value = |name: &str| {
-            let secret = state.tables().secrets.get(&(handle?, name.to_owned()))?;
+            let secret = state.tables().secrets().get(&(handle?, name.to_owned()))?;
             self.decrypt(tenant, name, &secret.ciphertext)
         };
         let required = |name: &str| {
@@ -230,7 +230,7 @@ impl Mask {
         let tenant = &state.tenant(owner).name;
         // Secrets that have since been deleted cannot be masked.
         let known = secrets_of(state, spec).into_iter().filter_map(|name| {
-            let secret = state.tables().secrets.get(&(owner, name.clone()))?;
+            let secret = state.tables().secrets().get(&(owner, name.clone()))?;
             Some((name, secret))
         });
         let sealed = known.flat_map(|(name, secret)| {
@@ -259,7 +259,7 @@ impl Mask {
         secrets_of(state, state.run(run).spec).into_iter().all(|name| {
             let changes =
                 || audit::count_secret_changes(state, &state.tenant(owner).name, &name, since).max(1);
-            let secret = vault.and(state.tables().secrets.get(&(owner, name.clone())));
+            let secret = vault.and(state.tables().secrets().get(&(owner, name.clone())));
             secret.is_some_and(|secret| secret.changed <= since || changes() <= secret.previous.len())
         })
     }

@@ -28,7 +28,7 @@ pub(super) struct Call {
 
 impl Call {
     pub(super) fn all_due(state: &State) -> Vec<Call> {
-        let due = state.tables().instances.iter().filter_map(|(name, instance)| {
+        let due = state.tables().instances().iter().filter_map(|(name, instance)| {
             let kind = scaling::due_call(state, name, instance)?;
             let shape = state.pool(&instance.pool)?.expected_facts().unwrap_or_default().capacity;
             Some(Call {

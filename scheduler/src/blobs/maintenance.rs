@@ -91,12 +91,12 @@ impl Maintenance {
         while log.read(false).await.is_err() {
             sleep(POLL_INTERVAL).await;
         }
-        let version = || (log.latest().state.tables().blobs.hash(), replica.corrupt.get());
+        let version = || (log.latest().state.tables().blobs().hash(), replica.corrupt.get());
         let mut has_warned = false;
         loop {
             let (scanned, started, store) = (version(), Instant::now(), self.store.clone());
             let view = log.latest();
-            let position = (view.applied.index, view.state.tables().blobs.hash());
+            let position = (view.applied.index, view.state.tables().blobs().hash());
             let Ok(missing) = spawn_blocking(move || scan(&store, &view)).await else { return };
             let pause = started.elapsed() * PAUSE_FACTOR;
             let repaired = match missing {
@@ -138,10 +138,10 @@ fn scan(store: &BlobStore, view: &View) -> io::Result<BTreeMap<TenantHandle, Vec
     // Until a restored cluster resumes, its operator may still choose another backup.
     if !view.state.is_frozen() {
         for key in
-            files.complete.union(&files.partial).filter(|key| view.state.tables().blobs.get(key).is_none())
+            files.complete.union(&files.partial).filter(|key| view.state.tables().blobs().get(key).is_none())
         {
             // The blob may have been reserved again. A writer waits until the latest view shows that.
-            disk.remove_unless(*key, || store.log.latest().state.tables().blobs.get(key).is_some())?;
+            disk.remove_unless(*key, || store.log.latest().state.tables().blobs().get(key).is_some())?;
         }
     }
     Ok(by_tenant(

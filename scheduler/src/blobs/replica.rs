@@ -63,7 +63,7 @@ impl Replica {
         }
         let (view, mut batch) = (self.log.latest(), Vec::new());
         for (range, part) in convert::ranges_of_parts(&parts)?.into_iter().zip(parts) {
-            let record = view.state.tables().blobs.get(&(tenant, range.digest));
+            let record = view.state.tables().blobs().get(&(tenant, range.digest));
             let record = record.filter(|record| range.end() <= record.size);
             let size = record.ok_or(Error::NotReserved(range.digest))?.size;
             let blob = Blob { digest: range.digest, size };
@@ -141,7 +141,7 @@ impl Replica {
         let top = view
             .state
             .tables()
-            .tenants
+            .tenants()
             .get(&tenant)
             .map_or(tenant, |_| view.state.index().quotas.top(tenant));
         let mut threads = self.threads.lock().unwrap_or_else(PoisonError::into_inner);

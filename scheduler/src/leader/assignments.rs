@@ -73,7 +73,7 @@ impl DesiredStateBuilder {
 
 /// Returns the current assignment for an attempt, or `None` if the attempt has finished.
 pub(super) fn assignment_for(state: &State, handle: AttemptHandle) -> Option<agent::Assignment> {
-    let attempt = state.tables().attempts.get(handle)?;
+    let attempt = state.tables().attempts().get(handle)?;
     if let AttemptState::Ended { .. } = attempt.state {
         return None;
     }

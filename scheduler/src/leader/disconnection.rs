@@ -44,7 +44,7 @@ impl Disconnections {
     pub(super) fn new(lease: Millis, state: &State, now: Millis) -> Disconnections {
         let mut disconnections =
             Disconnections { nodes: BTreeMap::new(), in_maintenance: BTreeMap::new(), settled: false };
-        for node in &state.index().disconnected {
+        for node in state.index().disconnected() {
             disconnections.refresh(state, *node, now + lease);
         }
         disconnections
@@ -52,18 +52,18 @@ impl Disconnections {
 
     /// Resynchronizes with the state after missed events.
     pub(super) fn reconcile(&mut self, state: &State, now: Millis) {
-        self.nodes.retain(|node, _| state.index().disconnected.contains(node));
-        for node in &state.index().disconnected {
+        self.nodes.retain(|node, _| state.index().disconnected().contains(node));
+        for node in state.index().disconnected() {
             self.refresh(state, *node, now);
         }
     }
 
     /// Updates a node's entry after its attempts have changed. A new disconnection starts at `now`.
     pub(super) fn refresh(&mut self, state: &State, node: NodeHandle, now: Millis) {
-        let record = state.tables().nodes.get(node).filter(|record| record.disconnected_since().is_some());
+        let record = state.tables().nodes().get(node).filter(|record| record.disconnected_since().is_some());
         let Some(record) = record else {
             self.nodes.remove(&node);
-            if state.tables().nodes.get(node).is_none() {
+            if state.tables().nodes().get(node).is_none() {
                 self.in_maintenance.remove(&node);
             }
             return;
@@ -146,6 +146,6 @@ impl Disconnections {
 /// that has never contacted this leader may not know that the window ended early.
 fn may_be_in_maintenance(state: &State, node: NodeHandle, now: Timestamp) -> bool {
     let Some(window) = state.tables().header.maintenance else { return false };
-    let lost = state.tables().nodes.get(node).and_then(|record| record.disconnected_since());
+    let lost = state.tables().nodes().get(node).and_then(|record| record.disconnected_since());
     lost.is_some_and(|lost| lost >= window.started) && now < window.announced
 }

@@ -61,7 +61,7 @@ impl HealthReports {
             let node = self.waiting.pop_front()?;
             let mut pending = self.nodes.remove(&node)?;
             let changed = std::iter::from_fn(|| pending.statuses.pop_first()).filter(|(attempt, status)| {
-                state.tables().health.get(attempt).is_some_and(|health| health.status != *status)
+                state.tables().health().get(attempt).is_some_and(|health| health.status != *status)
             });
             let report =
                 HealthReport { node, epoch: pending.epoch, attempts: changed.take(BATCH_MAX).collect() };
@@ -75,7 +75,7 @@ impl HealthReports {
 }
 
 fn is_service_on(state: &State, attempt: AttemptHandle, node: NodeHandle) -> bool {
-    state.tables().health.get(&attempt).is_some() && state.attempt(attempt).node == node
+    state.tables().health().get(&attempt).is_some() && state.attempt(attempt).node == node
 }
 
 /// Resolves the names in a load report, and selects the metric by which each service scales.
@@ -93,9 +93,9 @@ pub(super) fn resolve_load(state: &State, report: agent::LoadReport) -> LoadRepo
 }
 
 fn target_metric(state: &State, attempt: AttemptHandle) -> Option<&str> {
-    state.tables().health.get(&attempt)?;
+    state.tables().health().get(&attempt)?;
     let job = state.job(state.run(state.step_of_attempt(attempt).run).job);
-    let service = state.tables().specs.get(job.spec)?.spec.service.as_ref()?;
+    let service = state.tables().specs().get(job.spec)?.spec.service.as_ref()?;
     match service.replicas.autoscaling()?.target.as_ref()? {
         ScaleTarget::Metric { name, .. } => Some(name),
         ScaleTarget::Cpu(_) | ScaleTarget::Connections(_) => None,
@@ -116,7 +116,7 @@ mod tests {
         let (own, other) = (cluster.node("n1"), cluster.node("n2"));
         cluster.execute(submit(fixtures::service("web", 1), None));
         cluster.advance_all();
-        let (&(_, run), _) = cluster.state.tables().service_instances.iter().next().unwrap();
+        let (&(_, run), _) = cluster.state.tables().service_instances().iter().next().unwrap();
         let attempt = cluster.place(cluster.task(run, 0, 0), own).unwrap();
         let (mut reports, mut now) = (HealthReports::default(), 0);
         // Sends a report every millisecond for a second, and returns the number of log entries.

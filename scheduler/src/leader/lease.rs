@@ -47,7 +47,7 @@ struct Lease {
 
 impl Leases {
     pub(super) fn new(config: Config, state: &State, now: Millis) -> Leases {
-        let ready = state.tables().nodes.iter().filter(|(_, record)| record.state == NodeState::Ready);
+        let ready = state.tables().nodes().iter().filter(|(_, record)| record.state == NodeState::Ready);
         // Always allow for the longer heartbeat interval of idle nodes. Even a node with an attempt may
         // consider itself idle, if the previous leader never sent it the assignment.
         let until = Millis(now.0 + config.lease.0 + max_idle_delay(config, state).0);
@@ -104,9 +104,9 @@ impl Leases {
     /// Resynchronizes with the state after missed events, so that exactly the ready nodes have leases.
     pub(super) fn reconcile(&mut self, state: &State, now: Millis) {
         let is_ready =
-            |node| state.tables().nodes.get(node).is_some_and(|record| record.state == NodeState::Ready);
+            |node| state.tables().nodes().get(node).is_some_and(|record| record.state == NodeState::Ready);
         self.granted.retain(|node, _| is_ready(*node));
-        for (node, record) in state.tables().nodes.iter() {
+        for (node, record) in state.tables().nodes().iter() {
             let known = self.granted.get(&node).is_some_and(|lease| lease.epoch >= record.epoch);
             if record.state == NodeState::Ready && !known {
                 self.renew(node, record.epoch, now);
@@ -136,6 +136,6 @@ impl Leases {
 }
 
 fn max_idle_delay(config: Config, state: &State) -> Millis {
-    let is_large = state.tables().nodes.len() > config.idle_heartbeat_above_nodes;
+    let is_large = state.tables().nodes().len() > config.idle_heartbeat_above_nodes;
     Millis(if is_large { IDLE_SKIPPED_HEARTBEATS * config.heartbeat.0 } else { 0 })
 }

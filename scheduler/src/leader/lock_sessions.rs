@@ -27,7 +27,7 @@ enum Deadline {
 impl SessionDeadlines {
     /// Restarts a session's lifetime. Returns false if the session has ended or is about to.
     pub(super) fn renew(&mut self, state: &State, job: JobHandle, id: SessionId, now: Millis) -> bool {
-        let Some(session) = state.tables().sessions.get(&(job, id)) else { return false };
+        let Some(session) = state.tables().sessions().get(&(job, id)) else { return false };
         if self.deadlines.get(&(job, id)) == Some(&Deadline::Passed) {
             return false;
         }
@@ -45,7 +45,7 @@ impl SessionDeadlines {
     }
 
     pub(super) fn check_expiry(&mut self, state: &State, now: Millis) {
-        let sessions = &state.tables().sessions;
+        let sessions = state.tables().sessions();
         if !sessions.iter().map(|(key, _)| key).eq(self.deadlines.keys()) {
             for (key, session) in sessions.iter() {
                 self.deadlines

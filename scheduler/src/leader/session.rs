@@ -238,7 +238,7 @@ impl Session {
     }
 
     fn accepts_assignments(&self, view: &View) -> bool {
-        let node = self.served().and_then(|(node, _)| view.state.tables().nodes.get(node));
+        let node = self.served().and_then(|(node, _)| view.state.tables().nodes().get(node));
         node.is_none_or(|node| node.accepts_assignments())
     }
 
@@ -311,7 +311,7 @@ impl Session {
             Ok(registration) => Box::new(registration),
             Err(reason) => return Action::reject(Code::Invalid, &reason),
         };
-        if view.state.tables().removed.get(&registration.journal).is_some() {
+        if view.state.tables().removed().get(&registration.journal).is_some() {
             return Action::removed(&Rejection::NodeRemoved(registration.name).to_string());
         }
         let known = view.state.node_named(&registration.name).map(|node| (node, view.state.node(node)));
@@ -416,16 +416,16 @@ impl Session {
         let tables = view.state.tables();
         // Also match nodes by the ID of their agent's journal, so that a renamed agent keeps the volumes
         // created under its previous name.
-        let journal = |node: NodeHandle| tables.nodes.get(node).map(|node| node.journal);
+        let journal = |node: NodeHandle| tables.nodes().get(node).map(|node| node.journal);
         let own = journal(node);
-        let here = tables.volumes.iter().filter(|(_, volume)| match volume.files {
+        let here = tables.volumes().iter().filter(|(_, volume)| match volume.files {
             FileLocation::Node(home) => home == node || journal(home) == own,
             FileLocation::Shared(_) => false,
         });
         let volumes =
             here.map(|((tenant, name), volume)| volume.dir_name(&view.state.tenant(*tenant).name, name));
         let mut parts = DesiredStateBuilder::new(desired(view, term, true));
-        let unknown = tables.unknown_volumes.get(&node).into_iter().flat_map(|dirs| dirs.iter().cloned());
+        let unknown = tables.unknown_volumes().get(&node).into_iter().flat_map(|dirs| dirs.iter().cloned());
         parts.retain_volumes(volumes.chain(unknown).collect());
         let attempts = view.state.index().attempts_on(node);
         parts.extend(attempts.filter_map(|attempt| assignment_for(&view.state, attempt)));

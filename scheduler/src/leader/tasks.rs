@@ -170,7 +170,7 @@ impl LeaderTasks {
                 }
                 StateEvent::NodeHealthChanged(node) => log_health_change(&view.state, node),
                 StateEvent::StepOpened(step) => {
-                    let tasks = view.state.tables().steps.get(step).map_or(0, |step| step.size);
+                    let tasks = view.state.tables().steps().get(step).map_or(0, |step| step.size);
                     self.pass_size.on_step_opened(tasks, now.monotonic);
                 }
                 _ => {}
@@ -229,7 +229,7 @@ impl LeaderTasks {
 
     fn command(&mut self, task: LeaderTask, view: &View, now: Now) -> Option<Command> {
         match task {
-            LeaderTask::Adopt => due::adoption(&view.state, berth_calendar::format_date),
+            LeaderTask::Adopt => berth_state::adoption(&view.state, berth_calendar::format_date),
             LeaderTask::RecordHealth => {
                 self.health.due(&view.state, now.monotonic).map(Command::RecordHealth)
             }
@@ -288,7 +288,7 @@ impl LeaderTasks {
         self.losing = None;
         loop {
             let (node, epoch) = self.leases.expired()?;
-            let record = view.state.tables().nodes.get(node);
+            let record = view.state.tables().nodes().get(node);
             if record.is_some_and(|record| record.state == NodeState::Ready && record.epoch == epoch) {
                 self.losing = Some(node);
                 return Some(Command::MarkNodeLost { node, epoch });
@@ -367,7 +367,7 @@ fn is_advance_due(state: &State, now: Now) -> bool {
 
 /// Logs that a node has become unhealthy or has recovered.
 fn log_health_change(state: &State, node: NodeHandle) {
-    let Some(record) = state.tables().nodes.get(node) else { return };
+    let Some(record) = state.tables().nodes().get(node) else { return };
     match &record.unhealthy {
         Some(unhealthy) => {
             tracing::warn!(

@@ -428,10 +428,10 @@ fn unmeasured_clock_suspends_schedules() {
     cluster.handle(Input::View(Arc::new(cluster.view.clone())));
     cluster.now.schedules_suspended = true;
     cluster.advance(3000);
-    assert_eq!(cluster.machine.state().tables().outcomes.len(), 0);
+    assert_eq!(cluster.machine.state().tables().outcomes().len(), 0);
     cluster.now.schedules_suspended = false;
     cluster.advance(1);
-    assert_eq!(cluster.machine.state().tables().outcomes.len(), 3);
+    assert_eq!(cluster.machine.state().tables().outcomes().len(), 3);
 }
 
 #[test]
@@ -453,7 +453,8 @@ fn timers_use_state_time_when_leader_clock_is_behind() {
     cluster.apply(keyed(2));
     cluster.now = Now { monotonic: cluster.now.monotonic, ..behind };
     cluster.handle(Input::View(Arc::new(cluster.view.clone())));
-    let remembered: Vec<_> = cluster.machine.state().tables().requests.iter().map(|(key, _)| *key).collect();
+    let remembered: Vec<_> =
+        cluster.machine.state().tables().requests().iter().map(|(key, _)| *key).collect();
     assert_eq!(remembered, [RequestId(2)], "the first key expires after a day");
 }
 

@@ -86,8 +86,12 @@ fn drop_stored(retention_groups: &mut BTreeMap<RetentionGroup, Vec<Fragment>>, c
 /// Renders the view's state events and audit events after `index`, by retention group.
 fn render_since(view: &View, index: u64, vault: Option<&Vault>) -> BTreeMap<RetentionGroup, Vec<Fragment>> {
     let tables = view.state.tables();
-    let audit_events =
-        [&tables.admin_audit_log, &tables.job_audit_log, &tables.run_audit_log, &tables.rejection_audit_log];
+    let audit_events = [
+        tables.admin_audit_log(),
+        tables.job_audit_log(),
+        tables.run_audit_log(),
+        tables.rejection_audit_log(),
+    ];
     let audit_events = audit_events.into_iter().flat_map(|table| table.range(index + 1..));
     let mut all: Vec<_> =
         audit_events.map(|(index, record)| ((*index, None), record.at, from_audit_event(record))).collect();
@@ -146,7 +150,7 @@ fn from_event(state: &State, event: StateEvent, vault: Option<&Vault>) -> Option
         }
         StateEvent::AttemptEnded { attempt, .. } => from_attempt_result(state, attempt, vault)?,
         StateEvent::FireDecided { job, logical_date } => {
-            let OutcomeKind::Skipped(reason) = tables.outcomes.get(&(job, logical_date))?.kind else {
+            let OutcomeKind::Skipped(reason) = tables.outcomes().get(&(job, logical_date))?.kind else {
                 return None;
             };
             let text = format!("schedule skipped {}: {}", logical_date.rfc3339(), reason.as_str());
@@ -161,7 +165,7 @@ fn from_event(state: &State, event: StateEvent, vault: Option<&Vault>) -> Option
             HistoryLine::of_node(state, node)?.with_text(Kind::Event, "node registered")
         }
         StateEvent::NodeLost(node) => HistoryLine::of_node(state, node)?.with_text(Kind::Error, "node lost"),
-        StateEvent::NodeHealthChanged(node) => match &tables.nodes.get(node)?.unhealthy {
+        StateEvent::NodeHealthChanged(node) => match &tables.nodes().get(node)?.unhealthy {
             Some(unhealthy) => HistoryLine::of_node(state, node)?
                 .with_text(Kind::Error, format!("node unhealthy: {}", unhealthy.text)),
             None => HistoryLine::of_node(state, node)?.with_text(Kind::Event, "node healthy again"),
@@ -197,19 +201,19 @@ fn from_event(state: &State, event: StateEvent, vault: Option<&Vault>) -> Option
 /// Renders the result of an unsuccessful attempt.
 fn from_attempt_result(state: &State, handle: AttemptHandle, vault: Option<&Vault>) -> Option<HistoryLine> {
     let tables = state.tables();
-    let attempt = tables.attempts.get(handle)?;
+    let attempt = tables.attempts().get(handle)?;
     let AttemptState::Ended { reason, .. } = &attempt.state else { return None };
-    let task = tables.tasks.get(attempt.task).filter(|_| !reason.is_success())?;
-    let step = tables.steps.get(task.step)?;
+    let task = tables.tasks().get(attempt.task).filter(|_| !reason.is_success())?;
+    let step = tables.steps().get(task.step)?;
     let (mut entry, spec) = (HistoryLine::of_run(state, step.run)?, state.task_spec(step));
     entry.source = Source {
         task: spec.name.clone(),
         index: (spec.count != Count::Single).then_some(task.index),
         attempt: attempt.number,
-        node: tables.nodes.get(attempt.node).map(|node| node.name.clone()).unwrap_or_default(),
+        node: tables.nodes().get(attempt.node).map(|node| node.name.clone()).unwrap_or_default(),
         ..entry.source
     };
-    let note = tables.progress.get(&handle).map(|progress| &progress.note).filter(|note| !note.is_empty());
+    let note = tables.progress().get(&handle).map(|progress| &progress.note).filter(|note| !note.is_empty());
     let mut text =
         format!("task finished: {reason}{}", note.map(|note| format!(": {note}")).unwrap_or_default())
             .into_bytes();
@@ -221,20 +225,20 @@ fn from_attempt_result(state: &State, handle: AttemptHandle, vault: Option<&Vaul
 
 impl HistoryLine {
     fn of_job(state: &State, job: JobHandle) -> Option<HistoryLine> {
-        let job = state.tables().jobs.get(job)?;
+        let job = state.tables().jobs().get(job)?;
         let source = Source { job: job.name.clone(), ..Source::default() };
         Some(HistoryLine { tenant: state.tenant(job.tenant).name.clone(), source, text: String::new() })
     }
 
     fn of_run(state: &State, run: RunHandle) -> Option<HistoryLine> {
-        let run = state.tables().runs.get(run)?;
+        let run = state.tables().runs().get(run)?;
         let mut entry = HistoryLine::of_job(state, run.job)?;
         entry.source.run = run.id.to_string();
         Some(entry)
     }
 
     fn of_node(state: &State, node: NodeHandle) -> Option<HistoryLine> {
-        let source = Source { node: state.tables().nodes.get(node)?.name.clone(), ..Source::default() };
+        let source = Source { node: state.tables().nodes().get(node)?.name.clone(), ..Source::default() };
         Some(HistoryLine { source, ..HistoryLine::default() })
     }
 

@@ -133,7 +133,7 @@ impl Channels<'_> {
 /// Returns true if a tenant defines a channel with this name itself.
 pub(super) fn is_tenant_channel(state: &State, tenant: &str, name: &str) -> bool {
     let key = state.tenant_named(tenant).map(|tenant| (tenant, format!("{CHANNEL_PREFIX}{name}")));
-    key.is_some_and(|key| state.tables().secrets.get(&key).is_some())
+    key.is_some_and(|key| state.tables().secrets().get(&key).is_some())
 }
 
 /// Returns a tenant's own channel, or `None` if it has none with this name.
@@ -144,7 +144,7 @@ pub(super) fn tenant_channel(
     name: &str,
 ) -> Option<Result<Channel, String>> {
     let name = format!("{CHANNEL_PREFIX}{name}");
-    let secret = state.tables().secrets.get(&(state.tenant_named(tenant)?, name.clone()))?;
+    let secret = state.tables().secrets().get(&(state.tenant_named(tenant)?, name.clone()))?;
     Some(match vault.and_then(|vault| vault.decrypt(tenant, &name, &secret.ciphertext)) {
         Some(definition) => parse_definition(&definition),
         None => Err("cannot decrypt the channel; set it again with `berth channel set`".to_owned()),

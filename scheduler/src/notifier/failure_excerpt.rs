@@ -83,7 +83,7 @@ impl FailureExcerpt {
     /// Returns `None` if the run was compacted.
     pub(super) fn last_task(state: &State, run: RunId) -> Option<FailureExcerpt> {
         let run = state.run(state.run_with_id(run)?);
-        let steps = run.step_handles().filter_map(|step| state.tables().steps.get(step));
+        let steps = run.step_handles().filter_map(|step| state.tables().steps().get(step));
         let attempts: Vec<AttemptHandle> = steps.filter_map(|step| state.latest_attempt(step, 0)).collect();
         FailureExcerpt::of(state, *attempts.last()?)
     }
@@ -97,8 +97,8 @@ impl FailureExcerpt {
         let attempt = state.attempt(handle);
         let task = state.task(attempt.task);
         let spec = state.task_spec(state.step(task.step));
-        let node = state.tables().nodes.get(attempt.node);
-        let progress = state.tables().progress.get(&handle);
+        let node = state.tables().nodes().get(attempt.node);
+        let progress = state.tables().progress().get(&handle);
         FailureExcerpt {
             task: spec.name.clone(),
             index: (spec.count != Count::Single).then_some(task.index),
@@ -142,7 +142,7 @@ impl FailureExcerpt {
 
 /// Returns the time at which a failed task's last attempt finished, or `None` for other tasks.
 fn failed_at(state: &State, task: TaskHandle) -> Option<Timestamp> {
-    let task = state.tables().tasks.get(task)?;
+    let task = state.tables().tasks().get(task)?;
     match (&task.state, &state.attempt(task.latest_attempt()?).state) {
         (TaskState::Ended(EndReason::Succeeded | EndReason::Skipped(_) | EndReason::Cancelled(_)), _) => None,
         (TaskState::Ended(_), AttemptState::Ended { at, .. }) => Some(*at),

@@ -39,7 +39,7 @@ impl InFlight {
         let mut by_tenant = BTreeMap::<_, usize>::new();
         // A tenant's own channel is unrelated to other channels of that name.
         let channel = |Notification { tenant, channel: name, .. }: &Notification| {
-            let secret = |owner| state.tables().secrets.get(&(owner, format!("{CHANNEL_PREFIX}{name}")));
+            let secret = |owner| state.tables().secrets().get(&(owner, format!("{CHANNEL_PREFIX}{name}")));
             (state.tenant_named(tenant).filter(|owner| secret(*owner).is_some()), name.clone())
         };
         let mut by_channel = BTreeMap::<_, usize>::new();
@@ -53,7 +53,7 @@ impl InFlight {
             if self.notifications.len() >= IN_FLIGHT_MAX {
                 break;
             }
-            let Some(notification) = state.tables().notifications.get(&handle) else { continue };
+            let Some(notification) = state.tables().notifications().get(&handle) else { continue };
             let of_channel = by_channel.entry(channel(notification)).or_default();
             let is_next = || {
                 Sequence::of(notification).is_none_or(|sequence| (*oldest).get(&sequence) == Some(&handle))
@@ -97,7 +97,7 @@ impl Sequence<'_> {
 fn oldest_pending(state: &State) -> BTreeMap<Sequence<'_>, NotificationHandle> {
     let mut oldest = BTreeMap::new();
     for handle in state.index().notifications_due(Timestamp::MAX) {
-        let notification = state.tables().notifications.get(&handle);
+        let notification = state.tables().notifications().get(&handle);
         if let Some(sequence) = notification.and_then(|notification| Sequence::of(notification)) {
             let first = oldest.entry(sequence).or_insert(handle);
             *first = handle.min(*first);
@@ -109,6 +109,7 @@ fn oldest_pending(state: &State) -> BTreeMap<Sequence<'_>, NotificationHandle> {
 #[cfg(test)]
 mod tests {
     use berth_state::Tables;
+    use berth_state::testing::Fixture;
     use berth_types::id::TenantHandle;
     use berth_types::model::{NotificationEvent, NotificationState, Secret, Tenant};
 
@@ -130,7 +131,9 @@ mod tests {
     fn outbox(channels: impl IntoIterator<Item = &'static str>) -> State {
         let mut tables = Tables::new();
         for (number, channel) in (0u64..).zip(channels) {
-            tables.notifications.insert(NotificationHandle(number), Arc::new(test_notification(channel)));
+            Fixture(&mut tables)
+                .notifications()
+                .insert(NotificationHandle(number), Arc::new(test_notification(channel)));
         }
         State::from_tables(tables)
     }
@@ -159,7 +162,9 @@ mod tests {
                 if number == 0 {
                     notification.state = first;
                 }
-                tables.notifications.insert(NotificationHandle(number), Arc::new(notification));
+                Fixture(&mut tables)
+                    .notifications()
+                    .insert(NotificationHandle(number), Arc::new(notification));
             }
             let started = InFlight::default().start_due(&State::from_tables(tables), Timestamp(1));
             started.into_iter().map(|(handle, _)| handle.0).collect::<Vec<_>>()
@@ -179,7 +184,7 @@ mod tests {
     #[test]
     fn own_channel_does_not_share_slots_with_others_of_its_name() {
         let mut tables = outbox(std::iter::repeat_n("ops", 100)).tables().clone();
-        tables.tenants.insert(TenantHandle(0), Tenant::new("good".to_owned()));
+        Fixture(&mut tables).tenants().insert(TenantHandle(0), Tenant::new("good".to_owned()));
         let secret = Secret {
             ciphertext: Default::default(),
             version: 1,
@@ -187,10 +192,10 @@ mod tests {
             by: String::new(),
             previous: Vec::new(),
         };
-        tables.secrets.insert((TenantHandle(0), format!("{CHANNEL_PREFIX}ops")), secret);
+        Fixture(&mut tables).secrets().insert((TenantHandle(0), format!("{CHANNEL_PREFIX}ops")), secret);
         let own = Arc::new(Notification { tenant: "good".to_owned(), ..test_notification("ops") });
         for number in 100..200 {
-            tables.notifications.insert(NotificationHandle(number), Arc::clone(&own));
+            Fixture(&mut tables).notifications().insert(NotificationHandle(number), Arc::clone(&own));
         }
         let started = InFlight::default().start_due(&State::from_tables(tables), Timestamp(1));
         assert_eq!(started.len(), 2 * PER_CHANNEL_MAX);
@@ -205,9 +210,9 @@ mod tests {
     #[test]
     fn backlog_of_one_tenant_does_not_delay_another() {
         let mut tables = outbox(std::iter::repeat_n("ops", 100)).tables().clone();
-        tables.tenants.insert(TenantHandle(0), Tenant::new("good".to_owned()));
+        Fixture(&mut tables).tenants().insert(TenantHandle(0), Tenant::new("good".to_owned()));
         let other = Notification { tenant: "good".to_owned(), ..test_notification("ops") };
-        tables.notifications.insert(NotificationHandle(100), Arc::new(other));
+        Fixture(&mut tables).notifications().insert(NotificationHandle(100), Arc::new(other));
         let started = InFlight::default().start_due(&State::from_tables(tables), Timestamp(1));
         assert_eq!(
             (started.len(), started[PER_CHANNEL_MAX].0),

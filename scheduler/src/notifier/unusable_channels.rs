@@ -24,7 +24,7 @@ impl ChannelsInSpecs {
     /// Returns the channels that specs reference, rescanning the specs only if they have changed. The result
     /// may include channels used only by older job versions.
     fn of(&self, state: &State) -> BTreeSet<String> {
-        let (specs, known) = (&state.tables().specs, self.0.load_full());
+        let (specs, known) = (state.tables().specs(), self.0.load_full());
         if known.0 == specs.hash().sum() {
             return known.1.clone();
         }
@@ -39,7 +39,7 @@ impl ChannelsInSpecs {
 /// Returns an alarm message for each unusable channel. Blocks on file I/O.
 pub(crate) fn alarms(state: &State, in_specs: &ChannelsInSpecs, file: Option<&Path>) -> Vec<String> {
     let in_specs = in_specs.of(state);
-    let of_tenants = state.tables().tenants.iter().flat_map(|(_, tenant)| &tenant.notify);
+    let of_tenants = state.tables().tenants().iter().flat_map(|(_, tenant)| &tenant.notify);
     let named: BTreeSet<&str> =
         in_specs.iter().chain(of_tenants.map(|notify| &notify.channel)).map(String::as_str).collect();
     let channels = match Channels::read(file) {
@@ -98,12 +98,12 @@ fn users<'a>(state: &'a State, channels: &BTreeSet<&'a str>) -> BTreeMap<&'a str
     let needs_file = |tenant: &str, channel: &str| {
         channels.contains(channel) && !is_tenant_channel(state, tenant, channel)
     };
-    for (_, tenant) in state.tables().tenants.iter() {
+    for (_, tenant) in state.tables().tenants().iter() {
         for notify in tenant.notify.iter().filter(|notify| needs_file(&tenant.name, &notify.channel)) {
             users.entry(&*notify.channel).or_insert_with(|| format!("tenant {}", tenant.name));
         }
     }
-    for ((tenant, name), job) in state.index().jobs.iter().filter(|(_, job)| !state.is_template(**job)) {
+    for ((tenant, name), job) in state.index().jobs().iter().filter(|(_, job)| !state.is_template(**job)) {
         let notify = state.spec(state.job(*job).spec).notify.iter().flatten();
         for notify in notify.filter(|notify| needs_file(&state.tenant(*tenant).name, &notify.channel)) {
             let job = || format!("job {}/{name}", state.tenant(*tenant).name);

@@ -102,7 +102,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
         }
         Command::Accept(windows) => windows_event("accept windows of job", windows, None),
         Command::ControlBatch { id, action } => {
-            let batch = state.tables().batches.get(id)?;
+            let batch = state.tables().batches().get(id)?;
             let action = format!("{} {}", action.as_str(), batch.work.as_str());
             let tenant = &state.tenant(batch.tenant).name;
             as_work_event(audit_event(tenant, &action, &batch.job, [format!("batch {id}")]))
@@ -184,7 +184,7 @@ fn describe(state: &State, command: &Command) -> Option<AuditEvent> {
             audit_event(tenant, "revoke token", name, created.map(|(_, name)| format!("{verb} {name}")))
         }
         Command::ConfirmSkip { index } => {
-            state.tables().skipped_entries.get(index).filter(|skipped| skipped.confirmed.is_none())?;
+            state.tables().skipped_entries().get(index).filter(|skipped| skipped.confirmed.is_none())?;
             cluster_event("skip log entry", &index.to_string())
         }
         Command::RequireAuth => cluster_event("require auth", ""),
@@ -301,9 +301,9 @@ pub(crate) fn run_event(
 ) -> AuditEvent {
     let job = match state.run_with_id(run) {
         Some(handle) => Some(state.run(handle).job),
-        None => state.tables().summaries.get(&run).map(|summary| summary.job),
+        None => state.tables().summaries().get(&run).map(|summary| summary.job),
     };
-    let job = job.and_then(|job| state.tables().jobs.get(job));
+    let job = job.and_then(|job| state.tables().jobs().get(job));
     let tenant = job.map_or("", |job| state.tenant(job.tenant).name.as_str());
     let of_job = job.map(|job| format!("job {}", job.name));
     let lines = of_job.into_iter().chain(lines);
@@ -323,7 +323,7 @@ fn windows_event(
 pub(crate) fn tokens_created_by(state: &State, tenant: &str, name: &str) -> Vec<(TokenHash, String)> {
     let Some(root) = state.find_token(tenant, name) else { return Vec::new() };
     let named = state.token_descendants(root).into_iter().filter_map(|hash| {
-        let token = state.tables().tokens.get(&hash)?;
+        let token = state.tables().tokens().get(&hash)?;
         Some((hash, state.token_name(token.tenant, &token.name)))
     });
     named.collect()
@@ -334,7 +334,7 @@ const DELETE_SECRET: &str = "delete secret";
 
 /// Counts how often a secret was set or deleted after `since`, according to the retained audit events.
 pub(crate) fn count_secret_changes(state: &State, tenant: &str, name: &str, since: Timestamp) -> usize {
-    let records = state.tables().job_audit_log.range(0..).rev().map(|(_, record)| record);
+    let records = state.tables().job_audit_log().range(0..).rev().map(|(_, record)| record);
     let audit_events = records.take_while(|record| record.at > since).map(|record| &record.audit_event);
     audit_events
         .filter(|audit_event| {

@@ -34,7 +34,7 @@ fn subjects(state: &State, envelope: &Envelope) -> BTreeSet<String> {
     let named = |tenant: &str, job: &str| format!("tenant {tenant}, job {job}");
     let of_tenant = |tenant: TenantHandle| format!("tenant {}", state.tenant(tenant).name);
     let of_job =
-        |job: JobHandle| tables.jobs.get(job).map(|job| named(&state.tenant(job.tenant).name, &job.name));
+        |job: JobHandle| tables.jobs().get(job).map(|job| named(&state.tenant(job.tenant).name, &job.name));
     let of_task = |task: TaskHandle| of_job(state.run(state.step(state.step_of(task)?).run).job);
     match &envelope.command {
         Command::Submit(Submit { tenant, job, .. }) => [named(tenant, job)].into(),
@@ -46,16 +46,16 @@ fn subjects(state: &State, envelope: &Envelope) -> BTreeSet<String> {
             placements.iter().filter_map(|placement| of_task(placement.task)).collect()
         }
         Command::Report(report) => {
-            let attempts = report.reports.iter().filter_map(|report| tables.attempts.get(report.attempt));
+            let attempts = report.reports.iter().filter_map(|report| tables.attempts().get(report.attempt));
             attempts.filter_map(|attempt| of_task(attempt.task)).collect()
         }
         Command::Fire(fires) => fires.iter().filter_map(|fire| of_job(fire.job)).collect(),
         Command::SetIntervals(intervals) => {
-            intervals.iter().filter_map(|interval| of_job(tables.runs.get(interval.run)?.job)).collect()
+            intervals.iter().filter_map(|interval| of_job(tables.runs().get(interval.run)?.job)).collect()
         }
         Command::ResolveConditions(results) => {
-            let steps = results.iter().filter_map(|result| tables.steps.get(result.step));
-            steps.filter_map(|step| of_job(tables.runs.get(step.run)?.job)).collect()
+            let steps = results.iter().filter_map(|result| tables.steps().get(result.step));
+            steps.filter_map(|step| of_job(tables.runs().get(step.run)?.job)).collect()
         }
         Command::Advance => {
             let with_timers =
@@ -90,7 +90,7 @@ impl Log {
 
     fn next_unconfirmed(&self, confirmed: &BTreeSet<u64>) -> Option<u64> {
         let view = self.latest();
-        let mut entries = view.state.tables().skipped_entries.iter();
+        let mut entries = view.state.tables().skipped_entries().iter();
         let next =
             entries.find(|(index, skipped)| skipped.is_held(view.state.time()) && !confirmed.contains(index));
         next.map(|(index, _)| *index)

@@ -38,7 +38,7 @@ pub(crate) fn log_events(before: &State, after: &State, events: &[StateEvent]) {
     for event in events {
         match *event {
             StateEvent::RunCreated { run, id } => {
-                let job = after.tables().runs.get(run).map(|run| after.job(run.job));
+                let job = after.tables().runs().get(run).map(|run| after.job(run.job));
                 let tenant = job.map(|job| after.tenant(job.tenant).name.as_str());
                 debug!(run = %id, tenant, job = job.map(|job| job.name.as_str()), "run created");
             }
@@ -64,14 +64,14 @@ pub(crate) fn log_events(before: &State, after: &State, events: &[StateEvent]) {
 /// Logs a change to an attempt. Falls back to the earlier state, because the entry that finishes an attempt
 /// may also compact its record.
 fn log_change(before: &State, after: &State, attempt: AttemptHandle, message: &str) {
-    let state = if after.tables().attempts.get(attempt).is_some() { after } else { before };
+    let state = if after.tables().attempts().get(attempt).is_some() { after } else { before };
     log_attempt(state, attempt, message);
 }
 
 /// Logs a message with the IDs of an attempt. Does nothing if the state no longer has the attempt.
 pub(crate) fn log_attempt(state: &State, handle: AttemptHandle, message: &str) {
-    let Some(attempt) = state.tables().attempts.get(handle) else { return };
-    let Some(task) = state.tables().tasks.get(attempt.task) else { return };
+    let Some(attempt) = state.tables().attempts().get(handle) else { return };
+    let Some(task) = state.tables().tasks().get(attempt.task) else { return };
     let step = state.step(task.step);
     let result =
         if let AttemptState::Ended { reason, .. } = &attempt.state { Some(reason.as_str()) } else { None };
@@ -102,5 +102,5 @@ pub(crate) fn log_placements(state: &State, placements: &[Placement]) {
 }
 
 fn node_name(state: &State, node: NodeHandle) -> Option<&str> {
-    state.tables().nodes.get(node).map(|node| node.name.as_str())
+    state.tables().nodes().get(node).map(|node| node.name.as_str())
 }

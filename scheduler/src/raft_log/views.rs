@@ -166,8 +166,8 @@ impl Publisher {
         for event in outcomes.iter().flat_map(|(_, outcome)| &outcome.events) {
             let StateEvent::AttemptPlaced { attempt, .. } = event else { continue };
             // A later entry of the batch may have removed the attempt.
-            let Some(attempt) = state.tables().attempts.get(*attempt) else { continue };
-            let Some(task) = state.tables().tasks.get(attempt.task) else { continue };
+            let Some(attempt) = state.tables().attempts().get(*attempt) else { continue };
+            let Some(task) = state.tables().tasks().get(attempt.task) else { continue };
             let step = state.step(task.step);
             if attempt.number == 1 && state.task_spec(step).after.is_empty() {
                 let waited = attempt.placed.since(state.run(step.run).created);

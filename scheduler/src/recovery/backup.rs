@@ -118,7 +118,7 @@ impl Backup {
     pub fn missing_blobs(&self) -> usize {
         self.state
             .tables()
-            .blobs
+            .blobs()
             .iter()
             .filter(|(key, record)| record.users > 0 && !self.blobs.contains(*key))
             .count()

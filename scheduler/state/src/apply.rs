@@ -7,49 +7,27 @@
 //! The cost of an entry is bounded: no function recurses over a graph that users define, and work beyond the entry's
 //! budget continues in later entries (`docs/adr/0076`).
 
-mod access;
 mod advance;
-mod backup;
-mod blob;
-mod budget;
-mod clock;
-mod data;
-mod job;
-mod kv;
-mod level;
-mod node;
-mod notification;
-pub mod poison;
-mod restore;
-mod retention;
-mod run;
-mod semaphore;
-mod service;
-mod task;
-mod tenant;
-mod trigger;
-mod work;
+mod payer;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
+pub(crate) mod work;
 
-pub use job::after;
-pub use job::instances::{Forecast, forecast_instances, instance_error};
-pub use trigger::backfill;
-pub(crate) use trigger::joined_run_id;
-
-use std::collections::BTreeSet;
-use std::ops::Range;
-
-use berth_types::command::event::StateEvent;
 use berth_types::command::reply::{Applied, Rejection, Reply};
 use berth_types::command::{Command, Envelope};
 use berth_types::encoding::hash;
-use berth_types::id::{EntryId, RequestId, StepHandle, TenantHandle};
+use berth_types::id::{EntryId, RequestId};
 use berth_types::model::RequestRecord;
-use berth_types::time::Timestamp;
 
-use crate::State;
-use budget::Budget;
+use self::advance::advance;
+use self::work::process_work_items;
+use crate::store::Change;
+use crate::{State, cluster, lineage, notifications, recovery, runs, services, store, triggers};
+
+pub use crate::recovery::poison;
+pub use crate::runs::job::after;
+pub use crate::runs::{Forecast, forecast_instances, instance_error};
+pub use crate::triggers::backfill;
 
 /// Applies the command in one log entry. The state is left unchanged if the command's term or cluster epoch
 /// is stale, if its idempotency key has already been processed, or if it repeats a skipped entry.
@@ -70,29 +48,27 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
     }
     let fingerprint = envelope.request.map(|_| hash::fingerprint(&envelope.command));
     let payer = state.payer(envelope.origin, &envelope.command);
-    let to_retry = job::instances::tenant_to_retry(state, &envelope.command);
+    let to_retry = runs::tenant_to_retry(state, &envelope.command);
 
-    let mut change = Change::new(state, entry, envelope.actor);
-    change.is_adopting = matches!(envelope.command, Command::Adopt);
-    change.advance_clock(envelope.time);
-    let compaction = change.state.next_to_compact().map(|(at, _)| at);
-    match change.dispatch(envelope.command) {
+    let mut cx = Change::new(state, entry, envelope.actor);
+    cx.is_adopting = matches!(envelope.command, Command::Adopt);
+    recovery::advance_clock(&mut cx, envelope.time);
+    let compaction = cx.state.next_to_compact().map(|(at, _)| at);
+    match dispatch(&mut cx, envelope.command) {
         Ok(reply) => {
             if let Some(tenant) = to_retry {
-                change.retry_instances(tenant);
+                runs::retry_instances(&mut cx, tenant);
             }
-            change.process_work_items();
-            change.rearm_compaction(compaction);
+            process_work_items(&mut cx);
+            runs::rearm_compaction(&mut cx, compaction);
             if let Some(audit_event) = envelope.audit_event {
-                change.record_audit_event(audit_event, envelope.from, payer);
+                cluster::record_audit_event(&mut cx, audit_event, envelope.from, payer);
             }
             if let Some((key, fingerprint)) = envelope.request.zip(fingerprint) {
-                change.cache_reply(
-                    key,
-                    RequestRecord { fingerprint, reply: reply.clone(), at: change.now, payer },
-                );
+                let record = RequestRecord { fingerprint, reply: reply.clone(), at: cx.now, payer };
+                store::cache_reply(&mut cx, key, record);
             }
-            Applied { reply, events: change.events, at: change.now }
+            Applied { reply, events: cx.events, at: cx.now }
         }
         // Rejections are not cached, so a retry of the same request may succeed.
         Err(rejection) => rejected(rejection),
@@ -102,7 +78,7 @@ pub fn apply(state: &mut State, entry: EntryId, envelope: Envelope) -> Applied {
 /// Returns the cached reply for an idempotency key, or `None` if the key is new. The reply is a rejection if
 /// the key was used for a different command.
 pub fn cached_reply(state: &State, key: RequestId, command: &Command) -> Option<Reply> {
-    let record = state.tables.requests.get(&key)?;
+    let record = state.tables.requests().get(&key)?;
     // The actor is not compared: anonymous clients are identified by address, and a retry through another
     // server may come from a different address.
     if record.fingerprint == hash::fingerprint(command) {
@@ -112,163 +88,107 @@ pub fn cached_reply(state: &State, key: RequestId, command: &Command) -> Option<
     }
 }
 
-/// Context for applying one command: the state being modified and the events emitted so far.
-struct Change<'a> {
-    state: &'a mut State,
-    entry: EntryId,
-    now: Timestamp,
-    actor: String,
-    budget: Budget,
-    /// The tenants whose work queues are served at the end of the command.
-    queues: BTreeSet<TenantHandle>,
-    /// The tenant whose work item is being processed.
-    serving: Option<TenantHandle>,
-    /// Steps to open (make available for placement) at the end of the command. They are opened in a loop
-    /// instead of recursively, because a chain of empty steps can be long.
-    to_open: Vec<StepHandle>,
-    /// The indexes of blocked tasks to reconsider in the same loop. Reconsidering a task needlessly is harmless.
-    to_release: Vec<(StepHandle, Range<u32>)>,
-    /// Set while replaying work that ran before a restore, because its notifications were already sent.
-    suppress_notifications: bool,
-    /// True if the command is adding attempts that agents reported after a restore to the state.
-    is_adopting: bool,
-    events: Vec<StateEvent>,
-}
-
-impl<'a> Change<'a> {
-    fn new(state: &'a mut State, entry: EntryId, actor: String) -> Change<'a> {
-        Change {
-            now: state.tables.header.time,
-            entry,
-            actor,
-            budget: Budget::new(state.limits.transitions),
-            queues: BTreeSet::new(),
-            serving: None,
-            to_open: Vec::new(),
-            to_release: Vec::new(),
-            suppress_notifications: false,
-            is_adopting: false,
-            events: Vec::new(),
-            state,
+fn dispatch(cx: &mut Change<'_>, command: Command) -> Result<Reply, Rejection> {
+    match command {
+        Command::ApplyTenant(spec) => cluster::apply_tenant(cx, spec),
+        Command::ApplyTenants { tenants, force } => cluster::apply_tree(cx, tenants, force),
+        Command::DeleteTenant { name } => cluster::delete_tenant(cx, name),
+        Command::Reserve(changes) => Ok(runs::reserve_all(cx, changes)),
+        Command::Submit(submit) => runs::submit(cx, submit),
+        Command::StopJob { tenant, job } => runs::stop_job(cx, &tenant, &job),
+        Command::CancelRun { run, skip_finally } => runs::cancel_run_with_id(cx, run, skip_finally),
+        Command::KillRun { run } => runs::kill_run(cx, run),
+        Command::RegisterNode(registration) => cluster::register_node(cx, registration),
+        Command::MarkNodeLost { node, epoch } => cluster::lose_node(cx, node, epoch),
+        Command::CordonNode { node } => cluster::cordon_node(cx, &node),
+        Command::DrainNode { node, drain } => cluster::request_drain(cx, &node, drain),
+        Command::RemoveNode { node, dead: false } => cluster::remove_node(cx, &node),
+        Command::RemoveNode { node, dead: true } => cluster::declare_dead(cx, &node),
+        Command::Place(placements) => Ok(runs::place_all(cx, &placements)),
+        Command::Report(report) => runs::apply_report(cx, report),
+        Command::Fire(fires) => Ok(triggers::fire_all(cx, fires)),
+        Command::SetIntervals(intervals) => Ok(runs::set_intervals(cx, intervals)),
+        Command::ResolveConditions(results) => Ok(match recovery::replayed_run(cx.state) {
+            Some(replayed) => recovery::replay_conditions(cx, replayed, results),
+            None => runs::resolve_conditions(cx, results),
+        }),
+        Command::Advance => Ok(advance(cx)),
+        // The caller of `apply` compares the hash. The command changes nothing.
+        Command::CheckHash { .. } => Ok(Reply::Done),
+        Command::ConfirmSkip { index } => Ok(recovery::confirm_skip(cx, index)),
+        Command::AbandonAttempts { node, epoch, disconnected_for: silent_for } => {
+            cluster::abandon_expired_attempts(cx, node, epoch, silent_for)
         }
-    }
-
-    fn dispatch(&mut self, command: Command) -> Result<Reply, Rejection> {
-        match command {
-            Command::ApplyTenant(spec) => self.apply_tenant(spec),
-            Command::ApplyTenants { tenants, force } => self.apply_tree(tenants, force),
-            Command::DeleteTenant { name } => self.delete_tenant(name),
-            Command::Reserve(changes) => Ok(self.reserve_all(changes)),
-            Command::Submit(submit) => self.submit(submit),
-            Command::StopJob { tenant, job } => self.stop_job(&tenant, &job),
-            Command::CancelRun { run, skip_finally } => self.cancel_run_with_id(run, skip_finally),
-            Command::KillRun { run } => self.kill_run(run),
-            Command::RegisterNode(registration) => self.register_node(registration),
-            Command::MarkNodeLost { node, epoch } => self.lose_node(node, epoch),
-            Command::CordonNode { node } => self.cordon_node(&node),
-            Command::DrainNode { node, drain } => self.request_drain(&node, drain),
-            Command::RemoveNode { node, dead: false } => self.remove_node(&node),
-            Command::RemoveNode { node, dead: true } => self.declare_dead(&node),
-            Command::Place(placements) => Ok(self.place_all(&placements)),
-            Command::Report(report) => self.apply_report(report),
-            Command::Fire(fires) => Ok(self.fire_all(fires)),
-            Command::SetIntervals(intervals) => Ok(self.set_intervals(intervals)),
-            Command::ResolveConditions(results) => Ok(match self.state.replayed_run() {
-                Some(replayed) => self.replay_conditions(replayed, results),
-                None => self.resolve_conditions(results),
-            }),
-            Command::Advance => Ok(self.advance()),
-            // The caller of `apply` compares the hash. The command changes nothing.
-            Command::CheckHash { .. } => Ok(Reply::Done),
-            Command::ConfirmSkip { index } => Ok(self.confirm_skip(index)),
-            Command::AbandonAttempts { node, epoch, disconnected_for: silent_for } => {
-                self.abandon_expired_attempts(node, epoch, silent_for)
-            }
-            Command::AdmitNode { node } => self.admit_node(&node),
-            Command::ChangeIdentity { node, change } => self.change_identity(&node, change),
-            Command::ReencryptSecrets(values) => Ok(self.reencrypt_secrets(values)),
-            Command::ApplyPool(spec) => self.apply_pool(spec),
-            Command::DeletePool { pool } => self.delete_pool(pool),
-            Command::Scale(changes) => Ok(self.scale(changes)),
-            Command::SetMaintenance { duration: span } => self.set_maintenance(span),
-            Command::SetStopAfter { seconds } => self.set_stop_after(seconds),
-            Command::PauseJob { tenant, job, pause } => self.pause_job(&tenant, &job, pause),
-            Command::SetCalendar { tenant, name, calendar } => self.set_calendar(&tenant, name, calendar),
-            Command::DeleteCalendar { tenant, name } => self.delete_calendar(tenant, name),
-            Command::Backfill(request) => self.backfill(request),
-            Command::Repair(request) => self.repair(&request),
-            Command::ControlBatch { id, action } => self.control_batch(id, action),
-            Command::Accept(windows) => self.accept(&windows),
-            Command::Emit(emit) => self.emit_trigger_event(emit),
-            Command::DeleteJob { tenant, job } => self.delete_job(&tenant, &job),
-            Command::RetryRun(retry) => self.retry_run(&retry),
-            Command::MarkTask(mark) => self.mark_task(&mark),
-            Command::StartControlTasks(starts) => Ok(self.start_control_tasks(starts)),
-            Command::DecideApproval(request) => self.decide_approval(&request),
-            Command::SetSemaphore { tenant, name, permits, description } => {
-                self.set_semaphore(&tenant, name, permits, description)
-            }
-            Command::DeleteSemaphore { tenant, name } => self.delete_semaphore(&tenant, name),
-            Command::ControlService { tenant, service, action } => {
-                self.control_service(&tenant, &service, action)
-            }
-            Command::DecideServices(decisions) => Ok(self.decide_services(decisions)),
-            Command::RecordHealth(report) => self.record_health(report),
-            Command::WriteKv { attempt, write, requested_ms } => self.write_kv(attempt, write, requested_ms),
-            Command::ExpireSessions(sessions) => Ok(self.expire_sessions(&sessions)),
-            Command::RaiseLevel(level) => Ok(self.raise_level(level)),
-            Command::SetRetention(change) => self.set_retention(change),
-            Command::SetStateMemory { bytes } => self.set_state_memory(bytes),
-            Command::SetUserIds(ids) => self.set_user_ids(ids),
-            Command::ResetClock(time) => Ok(self.reset_clock(time)),
-            Command::ReserveBlobs { tenant, blobs } => self.reserve_blobs(&tenant, &blobs),
-            Command::CommitBlobs(commit) => self.commit_blobs(commit),
-            Command::CollectBlobs => Ok(self.collect_blobs()),
-            Command::SetBlobSpace { bytes } => self.set_blob_space(bytes),
-            Command::CreateToken(spec) => self.create_token(spec),
-            Command::RevokeToken { tenant, name, keep_created: false } => {
-                self.revoke_token_tree(&tenant, &name)
-            }
-            Command::RevokeToken { tenant, name, keep_created: true } => {
-                self.revoke_token_only(&tenant, &name)
-            }
-            Command::RecordTokenUse(tokens) => Ok(self.record_token_use(&tokens)),
-            Command::StartBackups => Ok(self.start_backups()),
-            Command::RecordBackup(as_of) => Ok(self.record_backup(as_of)),
-            Command::RecordRecoveredAttempts(traces) => self.store_recovered_attempts(traces),
-            Command::Resume { force, catch_up } => self.resume(force, catch_up),
-            Command::Adopt => Ok(self.adopt_all()),
-            Command::RequireAuth => Ok(self.require_auth()),
-            // This command only carries the audit event in its envelope.
-            Command::RecordAudit(_) => Ok(Reply::Done),
-            Command::SetSecret { tenant, name, ciphertext: sealed, store } => {
-                self.set_secret(&tenant, name, sealed, store)
-            }
-            Command::DeleteSecret { tenant, name } => self.delete_secret(&tenant, name),
-            Command::DeleteVolume { tenant, volume } => self.delete_volume(&tenant, &volume),
-            Command::RecordDeliveries(deliveries) => Ok(self.record_deliveries(deliveries)),
-            Command::RetryNotifications(notifications) => Ok(self.retry_notifications(&notifications)),
-            Command::TestChannel { channel, tenant } => Ok(self.test_channel(channel, tenant)),
+        Command::AdmitNode { node } => cluster::admit_node(cx, &node),
+        Command::ChangeIdentity { node, change } => cluster::change_identity(cx, &node, change),
+        Command::ReencryptSecrets(values) => Ok(cluster::reencrypt_secrets(cx, values)),
+        Command::ApplyPool(spec) => cluster::apply_pool(cx, spec),
+        Command::DeletePool { pool } => cluster::delete_pool(cx, pool),
+        Command::Scale(changes) => Ok(cluster::scale(cx, changes)),
+        Command::SetMaintenance { duration: span } => cluster::set_maintenance(cx, span),
+        Command::SetStopAfter { seconds } => cluster::set_stop_after(cx, seconds),
+        Command::PauseJob { tenant, job, pause } => runs::pause_job(cx, &tenant, &job, pause),
+        Command::SetCalendar { tenant, name, calendar } => {
+            triggers::set_calendar(cx, &tenant, name, calendar)
         }
-    }
-
-    /// Runs a change that may be rejected partway through, and rolls back its effects if it is.
-    fn atomically<T>(
-        &mut self,
-        change: impl FnOnce(&mut Self) -> Result<T, Rejection>,
-    ) -> Result<T, Rejection> {
-        let (state, events, to_open) = (self.state.clone(), self.events.len(), self.to_open.len());
-        change(self).inspect_err(|_| {
-            *self.state = state;
-            self.events.truncate(events);
-            self.to_open.truncate(to_open);
-        })
-    }
-
-    fn emit(&mut self, event: StateEvent) {
-        self.events.push(event);
-        if !self.state.tables.services.is_empty() {
-            self.wake_services(event);
+        Command::DeleteCalendar { tenant, name } => triggers::delete_calendar(cx, tenant, name),
+        Command::Backfill(request) => backfill(cx, request),
+        Command::Repair(request) => lineage::repair(cx, &request),
+        Command::ControlBatch { id, action } => triggers::control_batch(cx, id, action),
+        Command::Accept(windows) => lineage::accept(cx, &windows),
+        Command::Emit(emit) => triggers::emit_trigger_event(cx, emit),
+        Command::DeleteJob { tenant, job } => runs::delete_job(cx, &tenant, &job),
+        Command::RetryRun(retry) => runs::retry_run(cx, &retry),
+        Command::MarkTask(mark) => runs::mark_task(cx, &mark),
+        Command::StartControlTasks(starts) => Ok(runs::start_control_tasks(cx, starts)),
+        Command::DecideApproval(request) => runs::decide_approval(cx, &request),
+        Command::SetSemaphore { tenant, name, permits, description } => {
+            runs::set_semaphore(cx, &tenant, name, permits, description)
         }
+        Command::DeleteSemaphore { tenant, name } => runs::delete_semaphore(cx, &tenant, name),
+        Command::ControlService { tenant, service, action } => {
+            services::control_service(cx, &tenant, &service, action)
+        }
+        Command::DecideServices(decisions) => Ok(services::decide_services(cx, decisions)),
+        Command::RecordHealth(report) => services::record_health(cx, report),
+        Command::WriteKv { attempt, write, requested_ms } => {
+            services::write_kv(cx, attempt, write, requested_ms)
+        }
+        Command::ExpireSessions(sessions) => Ok(services::expire_sessions(cx, &sessions)),
+        Command::RaiseLevel(level) => Ok(cluster::raise_level(cx, level)),
+        Command::SetRetention(change) => runs::set_retention(cx, change),
+        Command::SetStateMemory { bytes } => store::set_state_memory(cx, bytes),
+        Command::SetUserIds(ids) => runs::set_user_ids(cx, ids),
+        Command::ResetClock(time) => Ok(recovery::reset_clock(cx, time)),
+        Command::ReserveBlobs { tenant, blobs } => cluster::reserve_blobs(cx, &tenant, &blobs),
+        Command::CommitBlobs(commit) => cluster::commit_blobs(cx, commit),
+        Command::CollectBlobs => Ok(cluster::collect_blobs(cx)),
+        Command::SetBlobSpace { bytes } => cluster::set_blob_space(cx, bytes),
+        Command::CreateToken(spec) => cluster::create_token(cx, spec),
+        Command::RevokeToken { tenant, name, keep_created: false } => {
+            cluster::revoke_token_tree(cx, &tenant, &name)
+        }
+        Command::RevokeToken { tenant, name, keep_created: true } => {
+            cluster::revoke_token_only(cx, &tenant, &name)
+        }
+        Command::RecordTokenUse(tokens) => Ok(cluster::record_token_use(cx, &tokens)),
+        Command::StartBackups => Ok(recovery::start_backups(cx)),
+        Command::RecordBackup(as_of) => Ok(recovery::record_backup(cx, as_of)),
+        Command::RecordRecoveredAttempts(traces) => recovery::store_recovered_attempts(cx, traces),
+        Command::Resume { force, catch_up } => recovery::resume(cx, force, catch_up),
+        Command::Adopt => Ok(recovery::adopt_all(cx)),
+        Command::RequireAuth => Ok(cluster::require_auth(cx)),
+        // This command only carries the audit event in its envelope.
+        Command::RecordAudit(_) => Ok(Reply::Done),
+        Command::SetSecret { tenant, name, ciphertext: sealed, store } => {
+            cluster::set_secret(cx, &tenant, name, sealed, store)
+        }
+        Command::DeleteSecret { tenant, name } => cluster::delete_secret(cx, &tenant, name),
+        Command::DeleteVolume { tenant, volume } => runs::delete_volume(cx, &tenant, &volume),
+        Command::RecordDeliveries(deliveries) => Ok(notifications::record_deliveries(cx, deliveries)),
+        Command::RetryNotifications(notifications) => {
+            Ok(notifications::retry_notifications(cx, &notifications))
+        }
+        Command::TestChannel { channel, tenant } => Ok(notifications::test_channel(cx, channel, tenant)),
     }
 }

@@ -5,12 +5,10 @@
 
 use std::sync::OnceLock;
 
-pub(crate) use berth_types::injected_bugs::is_injected;
 pub use berth_types::injected_bugs::{Bug, inject};
 
 /// The name of the job whose submission calls the function given to [`inject_crash`].
 pub const POISON_JOB: &str = "poison";
-
 const IS_ENABLED: bool = cfg!(debug_assertions);
 
 static CRASH: OnceLock<fn()> = OnceLock::new();

@@ -1,52 +1,43 @@
 //! Berth's replicated state machine, as a pure library.
 //!
 //! ```text
-//!   Command + log entry ──> apply ──> Reply + Events
-//!                             │
-//!                             v
-//!                           State (replicated tables + derived index)
-//!                             │
-//!                             v
-//!        queries: admission, due, outcomes, assignment, outputs, event_queue, lineage, metering, quota, shares, forecast
+//!   Command ──> apply ──> Reply + Events
+//!                 │
+//!                 v
+//!   recovery > services > lineage > triggers > notifications > runs > cluster > store
 //! ```
 //!
-//! [`apply`] maps `(state, command)` to `(state, reply, events)`, and [`invariants`] lists what must hold afterwards.
+//! [`apply`] passes each command, timer and work item to a subsystem. A subsystem writes only the tables that its `tables.rs`
+//! declares, and its root file lists its interface. It calls those to its right directly, and those to its left only through
+//! `hooks.rs` (ADR 151). Anyone may read through the methods of [`State`]. [`invariants`] lists what must always hold.
+//!
 //! The crate does no I/O, reads no clock, uses no randomness and never iterates in hash order, so every member computes
 //! the same state. `clippy.toml` enforces that. Placement and scaling decisions are in `berth-planner`.
 
-mod state;
-pub mod table;
+mod cluster;
+pub mod lineage;
+mod notifications;
+mod recovery;
+mod runs;
+pub mod services;
+mod store;
+mod triggers;
 
 pub mod apply;
+mod hooks;
 pub mod invariants;
-
-pub mod admission;
-pub mod assignment;
-pub mod blobs;
-pub mod conditions;
-pub mod control;
-pub mod discovery;
-pub mod due;
-pub mod forecast;
-mod groups;
-pub mod event_queue;
-pub mod kv;
-pub mod lineage;
-pub mod metering;
-pub mod outcomes;
-pub mod outputs;
-pub mod quota;
-mod results;
-pub mod run_services;
-pub mod semaphores;
-pub mod services;
-pub mod shares;
-pub mod templates;
+mod state;
 
 pub mod injected_bugs;
 pub mod testing;
 
-pub use state::{
-    Account, Affinity, Balance, CertificateStatus, Details, History, Index, NodeAllocation, Party, QueueKey,
-    QuotaTree, State, Tables, snapshot,
+pub use cluster::{CertificateStatus, blobs, quota};
+pub use recovery::{adoption, forecast};
+pub use runs::{
+    Affinity, Details, NodeAllocation, QueueKey, admission, assignment, conditions, control, metering,
+    outcomes, outputs, semaphores, templates,
 };
+pub use services::{discovery, kv, run_scoped};
+pub use state::{Index, State, Tables};
+pub use store::{Account, Balance, Party, QuotaTree, shares, snapshot, table};
+pub use triggers::{due, event_queue};

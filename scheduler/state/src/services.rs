@@ -3,11 +3,24 @@
 //! ```text
 //!   records ──> survey ──> the status of each instance ──> replacement ──> runs to create and cancel
 //! ```
-//! Both steps are pure. `apply/service.rs` carries out the result, and the API shows the same survey.
+//! Both steps are pure. `services/reconcile.rs` carries out the result, and the API shows the same survey.
 
 mod attempts;
-pub(crate) mod replacement;
+mod control;
+pub mod discovery;
+mod health;
+mod invariants;
+mod kept_capacity;
+pub mod kv;
+mod placement;
+mod reconcile;
+mod replacement;
+mod rollout;
+pub mod run_scoped;
 mod survey;
+mod tables;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -18,19 +31,42 @@ use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle};
 use berth_types::job_spec::{JobSpec, Leader, Replicas};
 use berth_types::model::{
     NodeState, Release, ReplaceCause, RolloutState, Run, RunState, Service, ServiceInstance, Task, TaskState,
+    Timer,
 };
 use berth_types::time::{Millis, Timestamp};
 
-pub(crate) use survey::{Slot, Survey};
+use self::kv::lock_holder;
+use self::survey::Survey;
+use crate::store::{Change, Shift};
+use crate::{State, runs};
 
-use crate::State;
+pub(crate) use self::control::{check_cancellable, control_service, decide_services};
+pub(crate) use self::discovery::{check_leader_lock, check_names, discovery, names_of_run};
+pub(crate) use self::health::{
+    apply_restart_policy, check_health_deadline, close_service_attempt, mark_ready_if_unchecked,
+    open_service_attempt, record_health, restart_hold,
+};
+pub(crate) use self::invariants::{check_services, disruptions_stay_within_budget};
+pub(crate) use self::kept_capacity::{hand_over_capacity, keep_capacity, use_kept_capacity};
+pub(crate) use self::kv::commands::{end_sessions_of, expire_sessions, release_service_data, write_kv};
+pub(crate) use self::kv::end_restored_sessions;
+pub(crate) use self::reconcile::{
+    adopt_instance, discard_instance_volumes, end_instance, may_adopt_run, reconcile_later,
+    reconcile_service, remove_service, update_leader, wake_node_dependent_services, wake_services,
+};
+pub(crate) use self::rollout::begin_rollout;
+pub(crate) use self::run_scoped::lifecycle::{
+    check_stall, sync_services, sync_services_later, watch_service,
+};
+pub(crate) use self::run_scoped::{check_services_fit, run_services, service_failure, service_rival};
+pub(crate) use self::tables::{OwnIndexes, OwnTables};
 
 /// The number of consecutive crashes that count as a crash loop.
 pub const CRASH_LOOP: u32 = 5;
 /// After this many consecutive crashes, an instance is stalled, and fails its update.
-pub(crate) const CRASHES_MAX: u32 = 3;
+const CRASHES_MAX: u32 = 3;
 /// An attempt that is ready for this long resets its task's crash count.
-pub(crate) const BACKOFF_RESET: Millis = Millis::from_secs(60);
+const BACKOFF_RESET: Millis = Millis::from_secs(60);
 
 /// A summary of a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -211,7 +247,7 @@ fn describe_stranded(service: &str, slots: &[&[InstanceStatus]]) -> Option<Strin
     Some(format!("{service}-{first}{more} cannot start or be replaced {until}"))
 }
 
-pub(crate) fn is_per_node(spec: &JobSpec) -> bool {
+fn is_per_node(spec: &JobSpec) -> bool {
     spec.service.as_ref().is_some_and(|service| service.replicas == Replicas::PerNode)
 }
 
@@ -225,94 +261,24 @@ pub(crate) fn not_runnable(service: &str) -> Rejection {
 impl State {
     /// Returns the service record of a job, or `None` if the job is not a service or was deleted.
     pub fn service(&self, job: JobHandle) -> Option<&Service> {
-        self.tables.services.get(&job)
-    }
-
-    /// Returns a service's `leader`. One that an update removes stays until the update has finished.
-    pub(crate) fn leader_spec(&self, job: JobHandle) -> Option<&Leader> {
-        let stable = self.service(job)?.stable;
-        self.spec(self.job(job).spec).leader().or_else(|| self.spec(stable?.spec).leader())
-    }
-
-    /// Returns the attempt that holds the lock that a service's `leader` names.
-    pub(crate) fn leader_lock_holder(&self, job: JobHandle) -> Option<AttemptHandle> {
-        self.lock_holder(job, &self.leader_spec(job)?.lock)
+        self.tables.services().get(&job)
     }
 
     /// Returns a service's unfinished instances with their indexes, by index and then by age.
     pub fn instances_of(&self, job: JobHandle) -> impl Iterator<Item = (u32, RunHandle, &ServiceInstance)> {
-        self.instances_in(job, 0..=u32::MAX)
-    }
-
-    /// Returns the unfinished runs with this index, oldest first.
-    pub fn runs_of_index(&self, job: JobHandle, index: u32) -> impl Iterator<Item = RunHandle> {
-        self.instances_in(job, index..=index).map(|(_, run, _)| run)
-    }
-
-    fn instances_in(
-        &self,
-        job: JobHandle,
-        indexes: RangeInclusive<u32>,
-    ) -> impl Iterator<Item = (u32, RunHandle, &ServiceInstance)> {
-        let keys = ((job, *indexes.start()), RunHandle(0))..=((job, *indexes.end()), RunHandle(u64::MAX));
-        self.tables.service_instances.range(keys).map(|(&((_, index), run), instance)| (index, run, instance))
-    }
-
-    /// Returns the unfinished run that an instance replaces.
-    pub fn predecessor(&self, run: RunHandle) -> Option<RunHandle> {
-        let (job, index) = slot_of(self.run(run))?;
-        self.runs_of_index(job, index).find(|other| *other < run)
-    }
-
-    /// Returns the unfinished run that replaces an instance.
-    pub fn successor(&self, run: RunHandle) -> Option<RunHandle> {
-        let (job, index) = slot_of(self.run(run))?;
-        self.runs_of_index(job, index).find(|other| *other > run)
-    }
-
-    /// Returns the draining instance that must finish before a waiting one may start.
-    pub(crate) fn draining_predecessor(&self, run: &Run) -> Option<&Run> {
-        let (job, index) = slot_of(run)?;
-        let mut runs = self.runs_of_index(job, index).map(|other| self.run(other));
-        runs.find(|other| matches!(other.state, RunState::Cancelling { .. }))
+        instances_in(self, job, 0..=u32::MAX)
     }
 
     /// Returns the only node on which a run may be placed, if it is an instance of a `per_node` service.
     pub fn pinned_node(&self, run: RunHandle) -> Option<NodeHandle> {
-        self.tables.service_instances.get(&(slot_of(self.run(run))?, run))?.node
+        self.tables.service_instances().get(&(slot_of(self.run(run))?, run))?.node
     }
 
     /// Returns true if an attempt passes its health check, is not being stopped, and is on a connected node.
     pub fn is_ready(&self, attempt: AttemptHandle) -> bool {
-        self.tables.health.get(&attempt).is_some_and(|health| health.status.ready)
-            && !self.index.stopping.contains(&attempt)
+        self.tables.health().get(&attempt).is_some_and(|health| health.status.ready)
+            && !self.index.stopping().contains(&attempt)
             && self.node(self.attempt(attempt).node).state == NodeState::Ready
-    }
-
-    /// Returns when a live attempt that stays unready reaches its `start_timeout` or `replace_after`.
-    pub(crate) fn health_deadline(&self, attempt: AttemptHandle) -> Option<Timestamp> {
-        let health = self.tables.health.get(&attempt).filter(|health| !health.status.ready)?;
-        let policy = &self.task_spec(self.step_of_attempt(attempt)).service.as_ref()?.health;
-        Some(
-            self.observed_since(health.since)
-                + if health.was_ready { policy.replace_after } else { policy.start_timeout },
-        )
-    }
-
-    /// Returns the start of a timeout, which does not count the time before a restored cluster resumed.
-    fn observed_since(&self, start: Timestamp) -> Timestamp {
-        self.restore().and_then(|restore| restore.resumed).map_or(start, |resumed| start.max(resumed))
-    }
-
-    /// Returns the task of an instance, once it has been placed.
-    pub(crate) fn task_of_instance(&self, run: &Run) -> Option<&Task> {
-        let step = self.step(run.first_step);
-        (step.opened > 0).then(|| self.task(step.first_task))
-    }
-
-    pub(crate) fn current_release(&self, job: JobHandle) -> Release {
-        let job = self.job(job);
-        Release { version: job.version, spec: job.spec }
     }
 
     /// Summarizes a service. Returns `None` if the job is not one.
@@ -349,7 +315,7 @@ impl State {
                 survey.nodes_left_out
             ))
         } else {
-            let lacks_room = self.check_room_for_run_of(job).err().filter(|_| !settled);
+            let lacks_room = runs::check_room_for_run_of(self, job).err().filter(|_| !settled);
             lacks_room
                 .map(|error| error.to_string())
                 .or_else(|| describe_stranded(&self.job(job).name, &stranded))
@@ -365,63 +331,146 @@ impl State {
             instances: survey.instances,
         })
     }
+}
 
-    /// Rejects a drain without a deadline that could never finish, because it would have to stop more instances that cannot
-    /// leave their volumes than the disruption budget allows.
-    pub(crate) fn check_drain_can_finish(&self, node: NodeHandle) -> Result<(), Rejection> {
-        let mut tied: BTreeMap<JobHandle, BTreeSet<u32>> = BTreeMap::new();
-        for step in self
-            .index
-            .attempts_on(node)
-            .filter(|attempt| self.is_ready(*attempt))
-            .map(|attempt| self.step_of_attempt(attempt))
+/// Returns a service's `leader`. One that an update removes stays until the update has finished.
+fn leader_spec(state: &State, job: JobHandle) -> Option<&Leader> {
+    let stable = state.service(job)?.stable;
+    state.spec(state.job(job).spec).leader().or_else(|| state.spec(stable?.spec).leader())
+}
+
+/// Returns the attempt that holds the lock that a service's `leader` names.
+fn leader_lock_holder(state: &State, job: JobHandle) -> Option<AttemptHandle> {
+    lock_holder(state, job, &leader_spec(state, job)?.lock)
+}
+
+/// Returns the unfinished runs with this index, oldest first.
+fn runs_of_index(state: &State, job: JobHandle, index: u32) -> impl Iterator<Item = RunHandle> {
+    instances_in(state, job, index..=index).map(|(_, run, _)| run)
+}
+
+fn instances_in(
+    state: &State,
+    job: JobHandle,
+    indexes: RangeInclusive<u32>,
+) -> impl Iterator<Item = (u32, RunHandle, &ServiceInstance)> {
+    let keys = ((job, *indexes.start()), RunHandle(0))..=((job, *indexes.end()), RunHandle(u64::MAX));
+    state.tables.service_instances().range(keys).map(|(&((_, index), run), instance)| (index, run, instance))
+}
+
+/// Returns the unfinished run that an instance replaces.
+fn predecessor(state: &State, run: RunHandle) -> Option<RunHandle> {
+    let (job, index) = slot_of(state.run(run))?;
+    runs_of_index(state, job, index).find(|other| *other < run)
+}
+
+/// Returns the unfinished run that replaces an instance.
+fn successor(state: &State, run: RunHandle) -> Option<RunHandle> {
+    let (job, index) = slot_of(state.run(run))?;
+    runs_of_index(state, job, index).find(|other| *other > run)
+}
+
+/// Returns the draining instance that must finish before a waiting one may start.
+pub(crate) fn draining_predecessor<'a>(state: &'a State, run: &Run) -> Option<&'a Run> {
+    let (job, index) = slot_of(run)?;
+    let mut runs = runs_of_index(state, job, index).map(|other| state.run(other));
+    runs.find(|other| matches!(other.state, RunState::Cancelling { .. }))
+}
+
+/// Returns when a live attempt that stays unready reaches its `start_timeout` or `replace_after`.
+fn health_deadline(state: &State, attempt: AttemptHandle) -> Option<Timestamp> {
+    let health = state.tables.health().get(&attempt).filter(|health| !health.status.ready)?;
+    let policy = &state.task_spec(state.step_of_attempt(attempt)).service.as_ref()?.health;
+    Some(
+        observed_since(state, health.since)
+            + if health.was_ready { policy.replace_after } else { policy.start_timeout },
+    )
+}
+
+/// Returns the start of a timeout, which does not count the time before a restored cluster resumed.
+fn observed_since(state: &State, start: Timestamp) -> Timestamp {
+    state.restore().and_then(|restore| restore.resumed).map_or(start, |resumed| start.max(resumed))
+}
+
+/// Returns the task of an instance, once it has been placed.
+fn task_of_instance<'a>(state: &'a State, run: &Run) -> Option<&'a Task> {
+    let step = state.step(run.first_step);
+    (step.opened > 0).then(|| state.task(step.first_task))
+}
+
+fn current_release(state: &State, job: JobHandle) -> Release {
+    let job = state.job(job);
+    Release { version: job.version, spec: job.spec }
+}
+
+/// Rejects a drain without a deadline that could never finish, because it would have to stop more instances that cannot
+/// leave their volumes than the disruption budget allows.
+pub(crate) fn check_drain_can_finish(state: &State, node: NodeHandle) -> Result<(), Rejection> {
+    let mut tied: BTreeMap<JobHandle, BTreeSet<u32>> = BTreeMap::new();
+    for step in state
+        .index
+        .attempts_on(node)
+        .filter(|attempt| state.is_ready(*attempt))
+        .map(|attempt| state.step_of_attempt(attempt))
+    {
+        if let Some((job, index)) = slot_of(state.run(step.run))
+            && !state.task_spec(step).volumes.is_empty()
         {
-            if let Some((job, index)) = slot_of(self.run(step.run))
-                && !self.task_spec(step).volumes.is_empty()
-            {
-                tied.entry(job).or_default().insert(index);
-            }
+            tied.entry(job).or_default().insert(index);
         }
-        for (job, indexes) in tied {
-            let job = self.job(job);
-            let count = indexes.len();
-            if self
-                .spec(job.spec)
-                .service
-                .as_ref()
-                .is_some_and(|service| count > service.update.max_parallel as usize)
-            {
-                return Err(Rejection::InUse(format!(
-                    "cannot drain node `{}`: {count} instances of service `{}/{}` have their volumes on it, and its disruption \
+    }
+    for (job, indexes) in tied {
+        let job = state.job(job);
+        let count = indexes.len();
+        if state
+            .spec(job.spec)
+            .service
+            .as_ref()
+            .is_some_and(|service| count > service.update.max_parallel as usize)
+        {
+            return Err(Rejection::InUse(format!(
+                "cannot drain node `{}`: {count} instances of service `{}/{}` have their volumes on it, and its disruption \
                  budget does not allow stopping them all; pass `--deadline` to stop them anyway, or raise its \
                  `update.max_parallel` to {count}",
-                    self.node(node).name,
-                    self.tenant(job.tenant).name,
-                    job.name
-                )));
-            }
+                state.node(node).name,
+                state.tenant(job.tenant).name,
+                job.name
+            )));
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// Rejects a spec that would turn a job into a service or back, or change what the indexes of a service mean.
-    pub(crate) fn check_same_kind(&self, job: JobHandle, spec: &JobSpec) -> Result<(), Rejection> {
-        let before = self.spec(self.job(job).spec);
-        let change = if before.kind() != spec.kind() {
-            "change the `kind` of"
-        } else if is_per_node(before) != is_per_node(spec) {
-            "add or remove `per_node` in"
-        } else {
-            return Ok(());
-        };
-        Err(Rejection::Invalid(format!(
-            "cannot {change} the existing `{}`; delete it first, or choose another name",
-            spec.name
-        )))
-    }
+/// Rejects a spec that would turn a job into a service or back, or change what the indexes of a service mean.
+pub(crate) fn check_same_kind(state: &State, job: JobHandle, spec: &JobSpec) -> Result<(), Rejection> {
+    let before = state.spec(state.job(job).spec);
+    let change = if before.kind() != spec.kind() {
+        "change the `kind` of"
+    } else if is_per_node(before) != is_per_node(spec) {
+        "add or remove `per_node` in"
+    } else {
+        return Ok(());
+    };
+    Err(Rejection::Invalid(format!(
+        "cannot {change} the existing `{}`; delete it first, or choose another name",
+        spec.name
+    )))
 }
 
 /// Returns the service and the index of an instance.
-pub(crate) fn slot_of(run: &Run) -> Option<(JobHandle, u32)> {
+fn slot_of(run: &Run) -> Option<(JobHandle, u32)> {
     Some((run.job, run.cause.instance_index()?))
+}
+
+pub(crate) fn rewind_services(cx: &mut Change<'_>, shift: Shift) {
+    tables::health::rewrite(cx.state, |health| shift.move_event(&mut health.since));
+    tables::services::rewrite(cx.state, |service| {
+        shift.move_event(&mut service.scaled);
+        shift.move_event(&mut service.rollout.started);
+        service.recycled = service.recycled.min(shift.to);
+        service.due = Some(shift.to);
+    });
+    for (job, _) in cx.state.tables.services().clone().iter() {
+        cx.arm(shift.to, Timer::Service(*job));
+    }
 }

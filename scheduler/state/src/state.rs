@@ -1,52 +1,100 @@
 //! The cluster state: replicated tables, and an index derived from them.
 
-mod clock;
-mod history;
-mod identity;
-mod index;
-mod intern;
-mod quota_tree;
-mod links;
-mod limits;
-mod pools;
-mod restored;
-mod service_placement;
-mod shares;
-mod tables;
-mod tokens;
-mod affinity;
+use berth_types::encoding::hash;
+use berth_types::encoding::stored::{Error, Reader};
+use berth_types::model::{Header, STOP_AFTER_S};
+use berth_types::time::Timestamp;
 
-pub mod snapshot;
+use crate::cluster;
+use crate::store::{Ledger, Limits, NextRecord, QuotaTree};
 
-use std::sync::Arc;
+/// Assembles the tables and the index from those of the subsystems.
+macro_rules! assemble {
+    ($($owner:ident),+) => {
+        /// The replicated tables: everything that is stored in a snapshot and covered by the state hash.
+        #[derive(Debug, Clone)]
+        pub struct Tables {
+            pub header: Header,
+            $(pub(crate) $owner: crate::$owner::OwnTables,)+
+        }
 
-use berth_types::command::reply::Rejection;
-use berth_types::id::{
-    AttemptHandle, ClassHandle, JobHandle, NodeHandle, ResourceHandle, RunHandle, RunId, SpecHandle,
-    StepHandle, TaskHandle, TenantHandle, TokenHash,
-};
-use berth_types::job_spec::{JobSpec, OnDisconnect, ProgramSpec, TaskSpec};
-use berth_types::model::{
-    Attempt, DEFAULT_TENANT, DoneTask, Job, Node, Outputs, RequestClass, Retention, Run, RunState,
-    SpecRecord, Step, Task, TaskState, Tenant, TimeGap, Token, UserIds,
-};
-use berth_types::reason::EndReason;
-use berth_types::time::{Millis, Timestamp};
+        /// Secondary indexes derived from the tables. They are never replicated, hashed or stored.
+        #[derive(Debug, Clone, Default, PartialEq, Eq)]
+        pub struct Index {
+            /// Resources allocated to live attempts, by tenant.
+            pub quotas: QuotaTree,
+            /// What each tenant holds of the state.
+            pub(crate) ledger: Ledger,
+            $(pub(crate) $owner: crate::$owner::OwnIndexes,)+
+        }
 
-pub use affinity::Affinity;
-pub(crate) use history::{ATTEMPT_BYTES, RunEnd, TASK_BYTES};
-pub use history::{Details, History};
-pub use identity::CertificateStatus;
-pub(crate) use index::tenant_of;
-pub use index::{Index, NodeAllocation, QueueKey};
-pub(crate) use limits::Limits;
-pub(crate) use links::{Addresses, Links};
-pub use quota_tree::{Account, Balance, Party, QuotaTree};
-pub use tables::Tables;
+        impl Tables {
+            /// Returns the tables of a cluster before its first entry.
+            pub fn new() -> Tables {
+                let header = Header {
+                    cluster_epoch: 1,
+                    feature_level: berth_types::encoding::level::BASE,
+                    stop_after_s: STOP_AFTER_S,
+                    ..Header::default()
+                };
+                Tables { header, $($owner: crate::$owner::OwnTables::new(),)+ }
+            }
 
-/// Minimum time to keep a finished run's steps, tasks and attempts, even if finished runs exceed their memory
-/// limit.
-pub(crate) const DETAILS_RETENTION_MIN: Millis = Millis::from_secs(60);
+            pub fn hash(&self) -> u128 {
+                hash::of_state(std::iter::empty()$(.chain(self.$owner.hashes()))+, &self.header)
+            }
+
+            /// Recomputes [`Tables::hash`] from all records.
+            pub(crate) fn recompute_hash(&self) -> u128 {
+                hash::of_state(std::iter::empty()$(.chain(self.$owner.recompute_hashes()))+, &self.header)
+            }
+
+            /// The number of records in all tables.
+            pub(crate) fn records(&self) -> u64 {
+                0 $(+ self.$owner.records())+
+            }
+
+            /// Returns a writer function for each table. Each call to a writer encodes the table number and
+            /// the table's next record.
+            pub(crate) fn writers(&self) -> impl Iterator<Item = NextRecord<'_>> {
+                [$(self.$owner.writers()),+].into_iter().flatten()
+            }
+
+            /// Generates a few random records for each table.
+            #[cfg(test)]
+            pub(crate) fn sample(from: &mut berth_types::encoding::stored::sampled::Random) -> Tables {
+                let header = berth_types::encoding::stored::sampled::Sampled::sample(from);
+                Tables { header, $($owner: crate::$owner::OwnTables::sample(from),)+ }
+            }
+
+            /// Reads a record of the table with this number.
+            pub(crate) fn read_record(&mut self, number: u64, from: &mut Reader<'_>) -> Result<(), Error> {
+                $(if crate::$owner::OwnTables::NUMBERS.contains(&number) {
+                    return self.$owner.read_record(number, from);
+                })+
+                Err(Error::Unknown { of: "the list of tables", number })
+            }
+        }
+
+        fn derive_declared_indexes(state: &mut State) {
+            $(crate::$owner::OwnIndexes::derive(state);)+
+        }
+
+        #[test]
+        fn table_numbers_are_unique() {
+            let numbers = [$(crate::$owner::OwnTables::NUMBERS),+].concat();
+            assert_eq!(std::collections::BTreeSet::from_iter(&numbers).len(), numbers.len());
+        }
+    };
+}
+
+assemble!(store, cluster, runs, notifications, triggers, lineage, services, recovery);
+
+impl Default for Tables {
+    fn default() -> Self {
+        Tables::new()
+    }
+}
 
 /// The state of a cluster after a log entry. Clones are cheap and are unaffected by later changes, so readers
 /// and snapshots work on clones.
@@ -61,21 +109,29 @@ impl State {
     /// Returns the state of a cluster before its first entry. It contains the default tenant, so that jobs
     /// can be submitted without any setup.
     pub fn new() -> State {
-        let mut tables = Tables::new();
-        tables.tenants.insert(TenantHandle(0), Tenant::new(DEFAULT_TENANT.to_owned()));
-        tables.header.next.tenant = 1;
-        State::from_tables(tables)
+        let mut state = State::from_tables(Tables::new());
+        cluster::add_default_tenant(&mut state);
+        state
     }
 
     /// Builds a state from its tables by deriving the index.
     pub fn from_tables(tables: Tables) -> State {
-        let index = Index::of(&tables);
-        State { tables, index, limits: Limits::PRODUCTION }
+        let mut state = State { tables, index: Index::default(), limits: Limits::PRODUCTION };
+        state.rebuild_index();
+        state
     }
 
-    /// Derives the index again, after the tables were changed without it.
+    /// Derives the index from the tables.
     pub(crate) fn rebuild_index(&mut self) {
-        self.index = Index::of(&self.tables);
+        // Charges add up along the tenant tree, so that comes first.
+        let resources =
+            self.tables.resources().iter().map(|(handle, name)| (name.clone(), *handle)).collect();
+        self.index = Index { quotas: QuotaTree::from_tables(&self.tables, &resources), ..Index::default() };
+        derive_declared_indexes(self);
+        self.index.count_resource_users(&self.tables);
+        self.index.derive_run_joins(&self.tables);
+        self.index.derive_links(&self.tables);
+        self.tables.services().iter().for_each(|(job, _)| self.index.charge_stable_spec(&self.tables, *job));
     }
 
     pub fn tables(&self) -> &Tables {
@@ -91,330 +147,9 @@ impl State {
         self.tables.header.time
     }
 
-    /// Returns the retention settings for finished runs.
-    pub fn retention(&self) -> Retention {
-        self.tables.header.retention.unwrap_or(Retention::DEFAULT)
-    }
-
-    /// Returns the range of Unix user IDs that are allocated to new runs.
-    pub fn user_ids(&self) -> UserIds {
-        self.tables.header.user_ids.unwrap_or(UserIds::DEFAULT)
-    }
-
-    /// Returns the next finished run to compact to a summary, and when to do so. If finished runs exceed
-    /// their memory limit, the tenant that holds the most loses its oldest successful runs first.
-    pub(crate) fn next_to_compact(&self) -> Option<(Timestamp, RunHandle)> {
-        let (retention, history) = (self.retention(), &self.index.history);
-        let held_until = self.tables.header.clock.gap.map_or(Timestamp(0), TimeGap::held_until);
-        let by_age = [(false, retention.succeeded), (true, retention.failed)];
-        let by_age = by_age.into_iter().filter_map(|(failed, duration)| {
-            history.first(failed).map(|(ended, run)| (held_until.max(ended + duration), run))
-        });
-        let by_size = self.index.ledger.finished.victim(retention.bytes);
-        by_age.chain(by_size.map(|(_, ended, run)| (ended + DETAILS_RETENTION_MIN, run))).min()
-    }
-
     /// Returns a hash of all tables, which is identical on all members after the same entry.
     pub fn hash(&self) -> u128 {
         self.tables.hash()
-    }
-
-    /// Returns the tenant with this handle.
-    ///
-    /// # Panics
-    /// Panics if the handle is not in this state, as do all other lookups by handle. Handles stored in the
-    /// state are always valid. Use [`State::tables`] to check a handle from another source.
-    pub fn tenant(&self, handle: TenantHandle) -> &Tenant {
-        self.tables.tenants.get(&handle).expect("a referenced tenant exists")
-    }
-
-    pub fn job(&self, handle: JobHandle) -> &Job {
-        self.tables.jobs.get(handle).expect("a referenced job exists")
-    }
-
-    pub fn run(&self, handle: RunHandle) -> &Run {
-        self.tables.runs.get(handle).expect("a referenced run exists")
-    }
-
-    pub fn step(&self, handle: StepHandle) -> &Step {
-        self.tables.steps.get(handle).expect("a referenced step exists")
-    }
-
-    pub fn task(&self, handle: TaskHandle) -> &Task {
-        self.tables.tasks.get(handle).expect("a referenced task exists")
-    }
-
-    pub fn attempt(&self, handle: AttemptHandle) -> &Attempt {
-        self.tables.attempts.get(handle).expect("a referenced attempt exists")
-    }
-
-    pub fn node(&self, handle: NodeHandle) -> &Node {
-        self.tables.nodes.get(handle).expect("a referenced node exists")
-    }
-
-    pub fn class(&self, handle: ClassHandle) -> &RequestClass {
-        self.tables.classes.get(&handle).expect("a referenced class exists")
-    }
-
-    /// Returns a spec without its tenant and job name. [`State::spec_of`] includes them.
-    pub fn spec(&self, handle: SpecHandle) -> &Arc<JobSpec> {
-        &self.spec_record(handle).spec
-    }
-
-    /// Returns a job's current spec as it was submitted.
-    pub fn spec_of(&self, job: JobHandle) -> JobSpec {
-        self.named_spec(self.job(job), self.job(job).spec)
-    }
-
-    /// Returns the spec that a run was created from, including the tenant and job name.
-    pub fn spec_of_run(&self, run: RunHandle) -> JobSpec {
-        let run = self.run(run);
-        self.named_spec(self.job(run.job), run.spec)
-    }
-
-    fn named_spec(&self, job: &Job, spec: SpecHandle) -> JobSpec {
-        let (tenant, name) = (self.tenant(job.tenant).name.clone(), job.name.clone());
-        JobSpec { tenant, name, ..JobSpec::clone(self.spec(spec)) }
-    }
-
-    /// Returns a spec along with its derived data.
-    pub(crate) fn spec_record(&self, handle: SpecHandle) -> &SpecRecord {
-        self.tables.specs.get(handle).expect("a referenced spec exists")
-    }
-
-    /// Returns an attempt's disconnect policy: the one in its spec, or else the cluster default at the time
-    /// it was placed.
-    pub fn on_disconnect(&self, attempt: &Attempt) -> OnDisconnect {
-        let step = self.step(self.task(attempt.task).step);
-        let job = self.spec(self.run(step.run).spec);
-        let spec = &job.tasks[usize::from(step.position)];
-        let rule = match &spec.program {
-            // The replacement rule decides when to give up on an instance.
-            _ if job.service.is_some() && !crate::services::is_singleton(job) => OnDisconnect::KeepRunning,
-            ProgramSpec::Transfer(transfer) if transfer.is_fenced() => OnDisconnect::Replace,
-            // A wait task only polls for a condition, so running it twice is harmless.
-            ProgramSpec::Wait(_) => OnDisconnect::Replace,
-            _ => OnDisconnect::StopAfter(Millis::from_secs(attempt.stop_after_s.into())),
-        };
-        spec.on_disconnect.unwrap_or(rule)
-    }
-
-    /// Returns how long the servers wait for an attempt after its node's lease expires, or `None` if they
-    /// wait until an operator declares the host dead.
-    pub fn abandon_after(&self, attempt: &Attempt) -> Option<Millis> {
-        match self.on_disconnect(attempt) {
-            OnDisconnect::Replace => Some(Millis(0)),
-            OnDisconnect::StopAfter(disconnect_timeout) => {
-                let spec = self.task_spec(self.step(self.task(attempt.task).step));
-                // Allow for 0.1% clock drift between hosts.
-                let drift = disconnect_timeout.0 / 1000;
-                // An instance of a service is drained before its grace period begins.
-                let drain = spec.service.as_ref().map_or(0, |service| service.drain_limit(true).0);
-                let stopping = drain.saturating_add(spec.runtime.stop_grace.0);
-                Some(Millis(disconnect_timeout.0.saturating_add(drift).saturating_add(stopping)))
-            }
-            OnDisconnect::KeepRunning => None,
-        }
-    }
-
-    /// Returns a job's tenant, or `None` if the job no longer exists.
-    pub(crate) fn owner_of_job(&self, job: JobHandle) -> Option<TenantHandle> {
-        self.tables.jobs.get(job).map(|job| job.tenant)
-    }
-
-    /// Returns a run's tenant, or `None` if the run no longer exists.
-    pub(crate) fn owner_of_run(&self, run: RunHandle) -> Option<TenantHandle> {
-        self.owner_of_job(self.tables.runs.get(run)?.job)
-    }
-
-    pub fn task_spec(&self, step: &Step) -> &TaskSpec {
-        &self.spec(self.run(step.run).spec).tasks[usize::from(step.position)]
-    }
-
-    /// Returns the nodes on which a step's tasks cannot be placed right now, either because the node lacks
-    /// the binary or image, or because of `one_per_node`.
-    pub fn excluded_nodes(&self, step: &Step) -> Option<Arc<Vec<NodeHandle>>> {
-        let missing_on = step.excluded_nodes();
-        if !self.task_spec(step).one_per_node {
-            return missing_on.cloned();
-        }
-        let mut nodes: Vec<NodeHandle> = self.nodes_of(step).collect();
-        nodes.extend(missing_on.iter().flat_map(|nodes| nodes.iter()));
-        nodes.sort_unstable();
-        nodes.dedup();
-        (!nodes.is_empty()).then(|| Arc::new(nodes))
-    }
-
-    /// Returns the node of each live task of a step.
-    pub fn nodes_of(&self, step: &Step) -> impl Iterator<Item = NodeHandle> + '_ {
-        let latest = self.index.open_tasks_of(step).filter_map(|task| self.tables.tasks.get(task));
-        latest
-            .filter(|task| task.state == TaskState::Live)
-            .filter_map(|task| Some(self.attempt(task.latest_attempt()?)))
-            .filter(|attempt| attempt.is_live())
-            .map(|attempt| attempt.node)
-    }
-
-    pub fn step_class(&self, step: &Step) -> ClassHandle {
-        self.spec_record(self.run(step.run).spec).classes[usize::from(step.position)]
-    }
-
-    /// Returns the step that a task belongs to, whether or not the task has a record. Returns `None` if there
-    /// is no such step, or if the task was compacted to a [`DoneTask`].
-    pub fn step_of(&self, task: TaskHandle) -> Option<StepHandle> {
-        match self.tables.tasks.get(task) {
-            Some(task) => Some(task.step),
-            None if self.tables.done_tasks.get(task).is_some() => None,
-            None => self.index.step_of_unopened(task),
-        }
-    }
-
-    /// Returns the latest attempt of the task at `index`, or `None` if that task was never placed. The
-    /// attempt may predate a retry of the step. If the task's first attempt was compacted, use
-    /// [`State::done_task`] to get it.
-    pub fn latest_attempt(&self, step: &Step, index: u32) -> Option<AttemptHandle> {
-        // A step that never opened has no task handles of its own.
-        let own = self.tables.tasks.get(step.task(index)).filter(|_| index < step.opened);
-        own.and_then(Task::latest_attempt).or_else(|| self.previous_task(step, index)?.latest_attempt())
-    }
-
-    /// Returns the compacted record of the first attempt of the task at `index`, if there is one.
-    pub fn done_task(&self, step: &Step, index: u32) -> Option<&DoneTask> {
-        let earlier = step.previous_tasks().iter().filter_map(|earlier| earlier.task(index));
-        (index < step.opened)
-            .then(|| step.task(index))
-            .into_iter()
-            .chain(earlier)
-            .find_map(|task| self.tables.done_tasks.get(task))
-    }
-
-    /// Looks up a task's attempt by `number`, or its latest attempt if `number` is `None`. Returns the
-    /// attempt's handle, number and node.
-    pub fn attempt_numbered(
-        &self,
-        step: &Step,
-        index: u32,
-        number: Option<u32>,
-    ) -> Option<(AttemptHandle, u32, NodeHandle)> {
-        let record = |handle| Some((handle, self.tables.attempts.get(handle)?));
-        let latest = self.latest_attempt(step, index).and_then(record);
-        let all = std::iter::successors(latest, |(_, attempt)| record(attempt.previous.get()?));
-        let done = self.done_task(step, index).map(|done| (done.attempt, 1, done.node));
-        let mut all = all.map(|(handle, attempt)| (handle, attempt.number, attempt.node)).chain(done);
-        all.find(|(_, found, _)| number.is_none_or(|number| number == *found))
-    }
-
-    /// Returns the task with this index from before the step was retried, if it has a record and was placed.
-    pub(crate) fn previous_task(&self, step: &Step, index: u32) -> Option<&Task> {
-        let mut newest_first = step.previous_tasks().iter().rev();
-        newest_first
-            .find_map(|earlier| self.tables.tasks.get(earlier.task(index)?).filter(|task| task.attempts > 0))
-    }
-
-    /// Returns the outputs of a step's tasks in index order, skipping tasks without outputs.
-    pub fn outputs_of(&self, step: &Step) -> impl Iterator<Item = &Outputs> {
-        self.tables.outputs.range(step.task(0)..step.task(step.size)).map(|(_, outputs)| &**outputs)
-    }
-
-    /// Returns the last progress message of a single-task step, if the task has finished.
-    pub fn last_note(&self, step: &Step) -> Option<&str> {
-        let attempt = self.latest_attempt(step, 0).filter(|_| step.size == 1)?;
-        let progress = self.tables.progress.get(&attempt)?;
-        Some(&*progress.note).filter(|note| !note.is_empty())
-    }
-
-    pub fn resource_name(&self, handle: ResourceHandle) -> &str {
-        self.tables.resources.get(&handle).expect("a referenced resource exists")
-    }
-
-    pub fn tenant_named(&self, name: &str) -> Option<TenantHandle> {
-        self.index.tenants.get(name).copied()
-    }
-
-    pub(crate) fn resolve_tenant(&self, name: &str) -> Result<TenantHandle, Rejection> {
-        self.tenant_named(name).ok_or_else(|| Rejection::UnknownTenant(name.to_owned()))
-    }
-
-    /// Looks up a token by name. A `tenant` of `None` selects cluster-wide tokens.
-    pub fn token_named(&self, tenant: Option<TenantHandle>, name: &str) -> Option<(TokenHash, &Token)> {
-        let hash = self.index.tokens.named(tenant, name)?;
-        Some((hash, self.tables.tokens.get(&hash)?))
-    }
-
-    /// Like [`State::token_named`], for the tenant with this name, or for the cluster if the name is empty.
-    pub fn find_token(&self, tenant: &str, name: &str) -> Option<TokenHash> {
-        let tenant = if tenant.is_empty() { None } else { Some(self.tenant_named(tenant)?) };
-        self.token_named(tenant, name).map(|(hash, _)| hash)
-    }
-
-    /// Returns the tokens that were created with `root`, directly or through other tokens.
-    pub fn token_descendants(&self, root: TokenHash) -> Vec<TokenHash> {
-        let (mut descendants, mut parents) = (Vec::new(), vec![root]);
-        while let Some(parent) = parents.pop() {
-            let mut found = self.index.tokens.children_of(parent);
-            // A token has one parent, so any cycle that the search can reach passes through the root.
-            found.retain(|child| *child != root);
-            descendants.extend(&found);
-            parents.extend(found);
-        }
-        descendants
-    }
-
-    /// Returns a token's qualified name, which identifies its bearer: `acme/nightly`, or `ann` for a
-    /// cluster-wide token.
-    pub fn token_name(&self, tenant: Option<TenantHandle>, name: &str) -> String {
-        match tenant {
-            Some(tenant) => format!("{}/{name}", self.tenant(tenant).name),
-            None => name.to_owned(),
-        }
-    }
-
-    pub fn job_named(&self, tenant: TenantHandle, name: &str) -> Option<JobHandle> {
-        self.index.jobs.get(&(tenant, name.to_owned())).copied()
-    }
-
-    /// Returns the first secret that a spec uses but its tenant lacks, with the position of the task. The poller's
-    /// task counts as the last. A template needs no secrets itself.
-    pub fn missing_secret(&self, tenant: TenantHandle, spec: &JobSpec) -> Option<(usize, String)> {
-        if spec.is_template() {
-            return None;
-        }
-        let poller = spec.poller().map(|poller| poller.tasks).unwrap_or_default();
-        spec.tasks.iter().chain(&poller).enumerate().find_map(|(index, task)| {
-            let missing =
-                task.secrets().find(|name| self.tables.secrets.get(&(tenant, name.clone())).is_none());
-            Some((index, missing?))
-        })
-    }
-
-    /// Returns the first semaphore that a spec uses but its tenant lacks. A template needs none itself.
-    pub fn missing_semaphore<'a>(&self, tenant: TenantHandle, spec: &'a JobSpec) -> Option<&'a str> {
-        let mut names = spec.all_semaphores().map(|(name, _)| name.as_str());
-        names.find(|name| !spec.is_template() && self.semaphore(tenant, name).is_none())
-    }
-
-    pub fn node_named(&self, name: &str) -> Option<NodeHandle> {
-        self.index.nodes.get(name).copied()
-    }
-
-    /// Returns a run's result, even if only its summary remains, or `None` if the run is unfinished or
-    /// unknown.
-    pub fn run_result(&self, id: RunId) -> Option<&EndReason> {
-        match self.run_with_id(id).map(|run| &self.run(run).state) {
-            Some(RunState::Ended { reason, .. }) => Some(reason),
-            Some(_) => None,
-            None => self.tables.summaries.get(&id).map(|summary| &summary.reason),
-        }
-    }
-
-    /// Returns true if a run or summary with this ID exists.
-    pub fn has_run(&self, id: RunId) -> bool {
-        self.run_with_id(id).is_some() || self.tables.summaries.get(&id).is_some()
-    }
-
-    /// Returns the run with this ID, or `None` once it has been compacted to a summary.
-    pub fn run_with_id(&self, id: RunId) -> Option<RunHandle> {
-        self.index.runs.get(&id).copied()
     }
 }
 
@@ -423,3 +158,7 @@ impl Default for State {
         State::new()
     }
 }
+
+/// Write access to any table, for building fixtures. It bypasses the indexes, which [`State::from_tables`] derives.
+#[derive(Debug)]
+pub struct Fixture<'a>(pub &'a mut Tables);

@@ -1,5 +1,4 @@
 //! Test harness: applies commands to a state and checks the invariants after each one.
-
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
 pub mod lake;
@@ -12,7 +11,8 @@ use berth_types::command::{
     AttemptReport, AttemptUpdate, Command, CommitBlobs, ConditionResult, Envelope, NodeReport, Origin,
     Placement, Submit,
 };
-use berth_types::fixtures::{self, SimpleCalendar, test_node};
+use berth_types::fixtures;
+use berth_types::fixtures::{SimpleCalendar, test_node};
 use berth_types::id::{AttemptHandle, EntryId, NodeHandle, RequestId, RunHandle, StepHandle, TaskHandle};
 use berth_types::job_spec::{JobSpec, Overlap, Schedule};
 use berth_types::model::{AuditEvent, AuditEventKind, RunState};
@@ -20,7 +20,11 @@ use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::{Millis, Timestamp};
 
 use crate::apply::apply;
-use crate::{State, assignment, conditions, due, invariants};
+use crate::runs::{assignment, conditions, control};
+use crate::triggers::due;
+use crate::{State, invariants};
+
+pub use crate::state::Fixture;
 
 #[derive(Debug)]
 pub struct Cluster {
@@ -116,7 +120,7 @@ impl Cluster {
             }
             self.advance();
         }
-        panic!("timers are still due after 10,000 rounds: {:?}", self.state.tables().timers.iter().next());
+        panic!("timers are still due after 10,000 rounds: {:?}", self.state.tables().timers().iter().next());
     }
 
     /// Runs or skips all due scheduled times and computes missing intervals, as the leader does.
@@ -142,7 +146,7 @@ impl Cluster {
 
     /// Applies the results of conditions until none is pending.
     pub fn resolve_conditions(&mut self) {
-        while !self.state.index.conditions.is_empty() {
+        while !self.state.index.conditions().is_empty() {
             self.execute(Command::ResolveConditions(self.evaluate_conditions()));
         }
     }
@@ -152,8 +156,7 @@ impl Cluster {
         for _ in 0..10_000 {
             self.advance_all();
             let starts =
-                crate::control::starts(&self.state, assignment::date_in_utc, &mut SimpleCalendar, |_| true)
-                    .starts;
+                control::starts(&self.state, assignment::date_in_utc, &mut SimpleCalendar, |_| true).starts;
             if starts.is_empty() {
                 return;
             }
@@ -197,7 +200,7 @@ impl Cluster {
     }
 
     pub fn place(&mut self, task: TaskHandle, node: NodeHandle) -> Option<AttemptHandle> {
-        let epoch = self.state.tables().nodes.get(node).map(|node| node.epoch).unwrap_or_default();
+        let epoch = self.state.tables().nodes().get(node).map(|node| node.epoch).unwrap_or_default();
         match self.execute(Command::Place(vec![Placement { task, node, epoch }])) {
             Reply::Placed { rejected } if rejected.is_empty() => Some(self.state.task(task).latest),
             Reply::Placed { .. } => None,

@@ -221,7 +221,7 @@ async fn last_use_of_a_token_is_listed_and_replicated() {
     let used: Vec<_> = fixture.tokens().await.iter().map(|token| token.last_used_ms.is_some()).collect();
     assert_eq!(used, [false, true]);
     let log = fixture.running.server.log();
-    until(async || log.latest().state.tables().tokens.get(&TokenHash::of("berth_used"))?.last_used).await;
+    until(async || log.latest().state.tables().tokens().get(&TokenHash::of("berth_used"))?.last_used).await;
     fixture.running.stop().await;
 }
 

@@ -46,7 +46,7 @@ async fn every_server_decrypts_secrets_after_a_rotation() {
     let attempt = agent.assignments(1).await.0[0].attempt;
     let ciphertext = || {
         let view = cluster.leader().log().latest();
-        view.state.tables().secrets.iter().next().unwrap().1.ciphertext.clone()
+        view.state.tables().secrets().iter().next().unwrap().1.ciphertext.clone()
     };
     let before = ciphertext();
 

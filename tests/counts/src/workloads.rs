@@ -67,7 +67,7 @@ fn replay(tasks_per_job: u32) -> Result<Work> {
                 apply(&mut state, *entry, Envelope::decode(data)?);
             }
         }
-        ensure!(state.index().active_runs.is_empty(), "some runs have not finished");
+        ensure!(state.index().active_runs().is_empty(), "some runs have not finished");
         Ok(Box::new(state))
     }))
 }

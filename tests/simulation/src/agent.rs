@@ -341,7 +341,7 @@ impl Simulation {
         let Some(process) = agent.up.as_ref().filter(|up| up.supervisor.all_reported()) else { return };
         let ended = process.supervisor.attempts().iter().filter(|(_, attempt)| attempt.end.is_some());
         let mut history = self.history.lock();
-        let attempts = &history.latest().tables().attempts;
+        let attempts = history.latest().tables().attempts();
         let mut unknown =
             ended.filter(|(handle, _)| attempts.get(*handle).is_some_and(|known| known.is_live()));
         if let Some((handle, attempt)) = unknown.next() {

@@ -330,7 +330,7 @@ impl Simulation {
     pub(crate) fn remove_dead_hosts(&mut self) {
         let replaced: BTreeSet<String> = {
             let history = self.history.lock();
-            history.latest().index().replaced.iter().map(|(name, _)| name.clone()).collect()
+            history.latest().index().replaced().iter().map(|(name, _)| name.clone()).collect()
         };
         for node in replaced.into_iter().filter(|_| self.client.is_idle()).collect::<Vec<_>>() {
             self.submit_request(Command::RemoveNode { node, dead: true }, 0);
@@ -340,7 +340,7 @@ impl Simulation {
     /// Stops all schedules.
     pub(crate) fn stop_schedules(&mut self) {
         let jobs = |state: &State| {
-            let with_cursor = state.tables().jobs.iter().filter(|(_, job)| job.cursor.is_some());
+            let with_cursor = state.tables().jobs().iter().filter(|(_, job)| job.cursor.is_some());
             let named = with_cursor.map(|(_, job)| (state.tenant(job.tenant).name.clone(), job.name.clone()));
             named.collect::<Vec<_>>()
         };
@@ -472,9 +472,9 @@ fn is_transient(reply: &Reply) -> bool {
 /// Returns a description of the problem if an acknowledged write is missing from the state.
 pub(crate) fn find_lost_write(state: &State, command: &Command, reply: &Reply) -> Option<String> {
     if let Reply::Submitted { job, run, .. } = reply {
-        let has_job = state.tables().jobs.get(*job).is_some();
+        let has_job = state.tables().jobs().get(*job).is_some();
         let has_run = run.is_none_or(|run| {
-            state.run_with_id(run).is_some() || state.tables().summaries.get(&run).is_some()
+            state.run_with_id(run).is_some() || state.tables().summaries().get(&run).is_some()
         });
         return (!has_job || !has_run)
             .then(|| format!("acknowledged write was lost: {command:?} as {reply:?}"));

@@ -247,7 +247,7 @@ impl Simulation {
         let mut history = self.history.lock();
         let state = history.latest();
         for (key, session) in &mut self.locks.sessions {
-            if session.gone_by.is_none() && state.tables().sessions.get(key).is_none() {
+            if session.gone_by.is_none() && state.tables().sessions().get(key).is_none() {
                 session.gone_by = Some(self.now);
             }
         }

@@ -152,7 +152,7 @@ impl Simulation {
     fn check_promotion(&mut self, mut state: State, resume_at: u64) -> Result<(), String> {
         let (before, resumed) = (state.clone(), Timestamp(EPOCH + resume_at));
         simulate(&mut state, Command::Resume { force: true, catch_up: false }, resumed);
-        while let Some(command) = due::adoption(&state, berth_calendar::format_date) {
+        while let Some(command) = berth_state::adoption(&state, berth_calendar::format_date) {
             simulate(&mut state, command, resumed);
         }
         let mut calendar = ScheduleCache::default();
@@ -163,9 +163,9 @@ impl Simulation {
         invariants::check(&state).map_err(|violation| format!("after a promotion: {violation}"))?;
         let history = self.history.lock();
         let elsewhere = &history.fires.runs;
-        for (handle, run) in state.tables().runs.iter() {
-            let has_fired =
-                matches!(run.cause, RunCause::Schedule { .. }) && before.tables().runs.get(handle).is_none();
+        for (handle, run) in state.tables().runs().iter() {
+            let has_fired = matches!(run.cause, RunCause::Schedule { .. })
+                && before.tables().runs().get(handle).is_none();
             if has_fired && elsewhere.contains(&(run.job, run.logical_date)) {
                 return Err(format!("{:?} ran for {:?} at both sites", run.job, run.logical_date));
             }

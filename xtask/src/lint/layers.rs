@@ -29,6 +29,24 @@ const FORBIDDEN: [(&str, &[&str]); 9] = [
 /// The top-level modules of each crate, from the lowest layer to the highest.
 const LAYERS: &[Layers] = &[
     Layers {
+        root: "scheduler/state/src/lib.rs",
+        order: &[
+            "injected_bugs",
+            "store",
+            "cluster",
+            "runs",
+            "notifications",
+            "triggers",
+            "lineage",
+            "services",
+            "recovery",
+            "apply",
+            "invariants",
+            "testing",
+        ],
+        unrestricted: &["hooks", "state"],
+    },
+    Layers {
         root: "agent/src/lib.rs",
         order: &[
             "clock",

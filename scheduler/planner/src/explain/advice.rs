@@ -61,7 +61,7 @@ fn for_gang(state: &State, handle: StepHandle, nodes: &[NodeHandle], missing: u6
     };
     let retried = state.run(step.run).times_retried();
     let timeout = Timer::GangTimeout { step: handle, attempts: step.attempts, retried };
-    let end = state.tables().timers.iter().find(|((_, timer), ())| *timer == timeout);
+    let end = state.tables().timers().iter().find(|((_, timer), ())| *timer == timeout);
     let end = end.map(|((at, _), ())| format!("; the task's `gang_timeout` expires at {}", at.rfc3339()));
     [capacity, format!("lower `count`, or remove `gang` from the spec{}", end.unwrap_or_default())]
 }

@@ -16,8 +16,8 @@ pub struct Disconnection {
 /// Returns the disconnection of an attempt's node, or `None` if the attempt has finished or its node is
 /// connected.
 pub fn attempt_disconnection(state: &State, handle: AttemptHandle) -> Option<Disconnection> {
-    let attempt = state.tables().attempts.get(handle).filter(|attempt| attempt.is_live())?;
-    let since = state.tables().nodes.get(attempt.node)?.disconnected_since()?;
+    let attempt = state.tables().attempts().get(handle).filter(|attempt| attempt.is_live())?;
+    let since = state.tables().nodes().get(attempt.node)?.disconnected_since()?;
     // If the node was connected when a maintenance window started, it counts as connected until the window
     // ends.
     let maintenance = state
@@ -37,7 +37,7 @@ pub fn step_disconnection(state: &State, handle: StepHandle) -> Option<Disconnec
         return None;
     }
     let index = state.index();
-    let attempts = index.disconnected.iter().flat_map(|node| index.attempts_on(*node));
+    let attempts = index.disconnected().iter().flat_map(|node| index.attempts_on(*node));
     let of_step = attempts.filter(|attempt| state.task(state.attempt(*attempt).task).step == handle);
     let disconnections = of_step.filter_map(|attempt| attempt_disconnection(state, attempt));
     disconnections.min_by_key(|disconnection| disconnection.reschedule_at.unwrap_or(Timestamp::MAX))

@@ -78,7 +78,7 @@ impl<'a> Survey<'a> {
         let mut survey = Survey::default();
         let pinned = state.pinned_node(step.run);
         for (handle, node) in
-            state.tables().nodes.iter().filter(|(node, _)| pinned.is_none_or(|only| only == *node))
+            state.tables().nodes().iter().filter(|(node, _)| pinned.is_none_or(|only| only == *node))
         {
             let (blocker, has) = match blocker(state, handle, node, class, &ties, step) {
                 Some(found) => found,
@@ -117,7 +117,7 @@ impl<'a> Survey<'a> {
         // A volume stays on its node, so no change to another node helps.
         let volume = state.affinities(step).into_iter().find(|tie| tie.volume.is_some());
         if let Some(home) = volume.and_then(Affinity::home)
-            && let Some(node) = state.tables().nodes.get(home)
+            && let Some(node) = state.tables().nodes().get(home)
         {
             let found = blocker(state, home, node, class, &state.affinities(step), step)
                 .filter(|(found, _)| *found != Blocker::FilesElsewhere);
@@ -156,7 +156,7 @@ pub(super) fn explain(state: &State, step: &Step, reserved: &ReservedCapacity) -
             }
         };
     }
-    let nodes = &state.tables().nodes;
+    let nodes = state.tables().nodes();
     if nodes.is_empty() {
         return "the cluster has no nodes".to_owned();
     }
@@ -192,7 +192,7 @@ fn explain_pinned(
         None => (tie.describe(), "are", "were"),
         Some(_) => (tie.describe(), "is", "was"),
     };
-    let Some(node) = state.tables().nodes.get(home) else {
+    let Some(node) = state.tables().nodes().get(home) else {
         let help = tie.volume.map_or_else(String::new, |name| {
             let tenant = &state.tenant(state.tenant_of_step(step)).name;
             format!("; run `berth volume delete {tenant}/{name}` to start over with an empty volume")
@@ -250,7 +250,7 @@ fn explain_pinned(
 
 /// Returns the new name of a lost node whose agent has registered under a different one.
 fn renamed_to<'a>(state: &'a State, lost: &Node) -> Option<&'a str> {
-    let mut nodes = state.tables().nodes.iter();
+    let mut nodes = state.tables().nodes().iter();
     let back = nodes.find(|(_, node)| node.journal == lost.journal && node.state == NodeState::Ready);
     back.map(|(_, node)| node.name.as_str())
 }

@@ -21,7 +21,7 @@ impl ReservedCapacity {
         let quotas = state.index().quotas.clone();
         let mut reserved =
             ReservedCapacity { cluster: quotas.used().clone(), quotas, on_nodes: BTreeMap::new() };
-        let nodes = state.tables().nodes.iter().take_while(|_| !reserved.quotas.unlent().is_empty());
+        let nodes = state.tables().nodes().iter().take_while(|_| !reserved.quotas.unlent().is_empty());
         for (handle, node) in nodes.filter(|(_, node)| node.unschedulable_reason().is_none()) {
             let mut free = node.capacity.clone();
             free.saturating_sub(state.index().used_on(handle));
@@ -37,7 +37,7 @@ impl ReservedCapacity {
                 .iter()
                 .for_each(|node| reserved.on_nodes.entry(*node).or_default().add(request));
         }
-        for (other, nodes) in state.tables().kept_capacity.iter().filter(|(other, _)| **other != handle) {
+        for (other, nodes) in state.tables().kept_capacity().iter().filter(|(other, _)| **other != handle) {
             let step = state.step(*other);
             for node in nodes {
                 reserved.quotas.allocate(state.tenant_of_step(step), state.claim_of(step), 1);
@@ -76,7 +76,7 @@ impl ReservedCapacity {
 pub(super) fn describe(state: &State, reservation: &Reservation) -> Option<String> {
     let first = reservation.nodes.first()?;
     let others = if reservation.nodes.iter().all(|node| node == first) { "" } else { " and others" };
-    let location = format!("node {}{others}", state.tables().nodes.get(*first)?.name);
+    let location = format!("node {}{others}", state.tables().nodes().get(*first)?.name);
     Some(match (reservation.kind, reservation.free_at) {
         (ReservationKind::Preempts, _) => {
             format!("preemption in progress: stopping other tenants' tasks on {location}")

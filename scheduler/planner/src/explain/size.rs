@@ -24,14 +24,14 @@ pub(super) fn node_fits(facts: &NodeFacts, task: &TaskSpec) -> u64 {
 /// Returns how many of these tasks would fit in the cluster if it were empty and every pool were at its
 /// maximum size.
 pub(super) fn cluster_fits(state: &State, task: &TaskSpec) -> u64 {
-    let present = state.tables().nodes.iter().map(|(_, node)| node_fits(&node.facts, task));
+    let present = state.tables().nodes().iter().map(|(_, node)| node_fits(&node.facts, task));
     present
         .chain(scaling::offers(state).map(|offer| node_fits(&offer.facts, task) * u64::from(offer.headroom)))
         .sum()
 }
 
 pub(super) fn any_node(state: &State, matches: impl Fn(&NodeFacts) -> bool) -> bool {
-    state.tables().nodes.iter().any(|(_, node)| matches(&node.facts))
+    state.tables().nodes().iter().any(|(_, node)| matches(&node.facts))
         || scaling::offers(state).any(|offer| matches(&offer.facts))
 }
 
@@ -43,7 +43,7 @@ pub(super) fn too_large(state: &State, task: &TaskSpec) -> Option<String> {
     let mut texts = Vec::new();
     for (name, requested) in requests(task) {
         let text = format!("{} {name}", resources::display(name, requested));
-        let present = state.tables().nodes.iter().map(|(_, node)| capacity_of(&node.facts, name));
+        let present = state.tables().nodes().iter().map(|(_, node)| capacity_of(&node.facts, name));
         match present.chain(scaling::offers(state).map(|offer| capacity_of(&offer.facts, name))).max()? {
             0 => return Some(format!("it requests {text}, but no node has any")),
             largest if largest < requested => {

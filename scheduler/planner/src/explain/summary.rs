@@ -60,7 +60,7 @@ pub fn explain_step(state: &State, handle: StepHandle) -> Option<Explanation> {
 /// Returns the other tenants whose lending limits withhold some of the scarce resource.
 fn withholders(state: &State, tenant: TenantHandle, excess: &Excess<'_>) -> Vec<TenantHandle> {
     let quotas = &state.index().quotas;
-    let Some(&resource) = state.index().resources.get(excess.resource) else { return Vec::new() };
+    let Some(&resource) = state.index().resources().get(excess.resource) else { return Vec::new() };
     let withholding = quotas.accounts().filter(|(other, account)| {
         account.unlendable.get(resource) > account.tree.used.get(resource)
             && quotas.is_within(*other, excess.owner)

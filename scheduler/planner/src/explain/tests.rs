@@ -190,7 +190,8 @@ fn volume_pins_tasks_until_deleted() {
     let placements = planner.pass(&cluster.state, 10);
     let home = placements[0].node;
     let attempt = cluster.place(cluster.task(first, 0, 0), home).unwrap();
-    let other = cluster.state.tables().nodes.iter().map(|(node, _)| node).find(|node| *node != home).unwrap();
+    let other =
+        cluster.state.tables().nodes().iter().map(|(node, _)| node).find(|node| *node != home).unwrap();
 
     let second = cluster.run(test_job("k", vec![with_volume]));
     planner.observe(&cluster.state, &[StateEvent::StepOpened(cluster.step(second, 0))]);
@@ -261,7 +262,7 @@ fn unused_volume_is_released() {
     let mut cluster = Cluster::new();
     add(&mut cluster, test_node("n1"));
     let node = cluster.state.node_named("n1").unwrap();
-    let volume_count = |cluster: &Cluster| cluster.state.tables().volumes.len();
+    let volume_count = |cluster: &Cluster| cluster.state.tables().volumes().len();
     let place = |cluster: &mut Cluster, job: &str| {
         let run = cluster.run(test_job(job, vec![using("data", test_task("a", &[]))]));
         cluster.place(cluster.task(run, 0, 0), node).unwrap()

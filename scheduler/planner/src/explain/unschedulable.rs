@@ -54,7 +54,7 @@ fn over_limit(state: &State, tenant: &str, task: &TaskSpec) -> Option<Obstacle> 
 }
 
 fn no_node(state: &State, task: &TaskSpec) -> Option<Obstacle> {
-    if state.tables().nodes.is_empty() {
+    if state.tables().nodes().is_empty() {
         return None;
     }
     let executor = task.executor()?;
@@ -78,7 +78,7 @@ fn large_gang(state: &State, task: &TaskSpec) -> Option<Obstacle> {
 
 /// Finds pool and attribute names that are probably typos. Returns the spec field and a message for each.
 pub fn unknown_names(state: &State, task: &TaskSpec) -> Vec<(&'static str, String)> {
-    if state.tables().nodes.is_empty() {
+    if state.tables().nodes().is_empty() {
         return Vec::new();
     }
     let pools = task

@@ -110,7 +110,7 @@ impl<'a> ClusterModel<'a> {
     ) -> ClusterModel<'a> {
         // An attempt that is slow to stop keeps its resources in the model, unless it is being preempted.
         let counts = |attempt: &AttemptHandle| {
-            !stops_slowly(state, *attempt) || state.tables().preemptions.get(attempt).is_some()
+            !stops_slowly(state, *attempt) || state.tables().preemptions().get(attempt).is_some()
         };
         for attempt in state.releasing_attempts().filter(counts).map(|attempt| state.attempt(attempt)) {
             if let Some(node) = hosts.slot(attempt.node) {
@@ -180,7 +180,7 @@ impl<'a> ClusterModel<'a> {
         include: impl Fn(&Self, TenantHandle, &Resources) -> bool,
     ) -> Vec<Grant<'a>> {
         let (state, mut grants) = (self.state, Vec::new());
-        let kept = state.tables().kept_capacity.iter();
+        let kept = state.tables().kept_capacity().iter();
         for (handle, node) in kept.flat_map(|(step, nodes)| nodes.iter().map(move |node| (*step, *node))) {
             let (step, Some(node)) = (state.step(handle), self.hosts.slot(node)) else { continue };
             let (tenant, claim) = (state.tenant_of_step(step), state.claim_of(step));
@@ -212,7 +212,8 @@ impl<'a> ClusterModel<'a> {
     /// Chooses the node for a task that keeps capacity on `own`. It leaves a cordoned node if another has room. So does an
     /// instance that keeps crashing, because its node may be the cause.
     fn node_for_restart(&mut self, pending: &mut PendingStep<'_>, own: Slot) -> Option<Slot> {
-        let task = pending.group.service.and_then(|_| self.state.tables().tasks.get(pending.step.first_task));
+        let task =
+            pending.group.service.and_then(|_| self.state.tables().tasks().get(pending.step.first_task));
         if !self.hosts.is_schedulable(own)
             || task.is_some_and(|task| services::crashes(task) >= CRASHES_PER_NODE)
         {
@@ -346,7 +347,7 @@ impl<'a> ClusterModel<'a> {
             .chain(state.nodes_of(pending.step))
             .collect();
         // A node with kept capacity may have been removed.
-        let running = nodes.into_iter().filter_map(|node| state.tables().nodes.get(node));
+        let running = nodes.into_iter().filter_map(|node| state.tables().nodes().get(node));
         Spreader::new(self.hosts, spread, running.map(|node| &**node))
     }
 

@@ -208,7 +208,7 @@ fn was_overtaken<'a>(
         return later
             .any(|grant| eligible.contains(grant.node) && model.is_large_enough(&pending, grant.node));
     };
-    let resource = model.state.index().resources.get(excess.resource);
+    let resource = model.state.index().resources().get(excess.resource);
     later.any(|grant| {
         let request = &grant.group.request;
         model.quotas.is_within(grant.group.tenant, excess.owner)

@@ -132,7 +132,7 @@ impl Planner {
     /// Runs one preemption pass and returns the reservation changes. The caller must propose any changes
     /// unmodified, and apply them before the next pass of either kind.
     pub fn preemption_pass(&mut self, state: &State, now: Timestamp) -> Vec<Reserve> {
-        if state.index().queue.is_empty() && state.tables().reservations.is_empty() {
+        if state.index().queue().is_empty() && state.tables().reservations().is_empty() {
             return Vec::new();
         }
         self.refresh(state);
@@ -152,7 +152,7 @@ impl Planner {
     fn touch_attempt(&mut self, state: &State, attempt: AttemptHandle, touch: fn(&mut Demand, StepHandle)) {
         // An attempt without a record belongs to a deleted run. The run's own event marks its steps for
         // refresh.
-        let Some(attempt) = state.tables().attempts.get(attempt) else { return };
+        let Some(attempt) = state.tables().attempts().get(attempt) else { return };
         let Some(step) = state.step_of(attempt.task) else { return };
         touch(&mut self.demand, step);
         // The attempt's own class may be gone, if it has ended and its run was retried with another spec.
@@ -162,7 +162,7 @@ impl Planner {
     }
 
     fn touch_run(&mut self, state: &State, run: RunHandle) {
-        let Some(run) = state.tables().runs.get(run) else { return };
+        let Some(run) = state.tables().runs().get(run) else { return };
         for step in run.step_handles() {
             self.demand.touch(step);
         }
@@ -181,7 +181,7 @@ impl TaskCursor {
     fn next(&mut self, state: &State, step: &Step) -> TaskHandle {
         let end = step.task(step.opened);
         if self.ready < end
-            && let Some(task) = state.index().ready_tasks.range(self.ready..end).next()
+            && let Some(task) = state.index().ready_tasks().range(self.ready..end).next()
         {
             self.ready = TaskHandle(task.0 + 1);
             return task;

@@ -70,7 +70,7 @@ impl PreemptionPass {
     }
 
     fn check_reservations(&mut self, model: &mut ClusterModel<'_>, carried: &mut PreemptionState) {
-        for (step, _) in model.state.tables().reservations.iter() {
+        for (step, _) in model.state.tables().reservations().iter() {
             if model.state.queue_key(*step).is_none() {
                 self.set(*step, None);
             }
@@ -120,8 +120,8 @@ impl PreemptionPass {
         // Under contention, capacity that looks free may be reserved or still in use, so a placement pass
         // would not assign it.
         let is_contended = !self.waits_for.is_empty()
-            || !model.state.index().stopping.is_empty()
-            || !model.state.tables().kept_capacity.is_empty();
+            || !model.state.index().stopping().is_empty()
+            || !model.state.tables().kept_capacity().is_empty();
         let is_guaranteed = |tenant| quotas.is_guaranteed(tenant);
         fair_share::serve_all(model, is_guaranteed, |model, position, pending| {
             if search.is_exhausted() {
@@ -187,7 +187,7 @@ impl PreemptionPass {
         {
             carried.next_overtaken = tenant.0 + 1;
             for step in steps {
-                let has_one = model.state.tables().reservations.get(&step).is_some()
+                let has_one = model.state.tables().reservations().get(&step).is_some()
                     || self.changes.iter().any(|change| change.step == step);
                 let pending = model.try_pending(step).filter(|_| !has_one);
                 if let Some(reservation) =

@@ -224,13 +224,14 @@ impl TestLeader {
         let mut victims = Vec::new();
         for _ in 0..100 {
             let busy = !self.pass(4096).is_empty() | self.preemption_pass();
-            if !busy && self.state().index().stopping.is_empty() {
+            if !busy && self.state().index().stopping().is_empty() {
                 return victims;
             }
-            for attempt in self.state().index().stopping.clone() {
+            for attempt in self.state().index().stopping().clone() {
                 let state = self.state();
                 let name = &state.tenant(state.tenant_of_step(state.step_of_attempt(attempt))).name;
-                victims.extend(state.tables().preemptions.get(&attempt).map(|why| (name.clone(), why.cause)));
+                victims
+                    .extend(state.tables().preemptions().get(&attempt).map(|why| (name.clone(), why.cause)));
                 self.end(attempt, EndReason::FailedSignal(15));
             }
         }

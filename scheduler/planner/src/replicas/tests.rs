@@ -62,10 +62,10 @@ impl TestService {
     fn run_node(&mut self) {
         let cluster = &mut self.cluster;
         cluster.advance_all();
-        for attempt in cluster.state.index().stopping.clone() {
+        for attempt in cluster.state.index().stopping().clone() {
             cluster.end(attempt, EndReason::FailedSignal(15));
         }
-        if !cluster.state.index().queue.is_empty() {
+        if !cluster.state.index().queue().is_empty() {
             cluster.execute(Command::Place(Planner::new(&cluster.state).pass(&cluster.state, 10)));
         }
         if self.passes_checks {

@@ -25,7 +25,7 @@ struct Idle {
 impl IdleTracker {
     /// Updates the idle times of all instances.
     pub fn observe(&mut self, state: &State, now: Timestamp) {
-        let idle = state.tables().instances.iter().filter_map(|(name, _)| {
+        let idle = state.tables().instances().iter().filter_map(|(name, _)| {
             let handle = state.node_named(name).filter(|node| state.node(*node).state == NodeState::Ready)?;
             let (reported, services) = (state.node(handle).reported, hash_services(state, handle)?);
             let previous =
@@ -49,7 +49,7 @@ fn hash_services(state: &State, node: NodeHandle) -> Option<u128> {
         state.pinned_node(step.run)?;
         let latest = state.latest_attempt(step, 0);
         let attempt = latest.map(|attempt| state.attempt(attempt));
-        let health = latest.and_then(|attempt| state.tables().health.get(&attempt));
+        let health = latest.and_then(|attempt| state.tables().health().get(&attempt));
         Some(sum ^ attempt.map_or(0, hash::fingerprint) ^ health.map_or(0, hash::fingerprint))
     })
 }

@@ -17,7 +17,7 @@ pub(crate) struct PoolCapacity<'a> {
 }
 
 fn all(state: &State) -> impl Iterator<Item = PoolCapacity<'_>> {
-    state.tables().pools.iter().filter_map(|(pool, record)| {
+    state.tables().pools().iter().filter_map(|(pool, record)| {
         let scaling = record.spec.scaling.as_ref()?;
         let headroom =
             scaling.max.saturating_sub(state.count_instances(pool, |state| state == InstanceState::Up));

@@ -34,11 +34,11 @@ impl Simulation {
         let mut simulation =
             Simulation { copy: state.clone(), now, needed: BTreeSet::new(), placed: 0, placed_per_node: 0 };
         // Simulate bin packing, because a `spread` pool would put a task on every hypothetical node.
-        for (name, _) in state.tables().pools.iter().filter(|(_, pool)| pool.spec.scaling.is_some()) {
+        for (name, _) in state.tables().pools().iter().filter(|(_, pool)| pool.spec.scaling.is_some()) {
             assume_packing(&mut simulation.copy, name, Packing::BinPack);
         }
         simulation.place();
-        let pending = state.tables().instances.iter().filter(|(_, instance)| instance.state.is_pending());
+        let pending = state.tables().instances().iter().filter(|(_, instance)| instance.state.is_pending());
         if pending.filter_map(|(_, instance)| simulation.add_node(&instance.pool)).count() > 0 {
             simulation.place();
         }
@@ -62,7 +62,7 @@ impl Simulation {
     }
 
     fn is_finished(&self) -> bool {
-        self.copy.index().queue.is_empty() || self.placed + self.placed_per_node >= PLACEMENTS_MAX
+        self.copy.index().queue().is_empty() || self.placed + self.placed_per_node >= PLACEMENTS_MAX
     }
 
     /// Adds a hypothetical node to a pool. Returns `None` if the simulation is finished or the cluster would

@@ -1,4 +1,5 @@
 use berth_state::testing::Cluster;
+use berth_state::testing::Fixture;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::command::{Command, ProviderResponse};
 use berth_types::fixtures::{test_job, test_node, test_task};
@@ -78,7 +79,7 @@ impl TestPool {
             self.cluster.now,
         )));
         let mut instances: Vec<_> =
-            self.cluster.state.tables().instances.iter().map(|(_, instance)| instance).collect();
+            self.cluster.state.tables().instances().iter().map(|(_, instance)| instance).collect();
         instances.sort_by_key(|instance| instance.requested);
         instances.iter().map(|instance| instance.state).collect()
     }
@@ -154,7 +155,7 @@ fn oversized_or_over_quota_tasks_do_not_scale_up() {
     assert_eq!(pool.after(Millis(1)), []);
     assert_eq!(pool.outlook(), "a new instance in pool `p` would not have enough cpu");
     let mut tables = pool.cluster.state.tables().clone();
-    tables.tenants.update(&TenantHandle(0), |tenant| tenant.limit.insert("cpu".into(), 6000));
+    Fixture(&mut tables).tenants().update(&TenantHandle(0), |tenant| tenant.limit.insert("cpu".into(), 6000));
     pool.cluster.state = State::from_tables(tables);
     pool.submit(100, 1);
     assert_eq!(pool.after(Millis(1)), [Requested; 2]);
@@ -206,7 +207,7 @@ fn idle_instance_is_released_and_counts_until_terminated() {
     assert_eq!(pool.outlook(), "pool `p` is at its maximum size of 1");
     pool.respond(Remove, ProviderResponse::Off);
     assert_eq!(pool.after(Millis(1)), [Off, Requested]);
-    assert!(pool.cluster.state.tables().nodes.is_empty());
+    assert!(pool.cluster.state.tables().nodes().is_empty());
 }
 
 #[test]
@@ -243,7 +244,7 @@ fn instance_with_volume_is_not_released() {
         rank: None,
     };
     let mut tables = pool.cluster.state.tables().clone();
-    tables.volumes.insert((TenantHandle(0), "data".into()), volume);
+    Fixture(&mut tables).volumes().insert((TenantHandle(0), "data".into()), volume);
     pool.cluster.state = State::from_tables(tables);
     pool.cluster.execute(apply_pool("p", 0, 0));
     pool.cluster

@@ -80,8 +80,8 @@ impl ReportMasker {
 /// tenants that it does not run.
 fn drop_foreign_text(state: &State, subject: Option<&Identity>, report: &mut agent::AttemptReport) {
     let tables = state.tables();
-    let attempt = tables.attempts.get(AttemptHandle(report.attempt));
-    let node = attempt.and_then(|attempt| tables.nodes.get(attempt.node));
+    let attempt = tables.attempts().get(AttemptHandle(report.attempt));
+    let node = attempt.and_then(|attempt| tables.nodes().get(attempt.node));
     if node.is_some_and(|node| !may_act_for(subject, &node.name))
         && let Some(attempt_report::Update::Ended(ended)) = &mut report.update
     {
@@ -156,10 +156,11 @@ impl<'a> Masks<'a> {
 
     fn of_attempt(&mut self, attempt: AttemptHandle) -> Mask {
         let (state, tables) = (self.state, self.state.tables());
-        if let Some((_, recovered)) = tables.recovered.get(&attempt) {
+        if let Some((_, recovered)) = tables.recovered().get(&attempt) {
             return self.of_job(&recovered.labels);
         }
-        let Some(step) = tables.attempts.get(attempt).and_then(|attempt| state.step_of(attempt.task)) else {
+        let Some(step) = tables.attempts().get(attempt).and_then(|attempt| state.step_of(attempt.task))
+        else {
             return Mask::default();
         };
         let run = state.run(state.step(step).run);
@@ -180,7 +181,7 @@ impl<'a> Masks<'a> {
 
     fn polls_azure_queue(&self, handle: AttemptHandle) -> bool {
         let state = self.state;
-        let step = state.tables().attempts.get(handle).and_then(|attempt| state.step_of(attempt.task));
+        let step = state.tables().attempts().get(handle).and_then(|attempt| state.step_of(attempt.task));
         let Some(ProgramSpec::Wait(wait)) = step.map(|step| &state.task_spec(state.step(step)).program)
         else {
             return false;
@@ -194,7 +195,7 @@ impl<'a> Masks<'a> {
     /// Returns false if a live attempt may have received a value that the state no longer has.
     fn knows_secrets_of(&self, handle: AttemptHandle) -> bool {
         let state = self.state;
-        let Some(attempt) = state.tables().attempts.get(handle).filter(|attempt| attempt.is_live()) else {
+        let Some(attempt) = state.tables().attempts().get(handle).filter(|attempt| attempt.is_live()) else {
             return true;
         };
         let step = state.step_of_attempt(handle);

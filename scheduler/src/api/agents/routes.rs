@@ -98,7 +98,7 @@ impl Snapshot {
             snapshot.routes.insert(key, route);
         }
         if !tenants.is_empty() {
-            let nodes = state.index().nodes.values().map(|node| state.node(*node));
+            let nodes = state.index().nodes().values().map(|node| state.node(*node));
             let peers =
                 nodes.filter_map(|node| Some((node.name.clone(), render_peer(state, node, &tenants)?)));
             snapshot.peers = share(peers.collect(), previous.map(|previous| &previous.peers));

@@ -23,8 +23,8 @@ const SCANNED_MAX: usize = 100_000;
 /// Returns the backfill of this job that an earlier request with this idempotency key started. A retry must
 /// reuse it, because selecting the dates again would give a different result.
 pub(super) fn find_existing(state: &State, job: JobHandle, key: RequestId) -> Option<u64> {
-    let Reply::BatchStarted { id } = state.tables().requests.get(&key)?.reply else { return None };
-    (state.tables().batches.get(&id)?.backfill()?.job == job).then_some(id)
+    let Reply::BatchStarted { id } = state.tables().requests().get(&key)?.reply else { return None };
+    (state.tables().batches().get(&id)?.backfill()?.job == job).then_some(id)
 }
 
 #[derive(Debug, Default)]
@@ -106,7 +106,7 @@ fn dates_in_range(
             );
         }
     }
-    let history = state.tables().outcomes.range((job, Timestamp(0))..=(job, Timestamp::MAX));
+    let history = state.tables().outcomes().range((job, Timestamp(0))..=(job, Timestamp::MAX));
     let mut history = history.map(|((_, date), _)| *date).peekable();
     if schedules.is_empty() && history.peek().is_none() {
         let message = "cannot backfill a job that has no schedule, no scheduled upstream job and no \

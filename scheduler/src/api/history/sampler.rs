@@ -74,7 +74,7 @@ impl Sampler {
     }
 
     async fn poll(&self, state: &State) -> Vec<(NodeHandle, Vec<Measurement>)> {
-        let nodes: Vec<NodeHandle> = state.index().nodes.values().copied().collect();
+        let nodes: Vec<NodeHandle> = state.index().nodes().values().copied().collect();
         let polls = stream::iter(nodes).map(|node| async move {
             tokio::task::yield_now().await;
             let attempts = measurable_attempts(state, node);
@@ -93,7 +93,7 @@ impl Sampler {
 }
 
 fn interval(state: &State) -> Millis {
-    let (nodes, attempts) = (state.index().nodes.len(), state.index().live());
+    let (nodes, attempts) = (state.index().nodes().len(), state.index().live());
     let factor = nodes.div_ceil(NODES_PER_INTERVAL).max(attempts.div_ceil(ATTEMPTS_PER_INTERVAL));
     Millis(INTERVAL.0 * factor.max(1) as u64)
 }
@@ -114,7 +114,7 @@ fn accept(state: &State, reports: Vec<(NodeHandle, Vec<Measurement>)>) -> Readin
             let handle = AttemptHandle(measurement.attempt);
             state
                 .tables()
-                .attempts
+                .attempts()
                 .get(handle)
                 .filter(|attempt| attempt.is_live() && attempt.node == node)?;
             Some((handle, measurement.usage?))
@@ -126,13 +126,13 @@ fn accept(state: &State, reports: Vec<(NodeHandle, Vec<Measurement>)>) -> Readin
 fn round(state: &State, previous: &Readings, readings: &Readings) -> Round {
     let (index, mut round) = (state.index(), Round::default());
     let tenants = index
-        .tenants
+        .tenants()
         .values()
         .map(|&tenant| (Owner::Tenant(tenant), index.quotas.account(tenant).tree.running == 0));
     let nodes =
-        index.nodes.values().map(|&node| (Owner::Node(node), index.attempts_on(node).next().is_none()));
+        index.nodes().values().map(|&node| (Owner::Node(node), index.attempts_on(node).next().is_none()));
     let mut sampled = BTreeMap::new();
-    let services = state.tables().services.iter().filter_map(|(&job, _)| {
+    let services = state.tables().services().iter().filter_map(|(&job, _)| {
         let count: &mut usize = sampled.entry(index.quotas.top(state.job(job).tenant)).or_default();
         *count += 1;
         (*count <= SERVICES_PER_TENANT_MAX)
@@ -192,7 +192,7 @@ pub(super) fn task_allocation(spec: &TaskSpec) -> UsageSample {
 pub(super) fn allocation(state: &State, owner: Owner) -> UsageSample {
     let service = if let Owner::Service(job) = owner { state.service_status(job) } else { None };
     let [cpu, memory] = [CPU, MEMORY].map(|resource| {
-        let handle = state.index().resources.get(resource);
+        let handle = state.index().resources().get(resource);
         let amount = |amounts: &Resources| handle.map_or(0, |handle| amounts.get(*handle));
         Some(match owner {
             Owner::Node(node) => ResourceSample {

@@ -48,8 +48,11 @@ pub(in crate::api) fn jobs_from<'a>(
     token: &'a str,
 ) -> impl Iterator<Item = JobHandle> {
     let (tenant, job) = token.split_once('/').unwrap_or_default();
-    let tenants =
-        state.index().tenants.iter().filter(move |(name, _)| scope.includes(name) && name.as_str() >= tenant);
+    let tenants = state
+        .index()
+        .tenants()
+        .iter()
+        .filter(move |(name, _)| scope.includes(name) && name.as_str() >= tenant);
     tenants.flat_map(move |(name, owner)| jobs_of(state, *owner, if name == tenant { job } else { "" }))
 }
 
@@ -81,7 +84,7 @@ pub(in crate::api) fn jobs_of(
     owner: TenantHandle,
     first: &str,
 ) -> impl Iterator<Item = JobHandle> {
-    let jobs = state.index().jobs.range((owner, first.to_owned())..);
+    let jobs = state.index().jobs().range((owner, first.to_owned())..);
     jobs.take_while(move |((tenant, _), _)| *tenant == owner).map(|(_, handle)| *handle)
 }
 

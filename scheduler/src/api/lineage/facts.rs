@@ -28,7 +28,7 @@ pub(in crate::api) fn resolve(
     let connections: BTreeSet<&str> = data.uris().filter_map(Uri::connection).collect();
     let stores = connections.into_iter().filter_map(|connection| {
         let name = format!("{CONNECTION_PREFIX}{connection}");
-        let secret = state.tables().secrets.get(&(state.tenant_named(&spec.tenant)?, name.clone()))?;
+        let secret = state.tables().secrets().get(&(state.tenant_named(&spec.tenant)?, name.clone()))?;
         Some((
             connection.to_owned(),
             store_address(&vault?.settings(&spec.tenant, &name, &secret.ciphertext))?,

@@ -60,8 +60,8 @@ impl StoredLog {
         attempt: AttemptHandle,
         locator: v1::LogLocator,
     ) -> StoredLog {
-        let (run, record) = (state.run(run), state.tables().attempts.get(attempt));
-        let node = record.and_then(|record| state.tables().nodes.get(record.node));
+        let (run, record) = (state.run(run), state.tables().attempts().get(attempt));
+        let node = record.and_then(|record| state.tables().nodes().get(record.node));
         StoredLog {
             tenant: state.tenant(state.job(run.job).tenant).name.clone(),
             attempt,

@@ -237,7 +237,7 @@ pub(in crate::api) async fn record_certificate(
 fn join_terms(admitted: &Authorized<'_>, state: &State, name: &str) -> Result<JoinTerms, Status> {
     let Some(hash) = admitted.token() else { return Ok(JoinTerms::default()) };
     // Without this check, a token that was revoked a moment ago would join unbound.
-    let token = state.tables().tokens.get(&hash);
+    let token = state.tables().tokens().get(&hash);
     let terms = token.ok_or_else(|| error_status(ErrorCode::Token, JOIN_TOKEN_REQUIRED))?.join.clone();
     match &terms.node {
         Some(only) if only != name => {

@@ -156,7 +156,7 @@ fn reencrypt_page(
     first: (TenantHandle, String),
 ) -> (Vec<ReencryptedValue>, String) {
     let (mut values, mut bytes) = (Vec::new(), 0);
-    for ((handle, name), secret) in state.tables().secrets.range(first..) {
+    for ((handle, name), secret) in state.tables().secrets().range(first..) {
         if bytes >= PAGE_BYTES {
             return (values, format!("{handle}/{name}"));
         }

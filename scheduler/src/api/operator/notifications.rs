@@ -30,7 +30,7 @@ impl Notifications for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let newest = NotificationHandle(request.page_token.parse().unwrap_or(u64::MAX));
-        let notifications = view.state.tables().notifications.range(..=newest).rev();
+        let notifications = view.state.tables().notifications().range(..=newest).rev();
         let (notifications, next_page_token) = pagination::paginate(
             notifications.filter(|(_, notification)| {
                 admitted.scope().includes(&notification.tenant) && matches(notification, &request)
@@ -104,7 +104,7 @@ impl Notifications for Api {
 /// order, because a later one of the same job and channel was delivered.
 fn undelivered(view: &View, scope: &Scope) -> Vec<NotificationHandle> {
     let (mut handles, mut overtaken) = (Vec::new(), BTreeSet::new());
-    let newest_first = view.state.tables().notifications.iter().rev();
+    let newest_first = view.state.tables().notifications().iter().rev();
     for (handle, notification) in
         newest_first.filter(|(_, notification)| scope.includes(&notification.tenant))
     {
@@ -128,7 +128,7 @@ fn find_notification<'a>(
     let notification = view
         .state
         .tables()
-        .notifications
+        .notifications()
         .get(&handle)
         .filter(|notification| scope.includes(&notification.tenant));
     let missing = || {

@@ -189,9 +189,9 @@ pub(super) fn resume_plan(
         now,
         catch_up,
     );
-    let reported = state.tables().nodes.iter().filter(|(_, node)| node.recovery == RecoveryState::Received);
+    let reported = state.tables().nodes().iter().filter(|(_, node)| node.recovery == RecoveryState::Received);
     let is_valid = |token: &&Token| token.created <= restore.as_of && token.expires.is_none_or(|at| at > now);
-    let tokens = state.tables().tokens.iter().map(|(_, token)| token).filter(is_valid);
+    let tokens = state.tables().tokens().iter().map(|(_, token)| token).filter(is_valid);
     let mut tokens: Vec<String> = tokens.map(|token| state.token_name(token.tenant, &token.name)).collect();
     tokens.sort();
     Some(v1::PlanResumeReply {

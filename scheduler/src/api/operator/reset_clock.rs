@@ -51,7 +51,7 @@ async fn check_clocks_agree(log: &Log) -> Result<(), Status> {
 }
 
 fn held_jobs(state: &State) -> Vec<String> {
-    let jobs = state.tables().jobs.iter().map(|(_, job)| job);
+    let jobs = state.tables().jobs().iter().map(|(_, job)| job);
     let held = jobs.filter(|job| job.cursor.is_some_and(|cursor| cursor.last > state.time()));
     held.take(HELD_JOBS_MAX).map(|job| format!("{}/{}", state.tenant(job.tenant).name, job.name)).collect()
 }

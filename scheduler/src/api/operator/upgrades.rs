@@ -37,7 +37,7 @@ impl Upgrades for Api {
             Err(blocked_reason) => (0, blocked_reason.to_string()),
         };
         let tables = view.state.tables();
-        let nodes = tables.nodes.iter().filter(|(_, node)| node.owns_name());
+        let nodes = tables.nodes().iter().filter(|(_, node)| node.owns_name());
         let mut nodes: Vec<_> = nodes.map(|(_, node)| release_of(node)).collect();
         nodes.sort_by(|one, other| one.name.cmp(&other.name));
         let feature_level = tables.header.feature_level;

@@ -86,7 +86,7 @@ pub(in crate::api) fn batch_summary(state: &State, id: u64, batch: &Batch) -> v1
 /// Renders the latest batches of a job, newest first.
 pub(in crate::api) fn latest_batches(state: &State, job: JobHandle) -> Vec<v1::BatchView> {
     let job = state.job(job);
-    let batches = state.tables().batches.iter().rev();
+    let batches = state.tables().batches().iter().rev();
     let of_job = batches.filter(|(_, batch)| batch.tenant == job.tenant && batch.job == job.name);
     of_job.take(BATCHES_SHOWN).map(|(id, batch)| batch_summary(state, *id, batch)).collect()
 }

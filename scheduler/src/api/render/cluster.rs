@@ -19,9 +19,9 @@ use crate::api::jobs::list::jobs_of;
 
 /// Renders all pools that have settings or nodes. The pools' instances are omitted.
 pub(in crate::api) fn pools(state: &State) -> BTreeMap<&str, v1::PoolView> {
-    let applied = state.tables().pools.iter().map(|(name, _)| (name.as_str(), without_nodes(state, name)));
+    let applied = state.tables().pools().iter().map(|(name, _)| (name.as_str(), without_nodes(state, name)));
     let mut pools: BTreeMap<_, _> = applied.collect();
-    for handle in state.index().nodes.values() {
+    for handle in state.index().nodes().values() {
         let facts = &state.node(*handle).facts;
         let pool = pools.entry(facts.pool()).or_insert_with(|| without_nodes(state, facts.pool()));
         pool.nodes += 1;

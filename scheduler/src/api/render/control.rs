@@ -32,7 +32,7 @@ fn listed_tasks(
         state
             .run(run)
             .step_handles()
-            .filter_map(|step| state.tables().steps.get(step))
+            .filter_map(|step| state.tables().steps().get(step))
             .filter(move |step| is_listed(state.task_spec(step)))
     };
     let live = steps()
@@ -40,7 +40,7 @@ fn listed_tasks(
         .filter(|task| state.live_control_attempt(*task).is_some());
     let ended = |succeeded: bool| {
         steps()
-            .flat_map(|step| state.tables().control_attempts.range(step.task(0)..step.task(step.size)))
+            .flat_map(|step| state.tables().control_attempts().range(step.task(0)..step.task(step.size)))
             .filter(move |(_, attempt)| {
                 attempt.ended.as_ref().is_some_and(|(reason, _)| reason.is_success() == succeeded)
             })
@@ -79,7 +79,7 @@ pub(super) fn approval(state: &State, task: TaskHandle) -> Option<v1::ApprovalVi
 pub(super) fn child_run(state: &State, task: TaskHandle) -> Option<v1::ChildRunView> {
     let attempt = state.control_attempt(task)?;
     let (id, (spec, index)) = (attempt.child()?, spec_and_index(state, task));
-    let summary = || state.tables().summaries.get(&id).map(|summary| super::summary(state, id, summary));
+    let summary = || state.tables().summaries().get(&id).map(|summary| super::summary(state, id, summary));
     let (job, status) = match state.run_with_id(id).map(|run| super::run(state, run)).or_else(summary) {
         Some(child) => (child.job, child.status),
         None => (spec.child_job()?.name.clone(), "expired".to_owned()),

@@ -66,7 +66,8 @@ pub(in crate::api) fn run_event(
 
 /// Returns `None` for a step that no longer exists, and for the entry or the exit of a group.
 fn visible_step(state: &State, handle: StepHandle) -> Option<&Step> {
-    let step = state.tables().steps.get(handle).filter(|step| state.tables().runs.get(step.run).is_some());
+    let step =
+        state.tables().steps().get(handle).filter(|step| state.tables().runs().get(step.run).is_some());
     step.filter(|step| state.task_spec(step).boundary().is_none())
 }
 
@@ -84,7 +85,9 @@ impl Subject {
     fn render(&self, state: &State, kind: run_event::Kind) -> Option<(RunId, run_event::Now)> {
         let tables = state.tables();
         match *self {
-            Subject::Run(handle) | Subject::RunOrSummary(handle, _) if tables.runs.get(handle).is_some() => {
+            Subject::Run(handle) | Subject::RunOrSummary(handle, _)
+                if tables.runs().get(handle).is_some() =>
+            {
                 let view = match kind {
                     run_event::Kind::RunCreated
                     | run_event::Kind::RunRetried
@@ -95,18 +98,18 @@ impl Subject {
             }
             Subject::Run(_) => None,
             Subject::RunOrSummary(_, id) | Subject::Summary(id) => {
-                let record = tables.summaries.get(&id)?;
+                let record = tables.summaries().get(&id)?;
                 Some((id, run_event::Now::RunView(summary(state, id, record))))
             }
             Subject::Step(handle) => {
                 let run = visible_step(state, handle)?.run;
-                Some((tables.runs.get(run)?.id, run_event::Now::Step(step(state, handle))))
+                Some((tables.runs().get(run)?.id, run_event::Now::Step(step(state, handle))))
             }
             Subject::Task(handle) => {
-                let record = tables.tasks.get(handle)?;
+                let record = tables.tasks().get(handle)?;
                 let run = visible_step(state, record.step)?.run;
                 Some((
-                    tables.runs.get(run)?.id,
+                    tables.runs().get(run)?.id,
                     run_event::Now::Task(with_value(
                         state,
                         record.step,
@@ -114,7 +117,9 @@ impl Subject {
                     )),
                 ))
             }
-            Subject::Attempt(handle) => Subject::Task(tables.attempts.get(handle)?.task).render(state, kind),
+            Subject::Attempt(handle) => {
+                Subject::Task(tables.attempts().get(handle)?.task).render(state, kind)
+            }
         }
     }
 }

@@ -33,7 +33,7 @@ pub(in crate::api) fn why(
         preemption.for_run == id
             || steps.binary_search(&state.task(state.attempt(**attempt).task).step).is_ok()
     };
-    let mut preempted: Vec<_> = state.tables().preemptions.iter().filter(is_related).collect();
+    let mut preempted: Vec<_> = state.tables().preemptions().iter().filter(is_related).collect();
     preempted.sort_by_key(|(_, preemption)| preemption.at);
     let last = &preempted[preempted.len().saturating_sub(PREEMPTIONS_MAX)..];
     let mut requested = Resources::NONE;

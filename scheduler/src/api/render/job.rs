@@ -95,7 +95,7 @@ fn latest_runs(state: &State, job: JobHandle, limit: usize) -> Vec<v1::RunView> 
 
 /// Returns the latest `limit` schedule outcomes, newest first.
 pub(in crate::api) fn outcomes(state: &State, job: JobHandle, limit: usize) -> Vec<v1::OutcomeView> {
-    let of_job = state.tables().outcomes.range((job, Timestamp(0))..=(job, Timestamp::MAX));
+    let of_job = state.tables().outcomes().range((job, Timestamp(0))..=(job, Timestamp::MAX));
     of_job
         .rev()
         .take(limit)
@@ -112,7 +112,7 @@ pub(in crate::api) fn outcomes(state: &State, job: JobHandle, limit: usize) -> V
 
 /// Returns a run's state or result, or an empty string if the run is no longer retained.
 fn state_of(state: &State, id: RunId) -> String {
-    let summary = || state.tables().summaries.get(&id).map(|summary| summary.reason.to_string());
+    let summary = || state.tables().summaries().get(&id).map(|summary| summary.reason.to_string());
     let Some(run) = state.run_with_id(id) else { return summary().unwrap_or_default() };
     match &state.run(run).state {
         RunState::Waiting(_) => "waiting".to_owned(),

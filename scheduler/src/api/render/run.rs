@@ -60,7 +60,7 @@ pub(in crate::api) fn run(state: &State, handle: RunHandle) -> v1::RunView {
         window: window.map(|window| state.grid(window.dataset).name(&window.numbers())).unwrap_or_default(),
         upstream_run: run
             .upstream
-            .and_then(|run| state.tables().runs.get(run))
+            .and_then(|run| state.tables().runs().get(run))
             .map(|run| run.id.to_string())
             .unwrap_or_default(),
         params: run.params.iter().flat_map(|params| (**params).clone()).collect(),
@@ -117,7 +117,7 @@ pub(in crate::api) fn found_run(state: &State, found: FoundRun) -> v1::RunView {
     match found {
         FoundRun::Detailed(handle) => run(state, handle),
         FoundRun::Summary(id) => {
-            let record = state.tables().summaries.get(&id).expect("the summary was just looked up");
+            let record = state.tables().summaries().get(&id).expect("the summary was just looked up");
             summary(state, id, record)
         }
     }

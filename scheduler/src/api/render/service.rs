@@ -110,7 +110,7 @@ impl<'a> ServiceSnapshot<'a> {
         let runs = (self.job, Timestamp(0), RunHandle(0))..=(self.job, Timestamp::MAX, RunHandle(u64::MAX));
         let finished = state
             .index()
-            .runs_of_job
+            .runs_of_job()
             .range(runs)
             .rev()
             .filter_map(|(_, _, run)| finished_instance(state, *run));
@@ -238,7 +238,7 @@ impl<'a> ServiceSnapshot<'a> {
     fn network_warnings(&self) -> Vec<String> {
         let tenant = self.state.job(self.job).tenant;
         let hosts: BTreeSet<_> = self.status.instances.iter().filter_map(|instance| instance.node).collect();
-        let hosts = hosts.into_iter().filter_map(|node| self.state.tables().nodes.get(node));
+        let hosts = hosts.into_iter().filter_map(|node| self.state.tables().nodes().get(node));
         let mut warnings = Vec::new();
         let mut connected = BTreeSet::new();
         for node in hosts.filter(|node| node.state == NodeState::Ready) {
@@ -289,7 +289,7 @@ impl<'a> ServiceSnapshot<'a> {
         ));
         warnings.extend(admission::services::closed_ports(state, job.tenant, self.spec));
         let nodes =
-            self.status.instances.iter().filter_map(|instance| state.tables().nodes.get(instance.node?));
+            self.status.instances.iter().filter_map(|instance| state.tables().nodes().get(instance.node?));
         warnings.extend(admission::services::unmeasured_memory(self.task, nodes.map(|node| &**node)));
         warnings.extend(self.network_warnings());
         warnings.extend(self.status.blocked.clone());
@@ -313,7 +313,7 @@ impl<'a> ServiceSnapshot<'a> {
         let live = self.status.instances.iter().filter_map(|instance| instance.attempt);
         let placed: Vec<Timestamp> = live.map(|attempt| state.attempt(attempt).placed).collect();
         for name in self.task.secrets().collect::<BTreeSet<_>>() {
-            let Some(secret) = state.tables().secrets.get(&(job.tenant, name.clone())) else {
+            let Some(secret) = state.tables().secrets().get(&(job.tenant, name.clone())) else {
                 warnings.push(format!("secret `{name}` was deleted, so no instance can start; set it again"));
                 continue;
             };
@@ -374,7 +374,7 @@ fn unfinished_instance(state: &State, status: &InstanceStatus) -> v1::ServiceIns
             wait.map(|wait| reason::wait_to_proto(&wait).text)
         }
         Phase::Starting | Phase::Unready => {
-            let health = status.attempt.and_then(|attempt| state.tables().health.get(&attempt));
+            let health = status.attempt.and_then(|attempt| state.tables().health().get(&attempt));
             let message = health.map(|health| &health.status.message).filter(|message| !message.is_empty());
             message.map(|message| format!("health check: {message}"))
         }

@@ -19,7 +19,7 @@ pub(in crate::api) fn task(
     handle: TaskHandle,
     with_outputs: bool,
 ) -> Option<v1::TaskView> {
-    let done = state.tables().done_tasks.get(handle);
+    let done = state.tables().done_tasks().get(handle);
     if done.is_none() && state.step_of(handle) != Some(step) {
         return None;
     }
@@ -27,7 +27,7 @@ pub(in crate::api) fn task(
     let index =
         u32::try_from(handle.0.checked_sub(step.first_task.0)?).ok().filter(|index| *index < step.size)?;
     let spec = state.task_spec(step);
-    let record = state.tables().tasks.get(handle);
+    let record = state.tables().tasks().get(handle);
     let (task_state, end) = match record.map(|task| &task.state) {
         _ if done.is_some() => (v1::TaskState::Ended, Some(&EndReason::Succeeded)),
         None if step.state == StepState::Failed => (v1::TaskState::Ended, step.first_failure.as_ref()),
@@ -39,7 +39,7 @@ pub(in crate::api) fn task(
         Some(TaskState::Live) => (live_state(state, record.map(|task| task.latest)), None),
         Some(TaskState::Ended(end)) => (v1::TaskState::Ended, Some(end)),
     };
-    let outputs = state.tables().outputs.get(&handle).filter(|_| with_outputs);
+    let outputs = state.tables().outputs().get(&handle).filter(|_| with_outputs);
     Some(v1::TaskView {
         name: spec.name.clone(),
         index,
@@ -107,14 +107,14 @@ fn live_state(state: &State, latest: Option<AttemptHandle>) -> v1::TaskState {
 fn attempts(state: &State, step: &Step, index: u32) -> Vec<v1::AttemptView> {
     let mut views = Vec::new();
     let mut next = state.latest_attempt(step, index);
-    while let Some(attempt) = next.and_then(|handle| state.tables().attempts.get(handle)) {
-        let usage = next.and_then(|handle| state.tables().usages.get(&handle)).copied().unwrap_or_default();
+    while let Some(attempt) = next.and_then(|handle| state.tables().attempts().get(handle)) {
+        let usage = next.and_then(|handle| state.tables().usages().get(&handle)).copied().unwrap_or_default();
         let mut view = attempt_view(state, attempt, usage);
-        let ports = next.and_then(|handle| state.tables().published.get(&handle));
-        let reported = next.and_then(|handle| state.tables().progress.get(&handle));
+        let ports = next.and_then(|handle| state.tables().published().get(&handle));
+        let reported = next.and_then(|handle| state.tables().progress().get(&handle));
         view.progress = reported.map(|reported| progress::to_proto(reported));
         view.ports = ports.into_iter().flat_map(|ports| ports.iter()).map(port).collect();
-        let preemption = next.and_then(|handle| state.tables().preemptions.get(&handle));
+        let preemption = next.and_then(|handle| state.tables().preemptions().get(&handle));
         view.preemption = preemption.map(|record| record.cause.description().to_owned()).unwrap_or_default();
         views.push(view);
         next = attempt.previous.get();
@@ -143,7 +143,7 @@ fn first_attempt(state: &State, run: &Run, done: &DoneTask) -> v1::AttemptView {
 
 /// Returns a node's name, or an empty string if the node was removed.
 pub(super) fn node_name(state: &State, node: NodeHandle) -> String {
-    state.tables().nodes.get(node).map(|node| node.name.clone()).unwrap_or_default()
+    state.tables().nodes().get(node).map(|node| node.name.clone()).unwrap_or_default()
 }
 
 fn port(published: &PublishedPort) -> (String, u32) {

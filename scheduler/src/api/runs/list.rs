@@ -145,10 +145,10 @@ fn detailed<'a>(
     let runs: Box<dyn Iterator<Item = _>> = match filter.job {
         Some(job) => {
             let of_job = (job, Timestamp(0), RunHandle(0))..(job, created, below);
-            let of_job = state.index().runs_of_job.range(of_job).rev();
+            let of_job = state.index().runs_of_job().range(of_job).rev();
             Box::new(of_job.map(|(_, _, handle)| (*handle, state.run(*handle))))
         }
-        None => Box::new(state.tables().runs.below(below).filter(|(_, run)| !run.compacting)),
+        None => Box::new(state.tables().runs().below(below).filter(|(_, run)| !run.compacting)),
     };
     let runs = runs.filter(|(_, run)| {
         let (status, ended) = match &run.state {
@@ -171,13 +171,13 @@ fn summaries<'a>(
     let all: Box<dyn Iterator<Item = _>> = match filter.job {
         Some(job) => {
             let of_job = (job, Timestamp(0), RunId(0))..(job, created, id);
-            let of_job = state.index().summaries_of_job.range(of_job).rev();
+            let of_job = state.index().summaries_of_job().range(of_job).rev();
             Box::new(of_job.map(|(_, created, id)| (*created, *id)))
         }
-        None => Box::new(state.index().summaries_by_age.range(..below).rev().copied()),
+        None => Box::new(state.index().summaries_by_age().range(..below).rev().copied()),
     };
     all.filter(|(created, _)| *created <= filter.until).filter(|(_, id)| {
-        let summary = state.tables().summaries.get(id).expect("an indexed summary exists");
+        let summary = state.tables().summaries().get(id).expect("an indexed summary exists");
         filter.matches(status_of_result(&summary.reason), Some(summary.ended))
             && filter.includes(state, summary.job, summary.cause)
     })
@@ -208,11 +208,11 @@ pub(in crate::api) fn find_run_by_prefix(
     let job = |run: FoundRun| match run {
         FoundRun::Detailed(handle) => state.run(handle).job,
         FoundRun::Summary(id) => {
-            state.tables().summaries.get(&id).expect("the summary was just looked up").job
+            state.tables().summaries().get(&id).expect("the summary was just looked up").job
         }
     };
-    let detailed = state.index().runs.range(ids.range()).map(|(_, handle)| FoundRun::Detailed(*handle));
-    let compacted = state.tables().summaries.range(ids.range()).map(|(id, _)| FoundRun::Summary(*id));
+    let detailed = state.index().run_ids().range(ids.range()).map(|(_, handle)| FoundRun::Detailed(*handle));
+    let compacted = state.tables().summaries().range(ids.range()).map(|(id, _)| FoundRun::Summary(*id));
     let mut found = detailed.chain(compacted).filter(|run| can_see_job(scope, state, job(*run)));
     match (found.next(), found.next()) {
         (Some(run), None) => {

@@ -64,13 +64,13 @@ impl Selection {
             return false;
         }
         let detailed = state.run_with_id(id).map(|handle| state.run(handle).job);
-        let job = detailed.or_else(|| state.tables().summaries.get(&id).map(|summary| summary.job));
+        let job = detailed.or_else(|| state.tables().summaries().get(&id).map(|summary| summary.job));
         job.is_some_and(|job| self.includes_job(state, job))
     }
 
     /// Returns the first batch of active runs in a range of handles, oldest first.
     fn active(&self, state: &State, handles: &Range<RunHandle>) -> VecDeque<RunHandle> {
-        let active = state.index().active_runs.iter();
+        let active = state.index().active_runs().iter();
         let selected = active.filter(|(job, run)| handles.contains(run) && self.includes_job(state, *job));
         let mut runs: Vec<RunHandle> = selected.map(|(_, run)| *run).collect();
         runs.sort_unstable();
@@ -173,7 +173,7 @@ impl Watch {
             return;
         };
         let detailed = state.run_with_id(run).map(|handle| render::run_with_steps(state, handle));
-        let old = || state.tables().summaries.get(&run).map(|record| render::summary(state, run, record));
+        let old = || state.tables().summaries().get(&run).map(|record| render::summary(state, run, record));
         self.queue.extend(detailed.or_else(old).map(|run| snapshot(as_of, run)));
         self.queue.push_back(Message::Mark(v1::Mark { as_of: Some(id(as_of)) }));
     }
@@ -184,7 +184,8 @@ impl Watch {
         let view = self.views.latest();
         let state = &view.state;
         // Skip runs that no longer exist. The client learns of their removal from the events that follow.
-        let exists = |run: &RunHandle| state.tables().runs.get(*run).is_some_and(|record| !record.compacting);
+        let exists =
+            |run: &RunHandle| state.tables().runs().get(*run).is_some_and(|record| !record.compacting);
         while let Some(run) = initial.next_run(state, &self.selection) {
             if exists(&run) {
                 return Some(snapshot(as_of, render::run_with_steps(state, run)));
@@ -271,7 +272,7 @@ mod tests {
         cluster.start(2);
         let mut watch = watch(views, None);
         assert!(matches!(watch.next().await, Some(Message::Snapshot(_))));
-        let second = cluster.machine.state().index().active_runs.iter().map(|(_, run)| *run).max().unwrap();
+        let second = cluster.machine.state().index().active_runs().iter().map(|(_, run)| *run).max().unwrap();
         let run = cluster.machine.state().run(second).id;
         cluster.apply(Command::CancelRun { run, skip_finally: false });
         let Some(Message::Snapshot(snapshot)) = watch.next().await else { panic!("expected a second run") };

@@ -21,7 +21,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Lists the instances in the scope. One that is not running stays listed, so that Prometheus reports it as down.
 pub(super) fn targets(state: &State, scope: &Scope) -> Vec<v1::ScrapeTarget> {
-    let instances = state.tables().service_instances.iter().map(|(key, _)| *key);
+    let instances = state.tables().service_instances().iter().map(|(key, _)| *key);
     let visible = instances.filter(|((job, _), _)| can_see_job(scope, state, *job));
     let targets = visible.map(|((job, index), run)| v1::ScrapeTarget {
         tenant: state.tenant(state.job(job).tenant).name.clone(),
@@ -46,7 +46,7 @@ pub(super) async fn fetch(admitted: &Authorized<'_>, request: v1::ScrapeRequest)
         }
     };
     let state = &admitted.server.log.latest().state;
-    if state.tables().health.get(&source.attempt).is_none() {
+    if state.tables().health().get(&source.attempt).is_none() {
         return Err(error_status(ErrorCode::RunState, format!("run `{}` is not a running service", run.id)));
     }
     Ok(Mask::of(state, source.run, admitted.server.vault.as_deref()).text(&text))

@@ -30,10 +30,10 @@ impl Audit for Api {
         // Take one page of the newest events from each audit log, which is enough to build the
         // combined page.
         let mut audit_events: Vec<(u64, &AuditRecord)> = [
-            &tables.admin_audit_log,
-            &tables.job_audit_log,
-            &tables.run_audit_log,
-            &tables.rejection_audit_log,
+            tables.admin_audit_log(),
+            tables.job_audit_log(),
+            tables.run_audit_log(),
+            tables.rejection_audit_log(),
         ]
         .into_iter()
         .flat_map(|table| {

@@ -46,12 +46,12 @@ impl Calendars for Api {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
         let (first_tenant, first_name) = request.page_token.split_once('/').unwrap_or_default();
-        let tenants = view.state.index().tenants.iter();
+        let tenants = view.state.index().tenants().iter();
         let tenants =
             tenants.filter(|(name, _)| admitted.scope().includes(name) && name.as_str() >= first_tenant);
         let calendars = tenants.flat_map(|(tenant, handle)| {
             let first = if tenant == first_tenant { first_name } else { "" };
-            let rest = view.state.tables().calendars.range((*handle, first.to_owned())..);
+            let rest = view.state.tables().calendars().range((*handle, first.to_owned())..);
             rest.map_while(move |((owner, name), calendar)| {
                 (owner == handle).then_some((tenant, name, calendar))
             })

@@ -17,12 +17,12 @@ pub(in crate::api) fn list(
     let (first, position) = from_token(&request.page_token)
         .ok_or_else(|| invalid("page_token", "must be the token returned with the previous page"))?;
     let tenants =
-        state.index().tenants.iter().filter(|(name, _)| scope.includes(name) && name.as_str() >= first);
+        state.index().tenants().iter().filter(|(name, _)| scope.includes(name) && name.as_str() >= first);
     let keys = tenants.flat_map(|(name, &tenant)| {
         let (behind, step) = if name == first { position } else { FRONT };
         state
             .index()
-            .queue
+            .queue()
             .range(QueueKey { tenant, rank: behind, step }..)
             .take_while(move |key| key.tenant == tenant)
     });

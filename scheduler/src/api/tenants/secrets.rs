@@ -128,7 +128,7 @@ impl Secrets for Api {
         let secrets = view
             .state
             .tables()
-            .secrets
+            .secrets()
             .iter()
             .map(|((tenant, name), secret)| (&view.state.tenant(*tenant).name, name, secret));
         let settings = |tenant: &str, name: &str, secret: &Secret| {

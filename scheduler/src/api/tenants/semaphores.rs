@@ -43,14 +43,14 @@ impl Semaphores for Api {
         let (first_tenant, first_name) = request.page_token.split_once('/').unwrap_or_default();
         let tenants = state
             .index()
-            .tenants
+            .tenants()
             .range(first_tenant.to_owned()..)
             .filter(|(name, _)| admitted.scope().includes(name));
         let records = tenants.flat_map(|(name, &tenant)| {
             let first = if name == first_tenant { first_name } else { "" };
             state
                 .tables()
-                .semaphores
+                .semaphores()
                 .range((tenant, first.to_owned())..)
                 .take_while(move |(key, _)| key.0 == tenant)
         });

@@ -57,7 +57,7 @@ impl Tokens for Api {
     ) -> Result<Response<v1::ListTokensReply>, Status> {
         let (admitted, request) = self.auth.admit(request, |request| Resource::within(&request.tenant))?;
         let view = admitted.read(request.stale_ok).await?;
-        let tokens = view.state.tables().tokens.iter().filter_map(|(hash, token)| {
+        let tokens = view.state.tables().tokens().iter().filter_map(|(hash, token)| {
             let tenant = token.tenant.map(|tenant| view.state.tenant(tenant).name.clone());
             let is_visible = admitted.scope().includes(tenant.as_deref().unwrap_or_default());
             is_visible.then(|| v1::TokenView {
@@ -118,7 +118,7 @@ impl Tokens for Api {
 
 /// Returns true if a token, or one of the tokens that led to it, was issued through single sign-on.
 fn descends_from_login(state: &State, tenant: &str, name: &str) -> bool {
-    let find = |hash: Option<_>| state.tables().tokens.get(&hash?);
+    let find = |hash: Option<_>| state.tables().tokens().get(&hash?);
     std::iter::successors(find(state.find_token(tenant, name)), |token| find(token.parent))
         .any(|token| token.user.is_some())
 }

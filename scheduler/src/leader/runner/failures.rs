@@ -52,13 +52,13 @@ impl FailureCounters {
 
     fn node_lost(&self, state: &State, handle: NodeHandle) {
         self.node_losses.inc();
-        let node = state.tables().nodes.get(handle).map(|node| node.name.as_str());
+        let node = state.tables().nodes().get(handle).map(|node| node.name.as_str());
         let attempts = state.index().attempts_on(handle).count();
         tracing::warn!(node.id = handle.0, node, attempts, "node lost");
     }
 
     fn run_finished(&self, state: &State, handle: RunHandle) {
-        let run = state.tables().runs.get(handle);
+        let run = state.tables().runs().get(handle);
         // Replaced service instances would dilute the failure rate.
         if run.is_some_and(|run| run.cause.instance_index().is_some()) {
             return;

@@ -33,13 +33,13 @@ impl<'a> Owner<'a> {
         let [number, index, task] = rest.rsplitn(3, '.').collect::<Vec<_>>()[..] else { return None };
         let (ids, index, number): (IdPrefix, u32, u32) =
             (run.parse().ok()?, index.parse().ok()?, number.parse().ok()?);
-        state.index().runs.range(ids.range()).take(RUNS_MAX).find_map(|(id, &handle)| {
+        state.index().run_ids().range(ids.range()).take(RUNS_MAX).find_map(|(id, &handle)| {
             let (run, tables) = (state.run(handle), state.tables());
             let (job, (position, spec)) = (state.job(run.job), state.spec(run.spec).task(task)?);
-            let step = tables.steps.get(run.step(position)).filter(|step| index < step.size)?;
+            let step = tables.steps().get(run.step(position)).filter(|step| index < step.size)?;
             let (attempt, number, placed_on) = state.attempt_numbered(step, index, Some(number))?;
-            let is_own = attempt.0 == part.attempt && tables.nodes.get(placed_on)?.name == node;
-            let record = tables.attempts.get(attempt);
+            let is_own = attempt.0 == part.attempt && tables.nodes().get(placed_on)?.name == node;
+            let record = tables.attempts().get(attempt);
             let has_failed = record.is_some_and(|attempt| {
                 matches!(attempt.state, AttemptState::Ended { reason: EndReason::FailedExit(_), .. })
             });

@@ -80,7 +80,7 @@ fn lost_readers(before: &State, after: &State, spec: &JobSpec) -> Option<FieldVi
     };
     let readers = before
         .tables()
-        .datasets
+        .datasets()
         .iter()
         .filter(|(_, dataset)| dataset.job.is_some())
         .map(|(reader, _)| *reader);

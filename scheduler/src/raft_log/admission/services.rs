@@ -13,7 +13,7 @@ use super::violation;
 pub(super) fn warnings(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Vec<FieldViolation> {
     let Some((service, task)) = spec.service.as_ref().zip(spec.instance_task()) else { return Vec::new() };
     let instances = match &service.replicas {
-        Replicas::PerNode => u32::try_from(state.index().nodes.len()).unwrap_or(u32::MAX),
+        Replicas::PerNode => u32::try_from(state.index().nodes().len()).unwrap_or(u32::MAX),
         replicas => replicas.max(),
     };
     let found = [
@@ -69,10 +69,10 @@ pub(crate) fn borrowing(
     instances: u32,
 ) -> Option<String> {
     let index = state.index();
-    if instances == 0 || index.tenants.len() < 2 {
+    if instances == 0 || index.tenants().len() < 2 {
         return None;
     }
-    let jobs = index.jobs.range((tenant, String::new())..).take_while(|((owner, _), _)| *owner == tenant);
+    let jobs = index.jobs().range((tenant, String::new())..).take_while(|((owner, _), _)| *owner == tenant);
     let others = jobs.filter(|((_, other), _)| other != name).filter_map(|(_, job)| {
         Some((state.spec(state.job(*job).spec).instance_task()?, state.instances_of(*job).count() as u128))
     });
@@ -83,7 +83,7 @@ pub(crate) fn borrowing(
             .iter()
             .map(|(task, count)| count * u128::from(task.resources.get(*resource).copied().unwrap_or(0)));
         requests.sum::<u128>()
-            > u128::from(index.resources.get(*resource).map_or(0, |handle| guarantee.get(*handle)))
+            > u128::from(index.resources().get(*resource).map_or(0, |handle| guarantee.get(*handle)))
     });
     let exceeded = exceeded.collect::<Vec<_>>().join(" and ");
     (!exceeded.is_empty()).then(|| {

@@ -8,19 +8,18 @@ use berth_types::job_spec::{Input, JobSpec, Uri};
 use berth_types::model::{DatasetInput, DatasetOutput, DatasetRevision};
 use berth_types::time::window::format;
 
+use super::links::Addresses;
 use crate::State;
-use crate::state::Addresses;
 
 /// Maximum number of input windows that one time window may read. Also limits how many windows of one
 /// downstream job may read the same window. The limit is needed because applying a single log entry may visit
 /// all of them.
-pub(crate) const EDGES_OF_WINDOW_MAX: u64 = 3_000;
-
+pub(super) const EDGES_OF_WINDOW_MAX: u64 = 3_000;
 /// Parsing and canonicalizing a URI costs about as much as reading this many records.
 const READS_PER_URI: usize = 16;
 
 /// Returns a tenant's datasets whose address overlaps `address`.
-pub(crate) fn datasets_at(
+pub(super) fn datasets_at(
     datasets: &Addresses,
     tenant: TenantHandle,
     address: &str,
@@ -30,7 +29,7 @@ pub(crate) fn datasets_at(
 }
 
 /// Returns the addresses and datasets that [`datasets_at`] has to compare.
-pub(crate) fn datasets_near<'a>(
+pub(super) fn datasets_near<'a>(
     datasets: &'a Addresses,
     tenant: TenantHandle,
     address: &'a str,
@@ -42,117 +41,113 @@ pub(crate) fn datasets_near<'a>(
         .map(|(_, other, dataset)| (other.as_str(), *dataset))
 }
 
+/// Builds a dataset revision from a job's spec, linking each input to the datasets that currently produce
+/// it. An input is left unlinked if linking it would give a time window too many dependencies. The first
+/// input left unlinked for this reason is returned with the revision.
+pub(super) fn resolve_revision(
+    state: &State,
+    tenant: TenantHandle,
+    job: &str,
+    spec: &JobSpec,
+) -> (DatasetRevision, Option<Uri>) {
+    let (owner, mut edges, mut omitted) = (&state.tenant(tenant).name, 0, None);
+    let inputs = spec.data.iter().flat_map(|data| data.inputs.iter().map(|input| (data.size, input)));
+    let reads = inputs.map(|(size, input)| {
+        let (address, back) = (address(state, tenant, job, spec, &input.uri), u64::from(input.lookback));
+        let from = source_tenant(state, tenant, input).into_iter();
+        let producers =
+            from.flat_map(|from| producers_in(state, from, tenant, &address)).filter(|producer| {
+                let producer = state.dataset(*producer);
+                (producer.tenant, producer.name.as_str()) != (tenant, job)
+            });
+        let mut producers: Vec<DatasetHandle> = producers.collect();
+        let sizes = producers.iter().map(|producer| state.dataset(*producer).size);
+        edges +=
+            sizes.map(|other| (size.parts(other) * (back + 1)).max(other.parts(size) + back)).sum::<u64>();
+        if edges > EDGES_OF_WINDOW_MAX && !producers.is_empty() {
+            producers.clear();
+            omitted.get_or_insert_with(|| input.uri.clone());
+        }
+        DatasetInput {
+            uri: input.uri.format(owner, job),
+            address,
+            producers,
+            lookback: input.lookback,
+            optional: input.optional,
+        }
+    });
+    let reads = reads.collect();
+    let writes = spec.data.iter().flat_map(|data| &data.outputs).map(|output| DatasetOutput {
+        uri: output.uri.format(owner, job),
+        address: address(state, tenant, job, spec, &output.uri),
+        readers: output.readers.clone(),
+        shared: output.shared,
+    });
+    (DatasetRevision { reads, writes: writes.collect() }, omitted)
+}
+
+/// Returns the number of reads that it took to resolve `spec` to `revision`.
+pub(super) fn resolve_cost(
+    state: &State,
+    tenant: TenantHandle,
+    spec: &JobSpec,
+    revision: &DatasetRevision,
+) -> usize {
+    let inputs = spec.data.iter().flat_map(|data| &data.inputs).zip(&revision.reads);
+    let compared = inputs.filter_map(|(input, read)| {
+        let from = source_tenant(state, tenant, input)?;
+        Some(datasets_near(&state.index.links().writers, from, &read.address).count())
+    });
+    let uris = revision.reads.len() + revision.writes.len();
+    compared.sum::<usize>() + uris * (READS_PER_URI + spec.tasks.len())
+}
+
+/// Returns the tenant whose jobs produce an input of `tenant`, or `None` if it does not exist.
+fn source_tenant(state: &State, tenant: TenantHandle, input: &Input) -> Option<TenantHandle> {
+    if input.from.is_empty() { Some(tenant) } else { state.tenant_named(&input.from) }
+}
+
 impl State {
-    /// Builds a dataset revision from a job's spec, linking each input to the datasets that currently produce
-    /// it. An input is left unlinked if linking it would give a time window too many dependencies. The first
-    /// input left unlinked for this reason is returned with the revision.
-    pub fn resolve_revision(
-        &self,
-        tenant: TenantHandle,
-        job: &str,
-        spec: &JobSpec,
-    ) -> (DatasetRevision, Option<Uri>) {
-        let (owner, mut edges, mut omitted) = (&self.tenant(tenant).name, 0, None);
-        let inputs = spec.data.iter().flat_map(|data| data.inputs.iter().map(|input| (data.size, input)));
-        let reads = inputs.map(|(size, input)| {
-            let (address, back) = (self.address(tenant, job, spec, &input.uri), u64::from(input.lookback));
-            let from = self.source_tenant(tenant, input).into_iter();
-            let producers =
-                from.flat_map(|from| self.producers_in(from, tenant, &address)).filter(|producer| {
-                    let producer = self.dataset(*producer);
-                    (producer.tenant, producer.name.as_str()) != (tenant, job)
-                });
-            let mut producers: Vec<DatasetHandle> = producers.collect();
-            let sizes = producers.iter().map(|producer| self.dataset(*producer).size);
-            edges += sizes
-                .map(|other| (size.parts(other) * (back + 1)).max(other.parts(size) + back))
-                .sum::<u64>();
-            if edges > EDGES_OF_WINDOW_MAX && !producers.is_empty() {
-                producers.clear();
-                omitted.get_or_insert_with(|| input.uri.clone());
-            }
-            DatasetInput {
-                uri: input.uri.format(owner, job),
-                address,
-                producers,
-                lookback: input.lookback,
-                optional: input.optional,
-            }
-        });
-        let reads = reads.collect();
-        let writes = spec.data.iter().flat_map(|data| &data.outputs).map(|output| DatasetOutput {
-            uri: output.uri.format(owner, job),
-            address: self.address(tenant, job, spec, &output.uri),
-            readers: output.readers.clone(),
-            shared: output.shared,
-        });
-        (DatasetRevision { reads, writes: writes.collect() }, omitted)
-    }
-
-    /// Returns the number of reads that it took to resolve `spec` to `revision`.
-    pub(crate) fn resolve_cost(
-        &self,
-        tenant: TenantHandle,
-        spec: &JobSpec,
-        revision: &DatasetRevision,
-    ) -> usize {
-        let inputs = spec.data.iter().flat_map(|data| &data.inputs).zip(&revision.reads);
-        let compared = inputs.filter_map(|(input, read)| {
-            let from = self.source_tenant(tenant, input)?;
-            Some(datasets_near(&self.index.links.writers, from, &read.address).count())
-        });
-        let uris = revision.reads.len() + revision.writes.len();
-        compared.sum::<usize>() + uris * (READS_PER_URI + spec.tasks.len())
-    }
-
-    /// Returns the tenant whose jobs produce an input of `tenant`, or `None` if it does not exist.
-    fn source_tenant(&self, tenant: TenantHandle, input: &Input) -> Option<TenantHandle> {
-        if input.from.is_empty() { Some(tenant) } else { self.tenant_named(&input.from) }
-    }
-
     /// Returns the datasets of all tenants that write to an address and that `tenant` is allowed to depend on.
     pub fn producers_at(&self, tenant: TenantHandle, address: &str) -> impl Iterator<Item = DatasetHandle> {
         let first_from = |owner| {
             let first = (TenantHandle(owner), String::new(), DatasetHandle(0));
-            self.index.links.writers.get_next(&first).map(|(owner, ..)| *owner)
+            self.index.links().writers.get_next(&first).map(|(owner, ..)| *owner)
         };
         let owners = std::iter::successors(first_from(0), move |owner| first_from(owner.0 + 1));
-        owners.flat_map(move |owner| self.producers_in(owner, tenant, address))
+        owners.flat_map(move |owner| producers_in(self, owner, tenant, address))
     }
+}
 
-    /// Like [`State::producers_at`], for the datasets of `owner`.
-    pub(crate) fn producers_in(
-        &self,
-        owner: TenantHandle,
-        tenant: TenantHandle,
-        address: &str,
-    ) -> impl Iterator<Item = DatasetHandle> {
-        let allows = move |write: &DatasetOutput| {
-            overlaps(&write.address, address) && write.readers.contains(&self.tenant(tenant).name)
-        };
-        let writers = datasets_at(&self.index.links.writers, owner, address).into_iter();
-        writers.filter(move |dataset| {
-            owner == tenant || self.current_revision(*dataset).writes.iter().any(allows)
-        })
-    }
+/// Like [`State::producers_at`], for the datasets of `owner`.
+pub(super) fn producers_in(
+    state: &State,
+    owner: TenantHandle,
+    tenant: TenantHandle,
+    address: &str,
+) -> impl Iterator<Item = DatasetHandle> {
+    let allows = move |write: &DatasetOutput| {
+        overlaps(&write.address, address) && write.readers.contains(&state.tenant(tenant).name)
+    };
+    let writers = datasets_at(&state.index.links().writers, owner, address).into_iter();
+    writers
+        .filter(move |dataset| owner == tenant || state.current_revision(*dataset).writes.iter().any(allows))
+}
 
-    /// Canonicalizes a URI by replacing a connection name with its store, and a volume mount path with the
-    /// volume.
-    fn address(&self, tenant: TenantHandle, job: &str, spec: &JobSpec, uri: &Uri) -> String {
-        let owner = &self.tenant(tenant).name;
-        let format = uri.format(owner, job);
-        let path = directory(&format);
-        if let Some(connection) = uri.connection() {
-            let store = self.tables.stores.get(&(tenant, connection.to_owned()));
-            let store =
-                store.map_or_else(|| format!("{connection}@{owner}"), |store| store.replace('%', "%%"));
-            return path.replacen(&format!("://{connection}"), &format!("://{store}"), 1);
-        }
-        let in_volume = spec.tasks.iter().flat_map(|task| &task.volumes).find_map(|volume| {
-            let rest = path.strip_prefix(volume.path.trim_end_matches('/'))?;
-            (rest.is_empty() || rest.starts_with('/'))
-                .then(|| format!("volume://{owner}/{}{rest}", volume.name))
-        });
-        in_volume.unwrap_or_else(|| path.to_owned())
+/// Canonicalizes a URI by replacing a connection name with its store, and a volume mount path with the
+/// volume.
+fn address(state: &State, tenant: TenantHandle, job: &str, spec: &JobSpec, uri: &Uri) -> String {
+    let owner = &state.tenant(tenant).name;
+    let format = uri.format(owner, job);
+    let path = directory(&format);
+    if let Some(connection) = uri.connection() {
+        let store = state.tables.stores().get(&(tenant, connection.to_owned()));
+        let store = store.map_or_else(|| format!("{connection}@{owner}"), |store| store.replace('%', "%%"));
+        return path.replacen(&format!("://{connection}"), &format!("://{store}"), 1);
     }
+    let in_volume = spec.tasks.iter().flat_map(|task| &task.volumes).find_map(|volume| {
+        let rest = path.strip_prefix(volume.path.trim_end_matches('/'))?;
+        (rest.is_empty() || rest.starts_with('/')).then(|| format!("volume://{owner}/{}{rest}", volume.name))
+    });
+    in_volume.unwrap_or_else(|| path.to_owned())
 }

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use berth_types::model::{Materialization, RevisionId, Window};
 
+use super::edges::{count_readers, dependents_of_window, inputs_of, revisions_reading};
+use super::materializations;
 use crate::State;
 
 /// Maximum number of starting vertices in a graph. The upstream and the downstream vertices are each limited
@@ -17,17 +19,17 @@ const EXAMINED_MAX: usize = 1_000_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Vertex {
     pub window: Window,
-    /// An index into [`State::materializations`], or `None` if no run is recorded.
+    /// An index into `materializations`, or `None` if no run is recorded.
     pub time: Option<usize>,
 }
 
 impl Vertex {
     pub fn latest(state: &State, window: Window) -> Vertex {
-        Vertex { window, time: state.materializations(window).len().checked_sub(1) }
+        Vertex { window, time: materializations(state, window).len().checked_sub(1) }
     }
 
     pub fn record(self, state: &State) -> Option<&Materialization> {
-        state.materializations(self.window).get(self.time?)
+        materializations(state, self.window).get(self.time?)
     }
 
     pub fn is_replaced(self, state: &State) -> bool {
@@ -42,13 +44,13 @@ impl Vertex {
     fn read_by(state: &State, input: Window, record: &Materialization) -> Vertex {
         Vertex {
             window: input,
-            time: state.materializations(input).iter().rposition(|earlier| earlier.ended < record.started),
+            time: materializations(state, input).iter().rposition(|earlier| earlier.ended < record.started),
         }
     }
 
     /// Returns the vertices that this one was built from, or will be built from.
     fn inputs(self, state: &State) -> Vec<Vertex> {
-        let inputs = state.inputs_of(self.window, self.revision(state)).map(|(input, _)| input);
+        let inputs = inputs_of(state, self.window, self.revision(state)).map(|(input, _)| input);
         match self.record(state) {
             Some(record) => inputs.map(|input| Vertex::read_by(state, input, record)).collect(),
             None if self.is_replaced(state) => Vec::new(),
@@ -59,12 +61,12 @@ impl Vertex {
     /// Returns the downstream vertices. For a window's latest materialization, these are all of its current
     /// dependents. For an earlier materialization, they are the runs that read it.
     fn dependents(self, state: &State, revisions: &[RevisionId]) -> Vec<Vertex> {
-        let windows = state.dependents_of_window(self.window, revisions).map(|(window, _)| window);
+        let windows = dependents_of_window(state, self.window, revisions).map(|(window, _)| window);
         if !self.is_replaced(state) {
             return windows.map(|window| Vertex::latest(state, window)).collect();
         }
         let readers = |window| {
-            let times = state.materializations(window).iter().enumerate();
+            let times = materializations(state, window).iter().enumerate();
             let times = times.filter(|(_, record)| Vertex::read_by(state, self.window, record) == self);
             times.map(move |(time, _)| Vertex { window, time: Some(time) })
         };
@@ -88,8 +90,9 @@ impl Graph {
         let mut graph = Graph { vertices, edges: BTreeSet::new(), truncated: kept.len() < roots.len() };
         let mut examined = 0;
         graph.walk(kept, 1, |vertex| {
-            let readers: Vec<_> = state.revisions_reading(vertex.window.dataset, RevisionId::FIRST).collect();
-            examined += state.count_readers(vertex.window, &readers);
+            let readers: Vec<_> =
+                revisions_reading(state, vertex.window.dataset, RevisionId::FIRST).collect();
+            examined += count_readers(state, vertex.window, &readers);
             (examined <= EXAMINED_MAX).then(|| vertex.dependents(state, &readers))
         });
         graph.walk(kept, -1, |vertex| Some(vertex.inputs(state)));

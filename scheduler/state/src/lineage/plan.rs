@@ -10,6 +10,7 @@ use berth_types::id::DatasetHandle;
 use berth_types::model::{RebuildState, RevisionId, TenantScope, Window};
 use berth_types::time::Timestamp;
 
+use super::edges::{count_readers, dependents_of_window, lost_input, revisions_reading, unlinked_inputs};
 use crate::State;
 
 const PARALLEL_MAX: u32 = 1_000;
@@ -44,7 +45,7 @@ impl RepairPlan {
         }
         RepairPlan::from_windows(
             state,
-            state.select_windows(&request.windows, request.only_stale, now)?,
+            select_windows(state, &request.windows, request.only_stale, now)?,
             request.scope,
         )
     }
@@ -83,9 +84,9 @@ impl RepairPlan {
     ) -> impl Iterator<Item = (Window, RebuildState)> {
         self.windows.keys().map(move |window| {
             let is_lost = window.dataset != self.dataset
-                && state.lost_input(*window, |input, _| self.windows.contains_key(&input)).is_some();
+                && lost_input(state, *window, |input, _| self.windows.contains_key(&input)).is_some();
             let may_run = state.dataset(window.dataset).job.is_some()
-                && state.is_in_scope(scope, window.dataset)
+                && is_in_scope(state, scope, window.dataset)
                 && !is_lost;
             (*window, if may_run { RebuildState::Waiting } else { RebuildState::LeftStale })
         })
@@ -103,17 +104,17 @@ fn downstream_closure(
     let mut readers: BTreeMap<DatasetHandle, Vec<RevisionId>> = BTreeMap::new();
     while let Some(input) = left.pop() {
         let in_scope = readers.entry(input.dataset).or_insert_with(|| {
-            let all = state.revisions_reading(input.dataset, RevisionId::FIRST);
-            all.filter(|reader| state.is_in_scope(scope, reader.dataset)).collect()
+            let all = revisions_reading(state, input.dataset, RevisionId::FIRST);
+            all.filter(|reader| is_in_scope(state, scope, reader.dataset)).collect()
         });
-        edges += state.count_readers(input, in_scope) + state.unlinked_inputs(input).count();
+        edges += count_readers(state, input, in_scope) + unlinked_inputs(state, input).count();
         if edges > EDGES_MAX {
             return Err(Rejection::Invalid(format!(
                 "the selection affects more than {EDGES_MAX} dependencies between time windows; select a \
             shorter time range"
             )));
         }
-        for (window, _) in state.dependents_of_window(input, in_scope) {
+        for (window, _) in dependents_of_window(state, input, in_scope) {
             if let Entry::Vacant(entry) = windows.entry(window) {
                 entry.insert(Some(input));
                 left.push(window);
@@ -134,48 +135,46 @@ fn check_count(windows: usize) -> Result<(), Rejection> {
     }
 }
 
-impl State {
-    fn is_in_scope(&self, scope: TenantScope, dataset: DatasetHandle) -> bool {
-        self.index.quotas.is_within(self.dataset(dataset).tenant, scope.0)
-    }
+fn is_in_scope(state: &State, scope: TenantScope, dataset: DatasetHandle) -> bool {
+    state.index.quotas.is_within(state.dataset(dataset).tenant, scope.0)
+}
 
-    /// Looks up a job's dataset by tenant and job name.
-    pub(crate) fn dataset_named(&self, tenant: &str, job: &str) -> Result<DatasetHandle, Rejection> {
-        let handle = self.tenant_named(tenant).and_then(|tenant| self.job_named(tenant, job));
-        let handle =
-            handle.ok_or_else(|| Rejection::UnknownJob { tenant: tenant.to_owned(), job: job.to_owned() })?;
-        self.dataset_of(handle).ok_or_else(|| {
-            Rejection::Invalid(format!(
-                "job `{job}` has no time windows; declare `inputs` and `outputs` in its spec"
-            ))
-        })
-    }
+/// Looks up a job's dataset by tenant and job name.
+pub(super) fn dataset_named(state: &State, tenant: &str, job: &str) -> Result<DatasetHandle, Rejection> {
+    let handle = state.tenant_named(tenant).and_then(|tenant| state.job_named(tenant, job));
+    let handle =
+        handle.ok_or_else(|| Rejection::UnknownJob { tenant: tenant.to_owned(), job: job.to_owned() })?;
+    state.dataset_of(handle).ok_or_else(|| {
+        Rejection::Invalid(format!(
+            "job `{job}` has no time windows; declare `inputs` and `outputs` in its spec"
+        ))
+    })
+}
 
-    /// Resolves a window selection, excluding windows that have not ended yet.
-    pub(crate) fn select_windows(
-        &self,
-        selected: &WindowSelector,
-        only_stale: bool,
-        now: Timestamp,
-    ) -> Result<Vec<Window>, Rejection> {
-        let dataset = self.dataset_named(&selected.tenant, &selected.job)?;
-        let grid = self.grid(dataset);
-        let numbers = if only_stale && selected.text.is_empty() {
-            Some(super::ALL_WINDOWS)
-        } else {
-            grid.parse(&selected.text)
-        };
-        let message = "invalid time window: expected an hour in UTC (2026-03-01T05), a day (2026-03-01), a month \
+/// Resolves a window selection, excluding windows that have not ended yet.
+pub(crate) fn select_windows(
+    state: &State,
+    selected: &WindowSelector,
+    only_stale: bool,
+    now: Timestamp,
+) -> Result<Vec<Window>, Rejection> {
+    let dataset = dataset_named(state, &selected.tenant, &selected.job)?;
+    let grid = state.grid(dataset);
+    let numbers = if only_stale && selected.text.is_empty() {
+        Some(super::ALL_WINDOWS)
+    } else {
+        grid.parse(&selected.text)
+    };
+    let message = "invalid time window: expected an hour in UTC (2026-03-01T05), a day (2026-03-01), a month \
             (2026-03), or a range (EARLIER..LATER)";
-        let numbers = numbers.ok_or_else(|| Rejection::Invalid(message.into()))?;
-        if only_stale {
-            return Ok(self.stale_in(dataset, numbers).collect());
-        }
-        let past = numbers.start..numbers.end.min(grid.at(now));
-        if past.is_empty() {
-            return Err(Rejection::Invalid(format!("window {} has not ended yet", grid.name(&numbers))));
-        }
-        check_count(past.len())?;
-        Ok(past.filter(|number| grid.has(*number)).map(|number| Window { dataset, number }).collect())
+    let numbers = numbers.ok_or_else(|| Rejection::Invalid(message.into()))?;
+    if only_stale {
+        return Ok(state.stale_in(dataset, numbers).collect());
     }
+    let past = numbers.start..numbers.end.min(grid.at(now));
+    if past.is_empty() {
+        return Err(Rejection::Invalid(format!("window {} has not ended yet", grid.name(&numbers))));
+    }
+    check_count(past.len())?;
+    Ok(past.filter(|number| grid.has(*number)).map(|number| Window { dataset, number }).collect())
 }

@@ -11,7 +11,10 @@ use berth_types::job_spec::address::directory;
 use berth_types::model::{Materialization, Run, Window};
 use berth_types::time::Timestamp;
 
-use super::Vertex;
+use super::edges::windows_at;
+use super::graph::Vertex;
+use super::materializations;
+use super::plan::{dataset_named, select_windows};
 use crate::State;
 
 /// Maximum number of URIs per run that are compared with the declared inputs and outputs.
@@ -24,9 +27,9 @@ const ACCESSED_URIS_MAX: usize = 100;
 /// Fails if the job does not exist or the selection is invalid.
 pub fn of_job(state: &State, selection: &WindowSelector, now: Timestamp) -> Result<Vec<Vertex>, Rejection> {
     let windows = if selection.text.is_empty() {
-        vec![newest(state, state.dataset_named(&selection.tenant, &selection.job)?)]
+        vec![newest(state, dataset_named(state, &selection.tenant, &selection.job)?)]
     } else {
-        state.select_windows(selection, false, now)?
+        select_windows(state, selection, false, now)?
     };
     Ok(windows.into_iter().map(|window| Vertex::latest(state, window)).collect())
 }
@@ -39,8 +42,10 @@ pub fn of_runs(state: &State, datasets: &[DatasetHandle], ids: &RangeInclusive<R
         .iter()
         .flat_map(|dataset| state.materializations_in(*dataset))
         .filter(|(_, made)| matches(made));
-    let vertices = found
-        .map(|(window, _)| Vertex { window, time: state.materializations(window).iter().rposition(matches) });
+    let vertices = found.map(|(window, _)| Vertex {
+        window,
+        time: materializations(state, window).iter().rposition(matches),
+    });
     let mut vertices: Vec<Vertex> = vertices.collect();
     vertices.dedup();
     vertices
@@ -110,7 +115,7 @@ fn writing(state: &State, dataset: DatasetHandle, uri: &str) -> impl Iterator<It
 fn reading(state: &State, dataset: DatasetHandle, uri: &str) -> impl Iterator<Item = Window> {
     let numbers = state.current_revision(dataset).reads.iter().filter_map(move |read| {
         let numbers =
-            newest_at(state, dataset, &read.uri, uri).or_else(|| state.windows_at(dataset, read, uri))?;
+            newest_at(state, dataset, &read.uri, uri).or_else(|| windows_at(state, dataset, read, uri))?;
         Some(numbers.start..numbers.end + read.lookback)
     });
     numbers.flatten().map(move |number| Window { dataset, number })

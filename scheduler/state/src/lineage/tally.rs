@@ -7,6 +7,8 @@ use berth_types::job_spec::ProgramSpec;
 use berth_types::model::{RebuildState, RunState, Window};
 use berth_types::time::Millis;
 
+use super::blocker::blocker_excluding;
+use super::edges::lost_input;
 use crate::State;
 
 /// Maximum number of windows per dataset that [`Tally::note`] examines.
@@ -58,7 +60,7 @@ impl Tally {
         id: Option<u64>,
         is_in_repair: impl Fn(Window) -> bool,
     ) -> Option<String> {
-        let run_of = |window| state.tables.rebuilds.get(&(window, id?))?.run;
+        let run_of = |window| state.tables.rebuilds().get(&(window, id?))?.run;
         let first = |filter| self.in_state(filter).take(EXAMINED_MAX);
         let failed = first(RebuildState::Failed).find_map(|window| {
             Some(format!(
@@ -89,7 +91,7 @@ impl Tally {
         };
         let waits = || {
             let blocker = first(RebuildState::Waiting)
-                .find_map(|window| state.blocker_excluding(window, &is_in_repair))?;
+                .find_map(|window| blocker_excluding(state, window, &is_in_repair))?;
             Some(format!("waiting: {}", blocker.describe(state)))
         };
         failed.or_else(left).or_else(external).or_else(held).or_else(waits)
@@ -105,7 +107,7 @@ fn left_stale_reason(state: &State, window: Window) -> String {
     if state.dataset(window.dataset).job.is_none() {
         return "the job was deleted or its time windows have changed".to_owned();
     }
-    match state.lost_input(window, |_, _| true) {
+    match lost_input(state, window, |_, _| true) {
         Some(input) => format!(
             "{} no longer writes this job's input; once the input is correct, run `berth repair {} \
             --stale` to rebuild this job's data",

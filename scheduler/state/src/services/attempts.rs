@@ -9,17 +9,10 @@ use crate::State;
 impl State {
     /// Returns the retained attempts of an instance, newest first.
     pub fn instance_attempts(&self, run: RunHandle) -> impl Iterator<Item = (AttemptHandle, &Attempt)> {
-        let step = self.run(run).step_handles().next().and_then(|step| self.tables().steps.get(step));
-        let retained = move |handle: AttemptHandle| Some((handle, self.tables().attempts.get(handle)?));
+        let step = self.run(run).step_handles().next().and_then(|step| self.tables().steps().get(step));
+        let retained = move |handle: AttemptHandle| Some((handle, self.tables().attempts().get(handle)?));
         let latest = step.and_then(|step| self.latest_attempt(step, 0)).and_then(retained);
         std::iter::successors(latest, move |(_, attempt)| retained(attempt.previous.get()?))
-    }
-
-    /// Returns how the last finished attempt of an instance ended.
-    pub fn last_exit(&self, run: RunHandle) -> Option<&EndReason> {
-        self.instance_attempts(run).find_map(|(_, attempt)| {
-            if let AttemptState::Ended { reason, .. } = &attempt.state { Some(reason) } else { None }
-        })
     }
 
     /// Returns the last attempt of an instance that ended or is stopping without having been cancelled, and its result.
@@ -31,4 +24,11 @@ impl State {
             AttemptState::Starting | AttemptState::Running => None,
         })
     }
+}
+
+/// Returns how the last finished attempt of an instance ended.
+pub(super) fn last_exit(state: &State, run: RunHandle) -> Option<&EndReason> {
+    state.instance_attempts(run).find_map(|(_, attempt)| {
+        if let AttemptState::Ended { reason, .. } = &attempt.state { Some(reason) } else { None }
+    })
 }

@@ -12,7 +12,8 @@ use std::collections::BTreeMap;
 use berth_types::id::{NodeHandle, RunHandle};
 use berth_types::model::ReplaceCause;
 
-use super::{Hold, InstanceStatus, Phase, Survey};
+use super::survey::Survey;
+use super::{Hold, InstanceStatus, Phase};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Action {
@@ -44,7 +45,7 @@ pub(crate) struct Plan {
     pub(crate) holds: BTreeMap<RunHandle, Hold>,
 }
 
-pub(crate) fn plan(survey: &Survey) -> Plan {
+pub(super) fn plan(survey: &Survey) -> Plan {
     let mut plan = Plan::default();
     let missing = survey.slots.keys().filter(|index| survey.instances_at(**index).next().is_none());
     plan.actions.extend(missing.map(|&index| Action::Create { index }));

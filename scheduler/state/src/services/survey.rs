@@ -4,6 +4,7 @@ use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 
 use berth_types::id::{JobHandle, NodeHandle, RunHandle, SpecHandle};
+use berth_types::injected_bugs::{Bug, is_injected};
 use berth_types::job_spec::{JobSpec, REPLICAS_MAX, ServiceSpec};
 use berth_types::model::{
     AttemptState, Node, NodeState, Release, ReplaceCause, RolloutState, Run, RunState, Service,
@@ -11,12 +12,14 @@ use berth_types::model::{
 };
 use berth_types::time::{Millis, Timestamp};
 
+use super::placement::is_eligible_node;
 use super::{
-    BACKOFF_RESET, CRASHES_MAX, InstanceStatus, Phase, crashes, has_same_task, is_per_node, is_singleton,
+    BACKOFF_RESET, CRASHES_MAX, InstanceStatus, Phase, crashes, current_release, has_same_task,
+    health_deadline, instances_in, is_per_node, is_singleton, observed_since, predecessor, runs_of_index,
+    task_of_instance,
 };
 use crate::State;
-use crate::injected_bugs::{Bug, is_injected};
-use crate::quota::Quota;
+use crate::cluster::Quota;
 
 /// How long a successor waits for capacity before its predecessor makes room.
 const CAPACITY_WAIT: Millis = Millis::from_secs(60);
@@ -67,7 +70,7 @@ impl Survey {
     /// Returns `None` if the job is not a service.
     pub(crate) fn of(state: &State, job: JobHandle, now: Timestamp) -> Option<Survey> {
         let service = state.service(job)?;
-        let current = state.current_release(job);
+        let current = current_release(state, job);
         let spec = state.spec(current.spec);
         let surveyor = Surveyor {
             state,
@@ -189,14 +192,14 @@ impl Surveyor<'_> {
             indexes.extend(instance.node.map(|node| (node, index)));
             let run = state.run(run);
             placed.extend(instance.node.filter(|node| {
-                state.task_of_instance(run).is_some() || state.kept_nodes(run.first_step).contains(node)
+                task_of_instance(state, run).is_some() || state.kept_nodes(run.first_step).contains(node)
             }));
         }
-        self.charge(READS_PER_NODE * state.tables.nodes.len());
+        self.charge(READS_PER_NODE * state.tables.nodes().len());
         let mut free = (0..u32::MAX).filter(|index| !taken.contains(index));
         let nodes = state
             .tables
-            .nodes
+            .nodes()
             .iter()
             .filter(|(handle, node)| self.wants_node(*handle, node, placed.contains(handle)));
         nodes
@@ -207,7 +210,7 @@ impl Surveyor<'_> {
     /// Returns true if a node should have an instance of a `per_node` service.
     fn wants_node(&self, handle: NodeHandle, node: &Node, has_instance: bool) -> bool {
         let state = self.state;
-        if !state.is_eligible_node(self.job, handle) {
+        if !is_eligible_node(state, self.job, handle) {
             return false;
         }
         if node.unschedulable_reason().is_none() {
@@ -222,7 +225,7 @@ impl Surveyor<'_> {
 
     /// Returns true if nothing can start on a node, not even in place of an instance that runs there.
     fn is_closed(&self, node: NodeHandle) -> bool {
-        self.state.tables.nodes.get(node).is_none_or(|node| !node.accepts_restarts())
+        self.state.tables.nodes().get(node).is_none_or(|node| !node.accepts_restarts())
     }
 
     /// Returns true if a task that waits for its next attempt has lost its place, and has not found another for a while.
@@ -237,13 +240,13 @@ impl Surveyor<'_> {
     fn waits_for_node(&self, run: &Run, record: &ServiceInstance) -> bool {
         let state = self.state;
         let is_out =
-            |node| state.tables.nodes.get(node).is_none_or(|node| node.unschedulable_reason().is_some());
+            |node| state.tables.nodes().get(node).is_none_or(|node| node.unschedulable_reason().is_some());
         let affinities = state.affinities(state.step(run.first_step));
         let home = record.node.or_else(|| affinities.iter().find_map(|affinity| affinity.home()));
         if let Some(node) = home {
             return is_out(node) && !state.may_restart_on(state.step(run.first_step), node);
         }
-        if let Some(node) = record.replaces_ready_on.filter(|_| state.task_of_instance(run).is_none())
+        if let Some(node) = record.replaces_ready_on.filter(|_| task_of_instance(state, run).is_none())
             && !self.runs_release_on(node, run.spec)
         {
             return self.is_closed(node);
@@ -265,9 +268,9 @@ impl Surveyor<'_> {
     fn lacks_nodes(&self) -> bool {
         let state = self.state;
         *self.lacks_nodes.get_or_init(|| {
-            self.charge(state.tables.nodes.len());
-            state.tables.nodes.iter().any(|(node, record)| {
-                record.unschedulable_reason().is_some() && state.is_eligible_node(self.job, node)
+            self.charge(state.tables.nodes().len());
+            state.tables.nodes().iter().any(|(node, record)| {
+                record.unschedulable_reason().is_some() && is_eligible_node(state, self.job, node)
             })
         })
     }
@@ -276,13 +279,14 @@ impl Surveyor<'_> {
     /// superseded update are first, and the leader is last but for those that wait for a node.
     fn canary_rank(&self, index: u32) -> u8 {
         self.charge(READS_PER_INSTANCE);
-        let newest = self.state.runs_of_index(self.job, index).last().map(|run| self.state.run(run));
+        let newest = runs_of_index(self.state, self.job, index).last().map(|run| self.state.run(run));
         let runs = |release: Release| newest.is_some_and(|run| self.has_same_task(run.spec, release.spec));
         let is_stranded = |(index, run, record)| self.observe(index, run, record).stranded;
-        let has_proven =
-            self.state.instances_in(self.job, index..=index).last().is_some_and(|(.., record)| record.proven);
+        let has_proven = instances_in(self.state, self.job, index..=index)
+            .last()
+            .is_some_and(|(.., record)| record.proven);
         if !(runs(self.current) && has_proven)
-            && self.state.instances_in(self.job, index..=index).any(is_stranded)
+            && instances_in(self.state, self.job, index..=index).any(is_stranded)
         {
             4
         } else if runs(self.current) {
@@ -302,7 +306,7 @@ impl Surveyor<'_> {
         if !is_paused && (rollout.promoted || position < self.policy.update.canary) {
             return Slot { release: self.current, node, is_updated: true };
         }
-        let mut runs = self.state.runs_of_index(self.job, index).map(|run| self.state.run(run));
+        let mut runs = runs_of_index(self.state, self.job, index).map(|run| self.state.run(run));
         let own =
             runs.find(|run| !is_draining(run)).map(|run| Release { version: run.version, spec: run.spec });
         // The failed version may have written files that the stable one cannot read.
@@ -316,9 +320,9 @@ impl Surveyor<'_> {
     /// Returns an instance's status, except for [`InstanceStatus::due`].
     fn observe(&self, index: u32, handle: RunHandle, record: &ServiceInstance) -> InstanceStatus {
         let (state, run) = (self.state, self.state.run(handle));
-        let (spec, task) = (state.spec(run.spec), state.task_of_instance(run));
+        let (spec, task) = (state.spec(run.spec), task_of_instance(state, run));
         let attempt = task.filter(|task| task.state == TaskState::Live).map(|task| task.latest);
-        let health = attempt.and_then(|attempt| state.tables.health.get(&attempt));
+        let health = attempt.and_then(|attempt| state.tables.health().get(&attempt));
         let since = health.map_or(run.started.unwrap_or(run.created), |health| health.since);
         let node = attempt.map(|attempt| state.attempt(attempt).node);
         let host = node.map(|node| state.node(node));
@@ -327,7 +331,7 @@ impl Surveyor<'_> {
         let is_ready_for = |duration: Millis| phase == Phase::Ready && self.has_passed(since + duration);
         let is_unplaced = task.is_none() && run.state == RunState::Active;
         let has_waited =
-            |duration: Millis| is_unplaced && self.has_passed(state.observed_since(since) + duration);
+            |duration: Millis| is_unplaced && self.has_passed(observed_since(state, since) + duration);
         let start_timeout =
             spec.tasks[0].service.as_ref().map_or(Millis(0), |service| service.health.start_timeout);
         let is_tied = self.is_tied(run, record);
@@ -353,16 +357,15 @@ impl Surveyor<'_> {
         let overdue = match attempt {
             Some(attempt) if matches!(phase, Phase::Starting | Phase::Unready) => {
                 // Otherwise, an instance whose readiness flaps could hold up an update forever.
-                let proof = state.observed_since(state.attempt(attempt).placed) + start_timeout;
-                state
-                    .health_deadline(attempt)
+                let proof = observed_since(state, state.attempt(attempt).placed) + start_timeout;
+                health_deadline(state, attempt)
                     .is_some_and(|at| self.has_passed(at) || (!record.proven && self.has_passed(proof)))
             }
             Some(_) => false,
             None => {
                 record.replaces_ready_on.is_some() && !stranded && has_waited(CAPACITY_WAIT + start_timeout)
 // While its predecessor serves, it can wait for the missing room.
-&& !(state.predecessor(handle).is_some() && self.lacks_nodes())
+&& !(predecessor(state, handle).is_some() && self.lacks_nodes())
             }
         };
         let may_share =
@@ -377,7 +380,7 @@ impl Surveyor<'_> {
         let fails_anyway = outdated
             && is_failing
             && self.service.stable.is_some_and(|stable| self.has_same_task(run.spec, stable.spec));
-        let is_successor = is_unplaced && state.predecessor(handle).is_some();
+        let is_successor = is_unplaced && predecessor(state, handle).is_some();
         InstanceStatus {
             run: handle,
             index,
@@ -417,7 +420,7 @@ impl Surveyor<'_> {
             Phase::Ready
         } else if state.node(state.attempt(attempt).node).state != NodeState::Ready {
             Phase::Lost
-        } else if state.tables.health.get(&attempt).is_some_and(|health| health.was_ready) {
+        } else if state.tables.health().get(&attempt).is_some_and(|health| health.was_ready) {
             Phase::Unready
         } else {
             Phase::Starting
@@ -433,7 +436,7 @@ impl Surveyor<'_> {
         let state = self.state;
         self.expire_at(self.now + POLL);
         // If no node is connected, the servers are the ones that are cut off, and more quota would not help.
-        state.index.disconnected.len() < state.tables.nodes.len()
+        state.index.disconnected().len() < state.tables.nodes().len()
             && Quota::of(state, state.job(self.job).tenant)
                 .excess(state.claim_of(state.step(run.first_step)), 1)
                 .is_some()
@@ -460,7 +463,7 @@ impl Surveyor<'_> {
             // A successor could not start, so only a drain justifies stopping the instance.
             return must_leave.then_some(ReplaceCause::Drain);
         }
-        let health = status.attempt.and_then(|attempt| state.tables.health.get(&attempt));
+        let health = status.attempt.and_then(|attempt| state.tables.health().get(&attempt));
         let is_old = |age: Millis| self.is_old(run, age);
         let causes = [
             // For an instance that is not ready, an update is the better cause, because it needs no budget.

@@ -13,7 +13,8 @@ use berth_types::model::{BatchState, RunState, TenantScope, Window};
 use berth_types::reason::EndReason;
 use berth_types::time::window::Size;
 
-use crate::testing::{Cluster, submit};
+use super::{Cluster, submit};
+use crate::lineage;
 
 pub const HOURS: &str = "${window:%Y/%m/%d/%H}";
 pub const DAYS: &str = "${window:%Y/%m/%d}";
@@ -94,7 +95,8 @@ impl Lake {
     }
 
     pub fn window(&self, selection: &str) -> Window {
-        self.cluster.state.select_windows(&Lake::windows(selection), false, self.cluster.now).unwrap()[0]
+        lineage::select_windows(&self.cluster.state, &Lake::windows(selection), false, self.cluster.now)
+            .unwrap()[0]
     }
 
     pub fn request(selection: &str) -> RepairRequest {
@@ -135,18 +137,21 @@ impl Lake {
     }
 
     pub fn state_of(&self, repair: u64) -> BatchState {
-        self.cluster.state.tables.batches.get(&repair).unwrap().state
+        self.cluster.state.tables.batches().get(&repair).unwrap().state
     }
 
     pub fn active(&self) -> Vec<RunHandle> {
-        let runs = self.cluster.state.index.active_runs.iter().map(|(_, run)| *run);
+        let runs = self.cluster.state.index.active_runs().iter().map(|(_, run)| *run);
         runs.filter(|run| self.cluster.state.run(*run).state == RunState::Active).collect()
     }
 
     /// Returns the contents that a window would have if it were materialized now.
     pub fn expected_contents(&self, window: Window) -> BTreeMap<Window, u64> {
-        let inputs =
-            self.cluster.state.inputs_of(window, self.cluster.state.dataset(window.dataset).revision);
+        let inputs = lineage::inputs_of(
+            &self.cluster.state,
+            window,
+            self.cluster.state.dataset(window.dataset).revision,
+        );
         let mut content = BTreeMap::new();
         for (source, version) in inputs.filter_map(|(input, _)| self.contents.get(&input)).flatten() {
             let oldest = content.entry(*source).or_insert(*version);
@@ -161,7 +166,7 @@ impl Lake {
             self.source += 1;
             let content = Some(self.expected_contents(window)).filter(|content| !content.is_empty());
             self.contents.insert(window, content.unwrap_or_else(|| [(window, self.source)].into()));
-            self.built.push(self.cluster.state.window_name(window));
+            self.built.push(lineage::window_name(&self.cluster.state, window));
         }
         // With a small budget, the step opens in a later entry.
         if self.cluster.state.step(self.cluster.step(run, 0)).size == 0 {
@@ -186,16 +191,16 @@ impl Lake {
         self.cluster
             .state
             .tables
-            .stale
+            .stale()
             .iter()
-            .map(|(window, _)| self.cluster.state.window_name(*window))
+            .map(|(window, _)| lineage::window_name(&self.cluster.state, *window))
             .collect()
     }
 
     /// Returns `TENANT/JOB TRIGGER` for each notification.
     pub fn notifications(&self) -> Vec<String> {
         let notifications =
-            self.cluster.state.tables.notifications.iter().map(|(_, notification)| notification);
+            self.cluster.state.tables.notifications().iter().map(|(_, notification)| notification);
         notifications
             .map(|notification| {
                 format!(

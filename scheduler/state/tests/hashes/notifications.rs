@@ -1,6 +1,7 @@
 use std::sync::Arc;
 
 use berth_state::Tables;
+use berth_state::testing::Fixture;
 use berth_types::command::reply::Reply;
 use berth_types::id::{JobHandle, NotificationHandle, RunHandle};
 use berth_types::model::{
@@ -30,7 +31,7 @@ pub(crate) fn add(hashes: &mut Hashes) {
     hashes.add("tenant notify", &Tenant { notify: specs::notify(), ..a_tenant() });
     hashes.add("counters notification", &Counters { notification: 1, ..Counters::default() });
     let mut tables = Tables::new();
-    tables.notifications.insert(NotificationHandle(1), Arc::new(a_notification()));
+    Fixture(&mut tables).notifications().insert(NotificationHandle(1), Arc::new(a_notification()));
     hashes.0.insert("tables notifications".into(), tables.hash());
 }
 

@@ -2,6 +2,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use berth_state::Tables;
+use berth_state::testing::Fixture;
 use berth_types::command::reply::{Rejection, Reply};
 use berth_types::id::{
     AttemptHandle, ClassHandle, JobHandle, JournalId, NodeEpoch, NodeHandle, RequestId, ResourceHandle,
@@ -226,25 +227,25 @@ fn add_tables(hashes: &mut Hashes) {
     let mut all = Tables::new();
     hashes.0.insert("tables empty".into(), all.hash());
     all.header = a_header();
-    all.resources.insert(ResourceHandle(0), "cpu".into());
-    all.classes.insert(ClassHandle(1), a_class());
-    all.tenants.insert(TenantHandle(2), a_tenant());
-    all.specs.insert(SpecHandle(3), a_spec());
-    all.jobs.insert(JobHandle(4), a_job());
-    all.outcomes.insert((JobHandle(4), Timestamp(5)), an_outcome());
-    all.runs.insert(RunHandle(6), a_run());
-    all.summaries.insert(RUN_ID, a_summary());
-    all.steps.insert(StepHandle(7), a_step());
-    all.tasks.insert(TaskHandle(8), a_task());
-    all.attempts.insert(AttemptHandle(9), an_attempt());
-    all.usages.insert(AttemptHandle(9), a_usage());
-    all.outputs.insert(TaskHandle(8), Arc::new(outputs()));
-    all.nodes.insert(NodeHandle(10), Arc::new(a_node()));
+    Fixture(&mut all).resources().insert(ResourceHandle(0), "cpu".into());
+    Fixture(&mut all).classes().insert(ClassHandle(1), a_class());
+    Fixture(&mut all).tenants().insert(TenantHandle(2), a_tenant());
+    Fixture(&mut all).specs().insert(SpecHandle(3), a_spec());
+    Fixture(&mut all).jobs().insert(JobHandle(4), a_job());
+    Fixture(&mut all).outcomes().insert((JobHandle(4), Timestamp(5)), an_outcome());
+    Fixture(&mut all).runs().insert(RunHandle(6), a_run());
+    Fixture(&mut all).summaries().insert(RUN_ID, a_summary());
+    Fixture(&mut all).steps().insert(StepHandle(7), a_step());
+    Fixture(&mut all).tasks().insert(TaskHandle(8), a_task());
+    Fixture(&mut all).attempts().insert(AttemptHandle(9), an_attempt());
+    Fixture(&mut all).usages().insert(AttemptHandle(9), a_usage());
+    Fixture(&mut all).outputs().insert(TaskHandle(8), Arc::new(outputs()));
+    Fixture(&mut all).nodes().insert(NodeHandle(10), Arc::new(a_node()));
     for timer in timers() {
-        all.timers.insert((Timestamp(11), timer), ());
+        Fixture(&mut all).timers().insert((Timestamp(11), timer), ());
     }
-    all.requests.insert(KEY, a_request());
-    all.removed.insert(JournalId(12), RemovedNode { name: "n1".into(), at: Timestamp(13) });
+    Fixture(&mut all).requests().insert(KEY, a_request());
+    Fixture(&mut all).removed().insert(JournalId(12), RemovedNode { name: "n1".into(), at: Timestamp(13) });
     hashes.0.insert("tables full".into(), all.hash());
 }
 

@@ -44,7 +44,8 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     report.limit(Row::size("memory per edge", each, &Baseline::KIB), EDGE_BYTES_MAX);
 
     let (state, plain) = (driver.state(), baseline::map_updates());
-    let datasets: Vec<DatasetHandle> = state.tables().datasets.iter().map(|(dataset, _)| *dataset).collect();
+    let datasets: Vec<DatasetHandle> =
+        state.tables().datasets().iter().map(|(dataset, _)| *dataset).collect();
     let mut time = |name: &str, expected: usize, query: &dyn Fn() -> Result<usize>| {
         let started = Instant::now();
         let found = query()?;
@@ -98,7 +99,7 @@ fn windows(job: usize, text: &str) -> WindowSelector {
 /// Applies a command and all work items that it queues.
 fn apply(driver: &mut Driver, command: Command) {
     driver.apply(&[(None, command)], &mut Measurement::default());
-    while !driver.state().tables().work_items.is_empty() {
+    while !driver.state().tables().work_items().is_empty() {
         driver.apply(&[(None, Command::Advance)], &mut Measurement::default());
     }
 }

@@ -134,7 +134,7 @@ fn with_jobs(idle: &State, jobs: u64, tasks: u32) -> Result<State> {
             }),
         )?;
     }
-    ensure!(state.tables().classes.len() as u64 == CLASSES, "some classes are identical");
+    ensure!(state.tables().classes().len() as u64 == CLASSES, "some classes are identical");
     Ok(state)
 }
 

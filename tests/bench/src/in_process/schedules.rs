@@ -49,7 +49,7 @@ pub(crate) fn run(size: Size, report: &mut Report) -> Result<()> {
     let started = Instant::now();
     fire(&mut driver, &mut plans, &mut durations);
     let elapsed = started.elapsed().as_secs_f64();
-    assert_eq!(driver.state().tables().runs.len(), due as usize);
+    assert_eq!(driver.state().tables().runs().len(), due as usize);
     report.note("commands", &format!("{} with at most {TRANSITIONS_MAX} changes", durations.len()));
     let plain = baseline::map_updates();
     report.limit(Row::rate("due schedules fired", f64::from(due) / elapsed, &plain), FIRE_RATE_MIN);

@@ -89,7 +89,7 @@ fn print_rates(report: &Report, measured: &Measurement) {
 /// Asserts that a third of the tasks are queued, a third are running and a third are in retry backoff.
 fn assert_thirds(state: &State, tasks: u32) {
     let mut counts = [0u32; 3];
-    for (_, task) in state.tables().tasks.iter() {
+    for (_, task) in state.tables().tasks().iter() {
         let kind = match task.state {
             TaskState::Ready => 0,
             TaskState::Live => 1,

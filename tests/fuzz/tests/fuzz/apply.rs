@@ -115,7 +115,7 @@ impl World {
         let placements = planner.pass(&self.cluster.state, 16);
         self.cluster.execute(Command::Place(placements));
         let state = &self.cluster.state;
-        for (step, _) in state.tables().steps.iter() {
+        for (step, _) in state.tables().steps().iter() {
             explain::step_wait_reason(state, step);
         }
         let reservations = Planner::new(state).preemption_pass(state, self.cluster.now);
@@ -201,7 +201,7 @@ impl World {
     }
 
     fn user_command(&mut self) -> Command {
-        let runs = self.cluster.state.tables().runs.iter().map(|(_, run)| run.id);
+        let runs = self.cluster.state.tables().runs().iter().map(|(_, run)| run.id);
         let run = self.fuzzer.pick(runs).unwrap_or(RunId(0));
         let (tenant, job) =
             (DEFAULT_TENANT.to_owned(), self.fuzzer.pick(CORPUS.iter()).unwrap().name.clone());

@@ -22,7 +22,7 @@ impl Simulation {
             .iter()
             .all(|server| server.up.as_ref().is_some_and(|running| running.member.applied().index >= last));
         caught_up
-            && history.latest().index().active_runs.is_empty()
+            && history.latest().index().active_runs().is_empty()
             && self.agents.iter().all(|agent| agent.up.is_some())
             && self.live_on_agents().values().all(|live| *live == 0)
             && self
@@ -45,7 +45,7 @@ impl Simulation {
                 server.up.as_ref().map(|running| (running.member.applied(), running.member.status().role));
             message.push_str(&format!("\n  server {} {status:?} of {}", server.id, history.last()));
         }
-        for (_, node) in state.tables().nodes.iter() {
+        for (_, node) in state.tables().nodes().iter() {
             message.push_str(&format!(
                 "\n  {} {:?} reported {} drain {:?}",
                 node.name, node.state, node.reported, node.drain
@@ -59,12 +59,12 @@ impl Simulation {
                 state.service_status(job)
             ));
         }
-        for (_, run) in state.index().active_runs.iter().copied().take(3) {
+        for (_, run) in state.index().active_runs().iter().copied().take(3) {
             message.push_str(&format!("\n  {run:?} {:?}", state.run(run).state));
             for step in state.run(run).step_handles() {
                 message.push_str(&format!("\n    {:?}", state.step(step)));
             }
-            for (handle, attempt) in state.tables().attempts.iter() {
+            for (handle, attempt) in state.tables().attempts().iter() {
                 if attempt.is_live() && state.step(state.task(attempt.task).step).run == run {
                     message.push_str(&format!("\n    live: {handle:?} {attempt:?}"));
                 }
@@ -101,7 +101,7 @@ impl Simulation {
             if let Some(message) = find_lost_write(&state, command, reply) {
                 return Err(message);
             }
-            let cached = state.tables().requests.get(&key).map(|record| &record.reply);
+            let cached = state.tables().requests().get(&key).map(|record| &record.reply);
             if !Simulation::is_rejected(reply) && cached != Some(reply) {
                 return Err(format!("the reply to {key} was {reply:?}, but the cached reply is {cached:?}"));
             }
@@ -112,7 +112,7 @@ impl Simulation {
 }
 
 fn check_all_runs_ended(state: &State) -> Result<(), String> {
-    for (handle, run) in state.tables().runs.iter() {
+    for (handle, run) in state.tables().runs().iter() {
         if !matches!(run.state, RunState::Ended { .. }) {
             return Err(format!("{handle:?} has not ended: {:?}", run.state));
         }

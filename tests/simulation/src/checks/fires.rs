@@ -40,7 +40,7 @@ impl Fires {
                 _ => {}
             }
         }
-        for (handle, job) in before.tables().jobs.unshared(&after.tables().jobs) {
+        for (handle, job) in before.tables().jobs().unshared(after.tables().jobs()) {
             for schedule in schedules(before, job) {
                 self.check_order(after, handle, &schedule)?;
             }
@@ -49,7 +49,7 @@ impl Fires {
     }
 
     fn check_unique_run(&mut self, after: &State, run: berth_types::id::RunHandle) -> Result<(), String> {
-        let Some(run) = after.tables().runs.get(run) else { return Ok(()) };
+        let Some(run) = after.tables().runs().get(run) else { return Ok(()) };
         match run.cause {
             RunCause::Schedule { .. } if !self.runs.insert((run.job, run.logical_date)) => {
                 Err(format!("{:?} ran twice for {:?}", run.job, run.logical_date))
@@ -78,7 +78,7 @@ impl Fires {
         let mut last = was.last;
         for (_, logical_date) in self.decided.range((handle, Timestamp(was.last.0 + 1))..=(handle, was.until))
         {
-            let outcome = after.tables().outcomes.get(&(handle, *logical_date));
+            let outcome = after.tables().outcomes().get(&(handle, *logical_date));
             let Some(outcome) = outcome else {
                 return Err(format!("{handle:?} has no outcome for {logical_date:?}"));
             };

@@ -201,8 +201,9 @@ impl History {
             StateEvent::TaskBackoff { .. } => counts.retries += 1,
             StateEvent::RunCreated { run, .. } => {
                 counts.runs += 1;
-                counts.child_runs +=
-                    u64::from(after.tables().runs.get(*run).is_some_and(|run| run.cause.parent().is_some()));
+                counts.child_runs += u64::from(
+                    after.tables().runs().get(*run).is_some_and(|run| run.cause.parent().is_some()),
+                );
             }
             StateEvent::FireDecided { .. } => counts.fires += 1,
             StateEvent::AttemptPlaced { attempt, .. } => {
@@ -214,7 +215,7 @@ impl History {
             }
             StateEvent::RunRetried { .. } => counts.retried_runs += 1,
             StateEvent::AttemptStopping { attempt, .. } => {
-                counts.preemptions += u64::from(after.tables().preemptions.get(attempt).is_some())
+                counts.preemptions += u64::from(after.tables().preemptions().get(attempt).is_some())
             }
             StateEvent::TenantApplied(_)
             | StateEvent::JobApplied { .. }

@@ -25,7 +25,7 @@ impl Simulation {
         let mut tasks: BTreeMap<TaskHandle, Vec<AgentExecution>> = BTreeMap::new();
         let services = self.history.lock().services.attempts.clone();
         let mut singletons: BTreeMap<(JobHandle, u32), Vec<AgentExecution>> = BTreeMap::new();
-        let done = state.tables().done_tasks.iter();
+        let done = state.tables().done_tasks().iter();
         let done: BTreeMap<AttemptHandle, (TaskHandle, NodeHandle)> =
             done.map(|(task, done)| (done.attempt, (task, done.node))).collect();
         for (agent, host) in self.agents.iter().enumerate() {
@@ -37,13 +37,13 @@ impl Simulation {
                     }
                     continue;
                 }
-                let known = state.tables().attempts.get(execution.attempt);
+                let known = state.tables().attempts().get(execution.attempt);
                 let known = known.map(|attempt| (attempt.task, attempt.node));
                 let Some((task, node)) = known.or_else(|| done.get(&execution.attempt).copied()) else {
                     return Err(format!("unknown attempt {} was started", execution.attempt));
                 };
                 // A removed node's name is no longer in the state.
-                let node = state.tables().nodes.get(node);
+                let node = state.tables().nodes().get(node);
                 if node.is_some_and(|node| node.name != host.name) {
                     return Err(format!("{:?} was started on {}", execution.attempt, host.name));
                 }
@@ -56,7 +56,7 @@ impl Simulation {
         for (task, executions) in tasks {
             let policy = state
                 .tables()
-                .tasks
+                .tasks()
                 .get(task)
                 .and_then(|task| state.task_spec(state.step(task.step)).on_disconnect);
             self.check_overlaps(policy, executions)?;

@@ -89,7 +89,7 @@ impl Services {
                 self.attempts.extend(live);
             }
         }
-        for (attempt, _) in state.tables().health.iter() {
+        for (attempt, _) in state.tables().health().iter() {
             self.attempts.entry(*attempt).or_default();
         }
         Ok(())
@@ -107,7 +107,7 @@ pub(crate) fn have_progressed(state: &State) -> bool {
     let is_in_service = |instance: &Instance| {
         instance.live.is_some_and(|(_, node)| state.node(node).unschedulable_reason().is_none())
     };
-    !state.index().disconnected.is_empty()
+    !state.index().disconnected().is_empty()
         && Snapshot::all(state).all(|service| {
             let tasks = &state.spec(state.job(service.job).spec).tasks;
             let running = || {
@@ -126,7 +126,7 @@ impl<'a> Snapshot<'a> {
     }
 
     fn all(state: &'a State) -> impl Iterator<Item = Snapshot<'a>> {
-        state.tables().services.iter().filter_map(move |(&job, service)| {
+        state.tables().services().iter().filter_map(move |(&job, service)| {
             let mut indexes = Indexes::new();
             for run in state.index().active_runs_of(job) {
                 let RunCause::Instance { index, .. } = state.run(run).cause else {
@@ -176,7 +176,7 @@ impl<'a> Snapshot<'a> {
                 self.instances().filter_map(|(_, instance)| Some(instance.live?.1)).collect();
             state
                 .tables()
-                .nodes
+                .nodes()
                 .iter()
                 .all(|(handle, node)| node.unschedulable_reason().is_some() || covered.contains(&handle))
         } else {
@@ -195,7 +195,7 @@ fn observe(state: &State, run: RunHandle) -> Instance {
     let passing_for = live.and_then(|(attempt, node)| {
         // Preemption and drain deadlines override the budget.
         let is_evicted = state.attempt(attempt).state == AttemptState::Stopping(EndReason::Preempted);
-        let health = state.tables().health.get(&attempt)?;
+        let health = state.tables().health().get(&attempt)?;
         (health.status.ready && !is_evicted && state.node(node).state == NodeState::Ready)
             .then(|| state.time().since(health.since))
     });
@@ -213,8 +213,11 @@ impl Observed {
             let new = runs.iter().find(|instance| instance.run == *run && !instance.is_stopping);
             let state = service.state;
             let is_out = |node: &Node| node.unschedulable_reason().is_some();
-            let has_waited =
-                state.tables().runs.get(*run).is_some_and(|run| run.created + PLACEMENT_WAIT <= state.time());
+            let has_waited = state
+                .tables()
+                .runs()
+                .get(*run)
+                .is_some_and(|run| run.created + PLACEMENT_WAIT <= state.time());
             let waits_for_node = runs.iter().any(|instance| match instance.live {
                 Some((_, node)) => {
                     state.node(node).state != NodeState::Ready
@@ -223,8 +226,8 @@ impl Observed {
                 }
                 None => {
                     has_waited
-                        && (state.tables().nodes.iter().any(|(_, node)| is_out(node))
-                            || !state.tables().removed.is_empty())
+                        && (state.tables().nodes().iter().any(|(_, node)| is_out(node))
+                            || !state.tables().removed().is_empty())
                 }
             });
             !waits_for_node && new.is_some_and(|new| runs.len() > 1 || !new.is_ready_for(policy.min_healthy))

@@ -218,8 +218,9 @@ impl Simulation {
     /// Deletes the volumes of removed nodes, as an operator must before their instances can start again.
     fn delete_lost_volumes(&mut self) {
         let state = self.history.lock().latest().clone();
-        for ((tenant, name), volume) in state.tables().volumes.iter() {
-            if matches!(volume.files, FileLocation::Node(node) if state.tables().nodes.get(node).is_none()) {
+        for ((tenant, name), volume) in state.tables().volumes().iter() {
+            if matches!(volume.files, FileLocation::Node(node) if state.tables().nodes().get(node).is_none())
+            {
                 self.submit_request(
                     Command::DeleteVolume {
                         tenant: state.tenant(*tenant).name.clone(),

@@ -97,7 +97,7 @@ impl Cluster {
     fn run_tasks(&mut self, node: NodeHandle) -> bool {
         const BATCH_SIZE: usize = 8;
         let (epoch, journal) = (self.state.node(node).epoch, self.state.node(node).journal);
-        let waiting = self.state.index().queue.iter().take(BATCH_SIZE);
+        let waiting = self.state.index().queue().iter().take(BATCH_SIZE);
         let tasks: Vec<TaskHandle> = waiting.map(|key| self.state.step(key.step).task(0)).collect();
         if tasks.is_empty() {
             return false;

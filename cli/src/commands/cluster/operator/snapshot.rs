@@ -103,14 +103,14 @@ fn show(session: &Session, backup: &Backup) -> Result<Exit, Failure> {
     let Backup { metadata: about, state, .. } = backup;
     let (tables, cluster) = (state.tables(), ClusterId(about.cluster).to_string());
     let counts = [
-        ("tenants", tables.tenants.len()),
-        ("jobs", state.index().jobs.len()),
-        ("runs", state.index().runs.len() + tables.summaries.len()),
-        ("nodes", tables.nodes.len()),
-        ("uploads", tables.manifests.len()),
+        ("tenants", tables.tenants().len()),
+        ("jobs", state.index().jobs().len()),
+        ("runs", state.index().run_ids().len() + tables.summaries().len()),
+        ("nodes", tables.nodes().len()),
+        ("uploads", tables.manifests().len()),
         ("blobs", backup.blobs.len()),
-        ("secrets", tables.secrets.len()),
-        ("tokens", tables.tokens.len()),
+        ("secrets", tables.secrets().len()),
+        ("tokens", tables.tokens().len()),
     ];
     let text = || {
         let members: Vec<String> =

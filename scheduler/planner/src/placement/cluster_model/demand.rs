@@ -101,7 +101,7 @@ impl Demand {
     /// Builds the index of pending steps from scratch.
     pub(in crate::placement) fn of(state: &State) -> Demand {
         let mut demand = Demand::default();
-        for key in &state.index().queue {
+        for key in state.index().queue() {
             demand.insert(key.step, Queued::of(state, *key));
         }
         demand
@@ -133,7 +133,7 @@ impl Demand {
         self.served.dedup();
         let is_unchanged = |step: &StepHandle| {
             self.queued.get(step).is_some_and(Queued::ignores_placements)
-                && state.tables().steps.get(*step).is_some_and(|step| state.placeable(step) > 0)
+                && state.tables().steps().get(*step).is_some_and(|step| state.placeable(step) > 0)
         };
         self.dirty.extend(self.served.drain(..).filter(|step| !is_unchanged(step)));
         for step in std::mem::take(&mut self.dirty) {
@@ -245,7 +245,7 @@ impl Queued {
 fn affinity_of(state: &State, step: &Step) -> Affinity {
     let affinities = state.affinities(step);
     let meets = |node: NodeHandle| {
-        let record = state.tables().nodes.get(node);
+        let record = state.tables().nodes().get(node);
         record.is_some_and(|record| affinities.iter().all(|tie| tie.is_accessible_from(node, record)))
     };
     if let Some(node) = state.pinned_node(step.run) {

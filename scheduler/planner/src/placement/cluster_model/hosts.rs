@@ -71,7 +71,7 @@ impl Requirement {
 impl Hosts {
     pub(in crate::placement) fn of(state: &State) -> Hosts {
         let mut hosts = Hosts {
-            dirty: state.tables().nodes.iter().map(|(handle, _)| handle).collect(),
+            dirty: state.tables().nodes().iter().map(|(handle, _)| handle).collect(),
             ..Hosts::default()
         };
         hosts.refresh(state);
@@ -85,9 +85,9 @@ impl Hosts {
 
     /// Refreshes all marked nodes from the state.
     pub(in crate::placement) fn refresh(&mut self, state: &State) {
-        [self.cpu, self.memory] = [CPU, MEMORY].map(|name| state.index().resources.get(name).copied());
+        [self.cpu, self.memory] = [CPU, MEMORY].map(|name| state.index().resources().get(name).copied());
         let sets = self.with_requirement.len().max(self.for_class.len()).max(self.by_value.len());
-        let mut needs_rebuild = self.handles.len() > 2 * state.tables().nodes.len() || sets > SETS_MAX;
+        let mut needs_rebuild = self.handles.len() > 2 * state.tables().nodes().len() || sets > SETS_MAX;
         for handle in std::mem::take(&mut self.dirty) {
             if self.handles.last().is_none_or(|last| *last < handle) {
                 self.handles.push(handle);
@@ -95,7 +95,7 @@ impl Hosts {
             }
             match self.slot(handle) {
                 Some(slot) => self.read(state, slot),
-                None => needs_rebuild |= state.tables().nodes.get(handle).is_some(),
+                None => needs_rebuild |= state.tables().nodes().get(handle).is_some(),
             }
         }
         if needs_rebuild {
@@ -105,7 +105,7 @@ impl Hosts {
 
     fn read(&mut self, state: &State, slot: Slot) {
         let handle = self.handles[slot];
-        let node = state.tables().nodes.get(handle).filter(|node| node.state == NodeState::Ready);
+        let node = state.tables().nodes().get(handle).filter(|node| node.state == NodeState::Ready);
         // A node's reported inventory cannot change unless its epoch changes too.
         let version = |node: &Arc<Node>| (node.epoch, node.unschedulable_reason());
         if node.map(version) != self.records[slot].as_ref().map(version) {

@@ -148,8 +148,8 @@ impl Reserver {
     fn is_ever_allowed(&self, model: &ClusterModel<'_>, pending: &PendingStep<'_>) -> bool {
         let state = model.state;
         let (unused, cluster) = self.idle.get_or_init(|| {
-            let mut quotas = QuotaTree::from_tables(state.tables(), &state.index().resources);
-            for (attempt, _) in state.tables().health.iter() {
+            let mut quotas = QuotaTree::from_tables(state.tables(), state.index().resources());
+            for (attempt, _) in state.tables().health().iter() {
                 let step = state.step_of_attempt(*attempt);
                 quotas.allocate(state.tenant_of_step(step), state.claim_of(step), 1);
             }
@@ -200,7 +200,7 @@ fn ends_on<'a>(model: &ClusterModel<'a>, node: Slot) -> Vec<(Timestamp, &'a Reso
     let attempts = state
         .index()
         .attempts_on(model.hosts.handle(node))
-        .filter(|attempt| !state.index().stopping.contains(attempt) && !state.is_service_attempt(*attempt));
+        .filter(|attempt| !state.index().stopping().contains(attempt) && !state.is_service_attempt(*attempt));
     let ends = attempts.map(|attempt| {
         let step = state.step_of_attempt(attempt);
         let timeout = state.task_spec(step).runtime.timeout;

@@ -282,7 +282,7 @@ impl<'a> VictimSearch<'a> {
             let index = model.state.index();
             let attempts = index.attempts_on(model.hosts.handle(node)).inspect(|_| self.work += READ_WORK);
             attempts
-                .filter(|attempt| !index.stopping.contains(attempt))
+                .filter(|attempt| !index.stopping().contains(attempt))
                 .map(|attempt| Occupant::of(model, attempt, node, self.now))
                 .collect()
         });
@@ -367,7 +367,7 @@ impl<'a> Occupant<'a> {
         let (attempt, step) = (state.attempt(handle), state.step_of_attempt(handle));
         let run = state.run(step.run);
         let was_preempted =
-            attempt.previous.get().is_some_and(|before| state.tables().preemptions.get(&before).is_some());
+            attempt.previous.get().is_some_and(|before| state.tables().preemptions().get(&before).is_some());
         let protection =
             Millis(PROTECTION.0.saturating_mul(2u64.saturating_pow(attempt.number.saturating_sub(2))));
         Occupant {
@@ -428,7 +428,7 @@ fn may_cause_cycle(model: &ClusterModel<'_>, pending: &PendingStep<'_>, after: &
     let (state, guaranteed) = (model.state, model.quotas.guaranteed());
     let next = state.index().ready_tasks_of(pending.step).next();
     next.and_then(|task| state.task(task).latest_attempt())
-        .is_some_and(|attempt| state.tables().preemptions.get(&attempt).is_some())
+        .is_some_and(|attempt| state.tables().preemptions().get(&attempt).is_some())
         && pending.request.iter().any(|(resource, _)| {
             after.borrowed(resource) > 0 && guaranteed.get(resource) > after.guarantee.get(resource)
         })

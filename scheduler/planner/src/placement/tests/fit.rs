@@ -198,7 +198,7 @@ fn gang_is_atomic_and_times_out() {
     leader.cluster.sleep(Millis::from_secs(3600));
     leader.apply(Command::Advance);
     assert!(leader.cluster.result_of(too_large).unwrap().text().contains("gang_timeout"));
-    assert!(leader.state().index().stopping.is_empty());
+    assert!(leader.state().index().stopping().is_empty());
 }
 
 #[test]

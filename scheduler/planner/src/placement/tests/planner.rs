@@ -40,7 +40,7 @@ fn array_fills_nodes_and_continues_as_they_free_up() {
     leader.end_all();
     assert_eq!(leader.pass(100).len(), 2);
     leader.end_all();
-    assert!(leader.cluster.state.index().active_runs.is_empty());
+    assert!(leader.cluster.state.index().active_runs().is_empty());
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn requeued_tasks_precede_new_indexes() {
     leader.apply(Command::MarkNodeLost { node, epoch });
     leader.node(test_node("n1"));
     let placements = leader.planner.pass(&leader.cluster.state, 100);
-    let first = leader.cluster.state.tables().tasks.iter().map(|(task, _)| task).collect::<Vec<_>>();
+    let first = leader.cluster.state.tables().tasks().iter().map(|(task, _)| task).collect::<Vec<_>>();
     assert_eq!(placements.iter().map(|placement| placement.task).collect::<Vec<_>>(), first);
 }
 
@@ -90,7 +90,7 @@ fn run_is_pinned_to_its_files() {
     assert!(leader.pass(100).is_empty());
     leader.end_all();
     assert_eq!(leader.pass(100), ["n1"; 2]);
-    let run = leader.cluster.state.tables().runs.iter().next().unwrap().1;
+    let run = leader.cluster.state.tables().runs().iter().next().unwrap().1;
     assert!(matches!(run.files, Some(FileLocation::Node(_))));
 }
 
@@ -233,7 +233,8 @@ fn apply_op(leader: &mut TestLeader, op: &Op) {
             leader.apply(submit(JobSpec { tenant, priority: *priority, ..job }, Some(key)));
         }
         Op::Cancel { which } => {
-            let runs: Vec<_> = leader.cluster.state.index().active_runs.iter().map(|(_, run)| *run).collect();
+            let runs: Vec<_> =
+                leader.cluster.state.index().active_runs().iter().map(|(_, run)| *run).collect();
             if let Some(run) = runs.get(*which) {
                 let run = leader.cluster.state.run(*run).id;
                 leader.apply(Command::CancelRun { run, skip_finally: false });
@@ -304,7 +305,7 @@ fn distinct_array_waits_for_unused_node() {
     let mut nodes: Vec<String> = (0..4).flat_map(|_| leader.pass(100)).collect();
     nodes.sort();
     assert_eq!(nodes, ["n1", "n2"]);
-    let run = leader.cluster.state.index().active_runs.iter().next().map(|(_, run)| *run);
+    let run = leader.cluster.state.index().active_runs().iter().next().map(|(_, run)| *run);
     let step = leader.cluster.step(run.unwrap(), 0);
     let why = explain::step_wait_reason(&leader.cluster.state, step).unwrap().to_string();
     assert!(why.contains("2 run another task of the array"), "{why}");

@@ -151,7 +151,7 @@ fn one_pass_reclaims_for_many_jobs() {
         leader.submit("a", tasks(1, "1"));
     }
     leader.preemption_pass();
-    assert_eq!(leader.state().index().stopping.len(), 10);
+    assert_eq!(leader.state().index().stopping().len(), 10);
     assert_eq!((leader.settle().len(), leader.running(["a", "b"])), (10, [10, 10]));
 }
 
@@ -175,7 +175,7 @@ fn dry_run_matches_real_preemption() {
     let (planned, _) = dry_run::simulate_run(leader.state(), job.clone(), None, leader.cluster.now).unwrap();
     leader.run(job);
     assert_eq!(leader.settle().len(), 2);
-    assert_eq!(planned.index().on_node, leader.state().index().on_node);
+    assert_eq!(planned.index().on_node(), leader.state().index().on_node());
 }
 
 #[test]

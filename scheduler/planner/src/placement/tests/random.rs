@@ -81,7 +81,7 @@ fn apply_op(leader: &mut TestLeader, op: Op) {
             leader.settle();
             // Wait reasons are computed by checking each node independently of the planner, so they would
             // reveal capacity that a pass missed.
-            for key in &leader.state().index().queue {
+            for key in leader.state().index().queue() {
                 let why = explain::step_wait_reason(leader.state(), key.step).unwrap().to_string();
                 assert!(!why.contains("has capacity;") && !why.contains("in progress"), "{key:?}: {why}");
             }

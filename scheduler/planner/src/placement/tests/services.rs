@@ -22,7 +22,7 @@ impl TestLeader {
     }
 
     fn instances(&self) -> Vec<AttemptHandle> {
-        self.state().tables().health.iter().map(|(attempt, _)| *attempt).collect()
+        self.state().tables().health().iter().map(|(attempt, _)| *attempt).collect()
     }
 
     /// Returns the nodes of the live instances, oldest attempt first.
@@ -105,7 +105,7 @@ fn distinct_excludes_other_indexes_but_not_the_replaced_run() {
     let mut leader = TestLeader::with(&["8", "8"], &["a"]);
     leader.deploy("a", "replicas: 3\ndistinct: node");
     assert_eq!(leader.pass(100), ["n0", "n1"]);
-    let third = leader.state().step(leader.state().index().queue.get_min().unwrap().step).run;
+    let third = leader.state().step(leader.state().index().queue().get_min().unwrap().step).run;
     assert!(leader.wait_reason(third).contains("2 run another instance of the service"));
     let (task, node) = (leader.cluster.task(third, 0, 0), leader.state().node_named("n0").unwrap());
     assert_eq!(leader.cluster.place(task, node), None);
@@ -129,7 +129,7 @@ fn per_node_instance_starts_on_new_node_ahead_of_queue() {
     leader.sized_node(2, "2", &[("role", "web")]);
     leader.settle();
     assert_eq!(leader.instance_nodes(), ["n2"]);
-    let waiting = leader.state().step(leader.state().index().queue.get_max().unwrap().step).run;
+    let waiting = leader.state().step(leader.state().index().queue().get_max().unwrap().step).run;
     assert!(leader.wait_reason(waiting).contains("only node n0"), "{}", leader.wait_reason(waiting));
 }
 

@@ -1,4 +1,5 @@
 use berth_state::Tables;
+use berth_state::testing::Fixture;
 use berth_state::testing::{Cluster, submit};
 use berth_types::fixtures::{test_job, test_task};
 use berth_types::id::{SpecHandle, StepHandle};
@@ -86,10 +87,10 @@ fn test_state() -> State {
         test_run(50, OTHER, 50, RunState::Active),
         test_run(60, JOB, 60, ended(EndReason::Succeeded, 70)),
     ] {
-        tables.runs.insert(RunHandle(run.created.0), run);
+        Fixture(&mut tables).runs().insert(RunHandle(run.created.0), run);
     }
-    tables.summaries.insert(RunId(10), test_summary(OTHER, 10, 90, EndReason::OomKilled));
-    tables.summaries.insert(RunId(30), test_summary(JOB, 30, 35, EndReason::Succeeded));
+    Fixture(&mut tables).summaries().insert(RunId(10), test_summary(OTHER, 10, 90, EndReason::OomKilled));
+    Fixture(&mut tables).summaries().insert(RunId(30), test_summary(JOB, 30, 35, EndReason::Succeeded));
     State::from_tables(tables)
 }
 
@@ -135,7 +136,9 @@ fn order_is_independent_of_page_size() {
 fn adopted_run_is_ordered_by_creation_time() {
     let mut tables = tables_with_jobs();
     for (handle, created) in [(1, 10), (2, 30), (3, 20), (4, 20)] {
-        tables.runs.insert(RunHandle(handle), test_run(handle, JOB, created, RunState::Active));
+        Fixture(&mut tables)
+            .runs()
+            .insert(RunHandle(handle), test_run(handle, JOB, created, RunState::Active));
     }
     let (state, scope, statuses) = (State::from_tables(tables), &Scope::Everything, Vec::new());
     let filter = RunFilter {
@@ -199,7 +202,9 @@ fn runs_compacted_between_pages_are_listed_once() {
     };
     let (before, all, mut tables) = (test_state(), [60, 50, 40, 30, 20, 10], tables_with_jobs());
     for at in all {
-        tables.summaries.insert(RunId(at.into()), test_summary(JOB, at, at, EndReason::Succeeded));
+        Fixture(&mut tables)
+            .summaries()
+            .insert(RunId(at.into()), test_summary(JOB, at, at, EndReason::Succeeded));
     }
     let (after, all) = (State::from_tables(tables), all.map(|at| FoundRun::Summary(RunId(at.into()))));
     for (listed, (_, cursor)) in runs(&before, &filter, Cursor::START).enumerate() {

@@ -18,9 +18,10 @@ use berth_types::reason::{EndReason, FailureSource, SkipReason};
 use berth_types::time::{Millis, Timestamp};
 
 use crate::apply::apply;
-use crate::table::ACCESSES;
+use crate::invariants;
+use crate::store::table::ACCESSES;
 use crate::testing::{Cluster, every, submit};
-use crate::{due, invariants};
+use crate::triggers::due;
 
 /// The budget per entry, which is small so that the tests can be.
 const TRANSITIONS: usize = 128;
@@ -158,11 +159,11 @@ impl Metered {
     }
 
     fn count_runs(&self, is_counted: impl Fn(&RunState) -> bool) -> usize {
-        self.cluster.state.tables.runs.iter().filter(|(_, run)| is_counted(&run.state)).count()
+        self.cluster.state.tables.runs().iter().filter(|(_, run)| is_counted(&run.state)).count()
     }
 
     fn active_runs(&self) -> usize {
-        self.cluster.state.index.active_runs.len()
+        self.cluster.state.index.active_runs().len()
     }
 
     /// Registers `length` jobs, each after the previous one. Returns the first and the last.
@@ -216,7 +217,7 @@ fn failure_skips_a_long_chain_of_jobs() {
         let run = metered.start(first, 1);
         metered.finish(run, &EndReason::FailedExit(1));
         assert!(metered.settle() > 1);
-        let outcome = metered.cluster.state.tables.outcomes.get(&(last, Timestamp(1000))).unwrap();
+        let outcome = metered.cluster.state.tables.outcomes().get(&(last, Timestamp(1000))).unwrap();
         assert_eq!(outcome.kind, OutcomeKind::Skipped(SkipReason::Upstream));
     });
 }
@@ -290,7 +291,7 @@ fn large_downstream_runs_are_created_even_if_their_upstream_run_is_gone() {
     metered.finish(run, &EndReason::Succeeded);
     metered.cluster.sleep(Millis::from_secs(80 * 86_400));
     metered.settle();
-    assert!(metered.cluster.state.tables.runs.get(run).is_none());
+    assert!(metered.cluster.state.tables.runs().get(run).is_none());
     assert_eq!(metered.active_runs(), 64);
 }
 
@@ -319,7 +320,7 @@ fn full_queue_skips_downstream_runs() {
     let run = metered.start(upstream, 1);
     metered.finish(run, &EndReason::Succeeded);
     metered.settle();
-    let outcomes = metered.cluster.state.tables.outcomes.iter();
+    let outcomes = metered.cluster.state.tables.outcomes().iter();
     let skipped = outcomes.filter(|(_, outcome)| outcome.kind == OutcomeKind::Skipped(SkipReason::Full));
     assert_eq!((metered.active_runs(), skipped.count()), (3, 2));
 }
@@ -337,7 +338,7 @@ fn editing_a_job_wakes_its_waiting_runs_in_later_entries() {
         }
     }
     metered.execute(submit(spec(None), None));
-    assert!(metered.cluster.state.tables.work_items.len() <= TRANSITIONS + 4);
+    assert!(metered.cluster.state.tables.work_items().len() <= TRANSITIONS + 4);
     metered.settle();
     assert_eq!(metered.count_runs(|state| *state == RunState::Active), 1_000);
 }
@@ -375,7 +376,7 @@ fn backfill_is_cancelled_and_compacted_in_later_entries() {
 
     metered.cluster.sleep(Millis::from_secs(80 * 86_400));
     metered.settle();
-    assert_eq!(metered.cluster.state.tables.steps.len(), 100);
+    assert_eq!(metered.cluster.state.tables.steps().len(), 100);
 }
 
 /// Starts runs of 100 steps, and places the first task of each.

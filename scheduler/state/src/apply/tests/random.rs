@@ -22,12 +22,12 @@ use berth_types::reason::{EndReason, FailureSource};
 use berth_types::time::Millis;
 use proptest::prelude::*;
 
-use super::control::deploy;
-use crate::state::Limits;
+use crate::runs::tests::job_control::deploy;
+use crate::store::Limits;
 use crate::testing::{Cluster, every, submit};
 
 #[derive(Debug, Clone)]
-pub(super) enum Step {
+pub(crate) enum Step {
     Pass(u64),
     Tenant { name: u8, cpu: Option<u64> },
     Submit { tenant: u8, job: u8, shape: u8, start: bool, key: u8 },
@@ -58,7 +58,7 @@ pub(super) enum Step {
     Control(control::Step),
 }
 
-pub(super) fn step() -> impl Strategy<Value = Step> {
+pub(crate) fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         2 => (1u64..100_000).prop_map(Step::Pass),
         1 => (0u8..3, prop::option::of(500u64..5000)).prop_map(|(name, cpu)| Step::Tenant { name, cpu }),
@@ -179,7 +179,7 @@ fn add_control_flow(tasks: &mut [TaskSpec], shape: u8) {
     }
 }
 
-pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
+pub(crate) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
     let node_name = |node: &u8| format!("n{node}");
     let command = match step {
         Step::Pass(duration) => {
@@ -214,14 +214,14 @@ pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
             Command::DeleteJob { tenant: tenant_name(*tenant), job: format!("j{job}") }
         }
         Step::Cancel(pick) => {
-            let runs: Vec<_> = cluster.state.tables().runs.iter().map(|(_, run)| run.id).collect();
+            let runs: Vec<_> = cluster.state.tables().runs().iter().map(|(_, run)| run.id).collect();
             Command::CancelRun {
                 run: *runs.get(usize::from(*pick) % runs.len().max(1))?,
                 skip_finally: *pick >= 192,
             }
         }
         Step::Retry { run, from, current } => {
-            let runs: Vec<_> = cluster.state.tables().runs.iter().map(|(_, run)| run.id).collect();
+            let runs: Vec<_> = cluster.state.tables().runs().iter().map(|(_, run)| run.id).collect();
             let run = *runs.get(usize::from(*run) % runs.len().max(1))?;
             let from = from.iter().map(|task| ["a", "b", "c", "d", "e"][usize::from(*task)].to_owned());
             Command::RetryRun(RetryRun {
@@ -233,7 +233,7 @@ pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
             })
         }
         Step::Mark { run, task, succeeded } => {
-            let runs: Vec<_> = cluster.state.tables().runs.iter().map(|(_, run)| run.id).collect();
+            let runs: Vec<_> = cluster.state.tables().runs().iter().map(|(_, run)| run.id).collect();
             let run = *runs.get(usize::from(*run) % runs.len().max(1))?;
             let task = ["a", "b", "c", "d", "e"][usize::from(*task)].to_owned();
             Command::MarkTask(MarkTask { run, task, succeeded: *succeeded, note: String::new() })
@@ -244,7 +244,7 @@ pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         }),
         Step::Lose { node, stale } => {
             let node = cluster.state.node_named(&node_name(node)).unwrap_or(NodeHandle(99));
-            let epoch = cluster.state.tables().nodes.get(node).map_or(0, |node| node.epoch.0);
+            let epoch = cluster.state.tables().nodes().get(node).map_or(0, |node| node.epoch.0);
             Command::MarkNodeLost { node, epoch: NodeEpoch(epoch - u64::from(*stale && epoch > 0)) }
         }
         Step::Drain { node, drain } => Command::DrainNode {
@@ -255,7 +255,7 @@ pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
         Step::Admit(node) => Command::AdmitNode { node: node_name(node) },
         Step::Abandon { node, silent_for } => {
             let disconnected =
-                cluster.state.tables().nodes.iter().filter(|(_, node)| node.disconnected_since().is_some());
+                cluster.state.tables().nodes().iter().filter(|(_, node)| node.disconnected_since().is_some());
             let (node, epoch) =
                 disconnected.map(|(handle, node)| (handle, node.epoch)).nth(usize::from(*node))?;
             Command::AbandonAttempts { node, epoch, disconnected_for: Millis(*silent_for) }
@@ -301,10 +301,10 @@ pub(super) fn perform(cluster: &mut Cluster, step: &Step) -> Option<Reply> {
 }
 
 /// Picks a queued task or an arbitrary task handle, and an arbitrary node.
-pub(super) fn placement(cluster: &Cluster, pick: u16, node: u8) -> Option<Placement> {
-    let queue: Vec<_> = cluster.state.index().queue.iter().collect();
+pub(crate) fn placement(cluster: &Cluster, pick: u16, node: u8) -> Option<Placement> {
+    let queue: Vec<_> = cluster.state.index().queue().iter().collect();
     let node = cluster.state.node_named(&format!("n{node}")).unwrap_or(NodeHandle(77));
-    let epoch = cluster.state.tables().nodes.get(node).map(|node| node.epoch).unwrap_or_default();
+    let epoch = cluster.state.tables().nodes().get(node).map(|node| node.epoch).unwrap_or_default();
     let task = match queue.get(usize::from(pick) % (queue.len() + 1)) {
         Some(key) => {
             let step = cluster.state.step(key.step);
@@ -337,12 +337,12 @@ fn send_report(cluster: &mut Cluster, report: NodeReport) -> Option<Reply> {
 /// Builds a report about an arbitrary attempt. Its sequence number is the last accepted one plus `ahead`.
 fn report(cluster: &Cluster, pick: u16, what: u8, stale: bool, ahead: u8) -> Option<NodeReport> {
     let attempts: Vec<AttemptHandle> =
-        cluster.state.tables().attempts.iter().map(|(handle, _)| handle).collect();
+        cluster.state.tables().attempts().iter().map(|(handle, _)| handle).collect();
     let live: Vec<_> = attempts.iter().filter(|&&a| cluster.state.attempt(a).is_live()).copied().collect();
     let from = if live.is_empty() || what > 250 { attempts } else { live };
     let attempt = *from.get(usize::from(pick) % from.len().max(1))?;
     let node = cluster.state.attempt(attempt).node;
-    let record = cluster.state.tables().nodes.get(node)?;
+    let record = cluster.state.tables().nodes().get(node)?;
     let (epoch, journal) = (NodeEpoch(record.epoch.0 + u64::from(stale)), record.journal);
     let sequence = record.reported + u64::from(ahead);
     let at = cluster.now;
@@ -378,7 +378,7 @@ fn report(cluster: &Cluster, pick: u16, what: u8, stale: bool, ahead: u8) -> Opt
 }
 
 fn make_fire(cluster: &Cluster, job: u8, behind: u64, skip: bool) -> Option<Fire> {
-    let jobs: Vec<JobHandle> = cluster.state.tables().jobs.iter().map(|(handle, _)| handle).collect();
+    let jobs: Vec<JobHandle> = cluster.state.tables().jobs().iter().map(|(handle, _)| handle).collect();
     let job = *jobs.get(usize::from(job) % jobs.len().max(1))?;
     let cursor = cluster.state.job(job).cursor?;
     let logical_date = cluster.state.job(job).next_fire().unwrap_or(cursor.last + Millis(behind + 1));
@@ -412,7 +412,7 @@ fn complete_live_attempts(cluster: &mut Cluster) {
 }
 
 /// Drives all runs to completion: registers the nodes again, places ready tasks and completes live attempts.
-pub(super) fn settle(cluster: &mut Cluster) {
+pub(crate) fn settle(cluster: &mut Cluster) {
     for (name, limit) in [("t0", 50_000), ("t1", 50_000), ("t2", 50_000)] {
         let limit = [("cpu".to_owned(), limit)].into();
         cluster.execute(Command::ApplyTenant(TenantSpec {
@@ -432,7 +432,7 @@ pub(super) fn settle(cluster: &mut Cluster) {
     }
     control::unblock(cluster);
     for _ in 0..500 {
-        if cluster.state.index().active_runs.is_empty() {
+        if cluster.state.index().active_runs().is_empty() {
             return;
         }
         cluster.sleep(Millis(10_000));
@@ -440,7 +440,7 @@ pub(super) fn settle(cluster: &mut Cluster) {
         cluster.resolve_conditions();
         // Each command checks the whole state, so use as few as possible.
         for node in 0..4 {
-            let steps = (0..64).take(cluster.state.index().queue.len());
+            let steps = (0..64).take(cluster.state.index().queue().len());
             let placements: Vec<_> = steps.filter_map(|step| placement(cluster, step, node)).collect();
             if !placements.is_empty() {
                 cluster.execute(Command::Place(placements));
@@ -453,7 +453,7 @@ pub(super) fn settle(cluster: &mut Cluster) {
         let steps = state.run(run).step_handles().map(|step| format!("\n  {:?}", state.step(step)));
         format!("\n{:?}{}", state.run(run), steps.collect::<String>())
     };
-    let stuck: String = state.index().active_runs.iter().map(|(_, run)| describe(*run)).collect();
+    let stuck: String = state.index().active_runs().iter().map(|(_, run)| describe(*run)).collect();
     panic!("runs did not finish: {stuck}");
 }
 
@@ -495,8 +495,8 @@ proptest! {
         settle(&mut cluster);
         cluster.sleep(Retention::DEFAULT.failed);
         cluster.advance_all();
-        prop_assert!(cluster.state.tables().runs.is_empty());
-        prop_assert!(cluster.state.tables().summaries.len() as u64 <= cluster.state.cache_capacity());
+        prop_assert!(cluster.state.tables().runs().is_empty());
+        prop_assert!(cluster.state.tables().summaries().len() as u64 <= crate::store::cache_capacity(&cluster.state));
     }
 }
 

@@ -3,6 +3,7 @@
 use std::num::NonZeroU32;
 
 use anyhow::Result;
+use berth_state::testing::Fixture;
 use berth_state::{Tables, snapshot};
 use berth_types::id::{AttemptHandle, NodeHandle, TaskHandle};
 use berth_types::model::DoneTask;
@@ -29,7 +30,7 @@ pub(super) fn measure(report: &mut Report) -> Result<Tables> {
             ran: 7_200_000,
             memory_peak_kib: 256 << 10,
         };
-        tables.done_tasks.insert(TaskHandle(number), done);
+        Fixture(&mut tables).done_tasks().insert(TaskHandle(number), done);
     }
     let growth = resident_bytes()?.saturating_sub(before);
     let stored: usize = snapshot::encode(&tables).map(|chunk| chunk.len()).sum();

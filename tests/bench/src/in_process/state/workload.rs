@@ -208,7 +208,7 @@ fn take_random(
 
 /// Returns the time at which the n-th pending retry is due.
 fn nth_retry(driver: &Driver, n: usize) -> Timestamp {
-    let timers = driver.state().tables().timers.iter();
+    let timers = driver.state().tables().timers().iter();
     let mut retries = timers.filter(|((_, timer), ())| matches!(timer, Timer::Retry(_)));
     retries.nth(n.saturating_sub(1)).map(|((at, _), ())| *at).expect("a third of the tasks are in backoff")
 }

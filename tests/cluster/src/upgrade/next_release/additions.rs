@@ -23,6 +23,7 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
     ),
     ("lib/types/src/job_spec/runtime.rs", "pub struct RuntimeOptions {^", "pub warmup: Option<Millis>,"),
     ("lib/types/src/job_spec/runtime.rs", "4: stop^ });", ", 64: warmup since NEXT"),
+    ("lib/types/src/job_spec/group.rs", "runtime: RuntimeOptions {^", "warmup: None,"),
     ("lib/types/src/fixtures.rs", "RuntimeOptions {^\n", "warmup: None,"),
     // After the previous edit, the first occurrence of this anchor no longer matches, so this entry patches
     // the second.
@@ -39,7 +40,7 @@ pub(super) const ADDITIONS: &[(&str, &str, &str)] = &[
     (
         "scheduler/state/src/apply.rs",
         "^Command::RaiseLevel",
-        "Command::Relax => self.set_stop_after(self.state.tables.header.stop_after_s * 2),",
+        "Command::Relax => cluster::set_stop_after(cx, cx.state.tables.header.stop_after_s * 2),",
     ),
     ("scheduler/src/raft_log/disk_space.rs", "^Command::RaiseLevel", "Command::Relax | "),
     ("scheduler/src/raft_log/audit.rs", "^Command::RaiseLevel", "Command::Relax => return None,"),

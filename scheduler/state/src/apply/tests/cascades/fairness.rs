@@ -3,6 +3,7 @@
 use berth_types::job_spec::{Calendar, CatchUp, Missed, Recurrence, ScheduleOwner};
 
 use super::*;
+use crate::triggers::due;
 
 fn good(spec: JobSpec) -> JobSpec {
     JobSpec { tenant: "good".into(), ..spec }
@@ -21,7 +22,7 @@ fn command_does_not_pay_for_another_tenants_backlog() {
     let upstream = metered.register(good(evil_job("up")));
     let downstream = metered.register(good(after(evil_job("down"), "up", UpstreamResult::Succeeded)));
     start_backlog(&mut metered);
-    let backlog = |metered: &Metered| metered.cluster.state.tables.work_items.hash().sum();
+    let backlog = |metered: &Metered| metered.cluster.state.tables.work_items().hash().sum();
     let before = backlog(&metered);
     let run = metered.start(upstream, 1);
     metered.finish(run, &EndReason::Succeeded);

@@ -45,7 +45,7 @@ fn staleness_spreads_through_a_long_chain_of_datasets() {
         }
         rebuild_first_of_march(&mut metered, raw);
         assert!(metered.settle() > 1);
-        assert_eq!(metered.cluster.state.tables.stale.len(), 300);
+        assert_eq!(metered.cluster.state.tables.stale().len(), 300);
     });
 }
 
@@ -57,7 +57,7 @@ fn many_readers_are_marked_and_unlinked_in_later_entries() {
         (0..400).map(|at| add_reader(&mut metered, &format!("b/j{at}"), "a/raw")).collect();
     rebuild_first_of_march(&mut metered, raw);
     assert!(metered.settle() > 1);
-    assert_eq!(metered.cluster.state.tables.stale.len(), 400);
+    assert_eq!(metered.cluster.state.tables.stale().len(), 400);
 
     metered.execute(Command::DeleteJob { tenant: "a".into(), job: "raw".into() });
     metered.settle();
@@ -78,7 +78,7 @@ fn staleness_crosses_tenants_before_any_rebuild_starts() {
     accept(&mut metered, "a/report 2026-03-01");
     rebuild_first_of_march(&mut metered, raw);
     metered.settle();
-    assert_eq!((metered.active_runs(), metered.cluster.state.tables.stale.len()), (0, 4));
+    assert_eq!((metered.active_runs(), metered.cluster.state.tables.stale().len()), (0, 4));
 }
 
 #[test]
@@ -88,9 +88,9 @@ fn job_with_a_large_repair_is_edited_in_a_bounded_entry() {
     let (Reply::BatchStarted { id }, _) = metered.prepare(Command::Repair(request)) else { panic!() };
     metered.settle();
     metered.execute(submit(with_data(data_job("a/raw", DAYS, &[]), |data| data.rebuilds = true), None));
-    assert!(metered.cluster.state.tables.work_items.len() <= TRANSITIONS + 4);
+    assert!(metered.cluster.state.tables.work_items().len() <= TRANSITIONS + 4);
     metered.settle();
-    assert_eq!(metered.cluster.state.tables.batches.get(&id).unwrap().state, BatchState::Running);
+    assert_eq!(metered.cluster.state.tables.batches().get(&id).unwrap().state, BatchState::Running);
 
     metered.prepare(Command::ControlBatch { id, action: BatchAction::Cancel });
     metered.settle();
@@ -108,6 +108,6 @@ fn only_a_tenants_own_readers_can_make_a_change_too_expensive() {
         let reply = metered.cluster.execute(submit(data_job("a/new", DAYS, &[]), None));
         assert_eq!(matches!(reply, Reply::Submitted { .. }), is_accepted, "{reply:?}");
         metered.settle();
-        assert_eq!(metered.cluster.state.index.links.read_by.len(), if is_accepted { 200 } else { 0 });
+        assert_eq!(metered.cluster.state.index.read_by().len(), if is_accepted { 200 } else { 0 });
     }
 }

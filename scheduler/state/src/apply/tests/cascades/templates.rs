@@ -3,14 +3,14 @@
 use berth_types::command::Command;
 
 use super::Metered;
-use crate::apply::tests::templates::{children_of, delete, template};
+use crate::runs::tests::templates::{children_of, delete, template};
 use crate::testing::submit;
 
 const MANY: usize = 600;
 
 fn instances_with_priority(metered: &Metered, priority: u8) -> usize {
     let state = &metered.cluster.state;
-    let jobs = state.tables.jobs.iter().filter(|(_, job)| job.template.is_some() && !job.deleted);
+    let jobs = state.tables.jobs().iter().filter(|(_, job)| job.template.is_some() && !job.deleted);
     jobs.filter(|(_, job)| state.spec(job.spec).priority == priority).count()
 }
 
@@ -26,7 +26,7 @@ fn template_reaches_many_tenants() {
     assert_eq!(instances_with_priority(&metered, 2), MANY);
     metered.execute(delete("default", "report"));
     assert!(metered.settle() > 1);
-    assert!(metered.cluster.state.tables.jobs.iter().next().is_none());
+    assert!(metered.cluster.state.tables.jobs().iter().next().is_none());
 }
 
 #[test]

@@ -7,15 +7,16 @@ use berth_types::job_spec::{ApprovalTimeout, AwaitedRun, Control, JobSpec, Progr
 use berth_types::time::Millis;
 use proptest::prelude::*;
 
-use crate::apply::tests::run::control::{approval, call};
-use crate::assignment::date_in_utc;
+use crate::runs::assignment::date_in_utc;
+use crate::runs::control;
+use crate::runs::tests::control::{approval, call};
 use crate::testing::{Cluster, submit};
 
 const SEMAPHORES: [&str; 2] = ["runs", "tasks"];
 const JOBS: [&str; 3] = ["leaf", "middle", "top"];
 
 #[derive(Debug, Clone)]
-pub(in crate::apply::tests) enum Step {
+pub(crate) enum Step {
     Submit { level: usize, shape: u8, options: u8 },
     Resize { semaphore: usize, permits: u32 },
     Start,
@@ -65,12 +66,11 @@ pub(super) fn command(cluster: &Cluster, step: &Step) -> Option<Command> {
             description: None,
         },
         Step::Start => Command::StartControlTasks(
-            crate::control::starts(state, date_in_utc, &mut berth_types::fixtures::SimpleCalendar, |_| true)
-                .starts,
+            control::starts(state, date_in_utc, &mut berth_types::fixtures::SimpleCalendar, |_| true).starts,
         ),
         Step::Decide { task, approved } => {
             let mut live =
-                state.tables().control_attempts.iter().filter(|(_, attempt)| attempt.ended.is_none());
+                state.tables().control_attempts().iter().filter(|(_, attempt)| attempt.ended.is_none());
             let record = state.task(*live.nth(task)?.0);
             let step = state.step(record.step);
             let (run, task) = (state.run(step.run).id, state.task_spec(step).name.clone());
@@ -83,14 +83,19 @@ pub(super) fn command(cluster: &Cluster, step: &Step) -> Option<Command> {
             })
         }
         Step::Kill(run) => {
-            Command::KillRun { run: state.run(state.index().active_runs.iter().nth(run)?.1).id }
+            Command::KillRun { run: state.run(state.index().active_runs().iter().nth(run)?.1).id }
         }
     })
 }
 
 /// Provides the memory and the permits that the remaining runs need to finish.
 pub(super) fn unblock(cluster: &mut Cluster) {
-    if cluster.state.index().active_runs.iter().any(|(job, _)| JOBS.contains(&&*cluster.state.job(*job).name))
+    if cluster
+        .state
+        .index()
+        .active_runs()
+        .iter()
+        .any(|(job, _)| JOBS.contains(&&*cluster.state.job(*job).name))
     {
         cluster.execute(Command::SetStateMemory { bytes: 512 << 20 });
         for name in SEMAPHORES {

@@ -1,0 +1,238 @@
+//! Tokens, secrets and the audit log.
+
+mod tokens;
+
+use std::iter;
+
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::command::{ReencryptedValue, TokenSpec};
+use berth_types::encoding::{Bytes, hash};
+use berth_types::id::{TenantHandle, TokenHash};
+use berth_types::job_spec::CONNECTION_PREFIX;
+use berth_types::model::{
+    AuditEvent, AuditEventKind, AuditRecord, JoinTerms, PREVIOUS_VALUES_MAX, Role, Secret, Token,
+};
+use berth_types::name::{NameKind, is_secret_name};
+use berth_types::time::Timestamp;
+
+use super::nodes::identity::check_binding_tenants;
+use super::tables;
+use crate::store::{Change, Holder, Memory, SharedResource};
+use crate::{hooks, store};
+
+/// Actor name recorded for requests from root on a server's host.
+const ROOT: &str = "root";
+/// Maximum number of cluster-wide tokens. Tenants' tokens do not count toward it.
+const CLUSTER_TOKENS_MAX: u64 = 10_000;
+/// Maximum number of single sign-on tokens per user. A further sign-in revokes the oldest one.
+const TOKENS_PER_USER_MAX: usize = 16;
+
+pub(crate) fn create_token(cx: &mut Change<'_>, spec: TokenSpec) -> Result<Reply, Rejection> {
+    if !NameKind::Object.is_valid(&spec.name) {
+        return Err(Rejection::Invalid(format!("invalid token name: expected {}", NameKind::Object.rule())));
+    }
+    if spec.tenant.is_empty() && spec.name == ROOT {
+        return Err(Rejection::Invalid(format!(
+            "token name `{ROOT}` is reserved for the superuser on a server's host"
+        )));
+    }
+    let tenant = token_tenant(cx, &spec.tenant)?;
+    spec.role.check_scope(tenant.is_some()).map_err(Rejection::Invalid)?;
+    if spec.role != Role::Node && spec.join != JoinTerms::default() {
+        return Err(Rejection::Invalid("only an agent join token can name or bind a node".into()));
+    }
+    check_binding_tenants(cx, spec.join.binding.as_ref())?;
+    let expires = token_expiry(cx, &spec)?;
+    remove_expired_tokens(cx);
+    if cx.state.token_named(tenant, &spec.name).is_some() {
+        return Err(Rejection::InUse(format!(
+            "token `{}` already exists; run `berth token revoke` to remove it",
+            cx.state.token_name(tenant, &spec.name)
+        )));
+    }
+    check_room_for_token(cx, tenant)?;
+    if cx.state.tables.tokens().get(&spec.hash).is_some() {
+        return Err(Rejection::Invalid("another token already has the same secret value".into()));
+    }
+    let token = Token {
+        name: spec.name,
+        role: spec.role,
+        tenant,
+        created: cx.now,
+        expires,
+        by: cx.actor.clone(),
+        join: spec.join,
+        parent: spec.parent,
+        last_used: None,
+        user: spec.user.clone(),
+    };
+    tables::tokens::insert(cx.state, spec.hash, token);
+    if let Some(user) = &spec.user {
+        revoke_oldest_sign_in(cx, user, spec.hash);
+    }
+    Ok(Reply::Done)
+}
+
+fn check_room_for_token(cx: &Change<'_>, tenant: Option<TenantHandle>) -> Result<(), Rejection> {
+    if let Some(tenant) = tenant {
+        return store::check_share(cx.state, tenant, SharedResource::Tokens, 1);
+    }
+    let all = cx.state.tables.tokens().len() as u64;
+    if all.saturating_sub(cx.state.index.ledger.tokens.total()) >= CLUSTER_TOKENS_MAX {
+        return Err(Rejection::Full { what: "cluster-wide tokens".into(), limit: CLUSTER_TOKENS_MAX });
+    }
+    Ok(())
+}
+
+/// Returns when a new token expires, which is never later than its parent.
+fn token_expiry(cx: &Change<'_>, spec: &TokenSpec) -> Result<Option<Timestamp>, Rejection> {
+    let requested = spec.lifetime.map(|lifetime| cx.now + lifetime);
+    let Some(parent) = spec.parent else { return Ok(requested) };
+    let parent = cx.state.tables.tokens().get(&parent);
+    let parent = parent.filter(|parent| parent.expires.is_none_or(|at| at > cx.now)).ok_or_else(|| {
+        Rejection::Invalid("cannot create the token: your own token has expired or was revoked".into())
+    })?;
+    match (requested, parent.expires) {
+        (Some(requested), Some(limit)) if requested > limit => Err(Rejection::Invalid(format!(
+            "cannot create the token: it would outlive your own, which expires at {}; choose a shorter \
+                 lifetime, or none to let both expire together",
+            limit.rfc3339()
+        ))),
+        (requested, limit) => Ok(requested.or(limit)),
+    }
+}
+
+/// Keeps a user who has just received the token `new` within [`TOKENS_PER_USER_MAX`].
+fn revoke_oldest_sign_in(cx: &mut Change<'_>, user: &str, new: TokenHash) {
+    let mut others = cx.state.index.sign_ins_of(user);
+    others.retain(|hash| *hash != new);
+    if others.len() >= TOKENS_PER_USER_MAX {
+        remove_token_tree(cx, others[0]);
+    }
+}
+
+pub(crate) fn revoke_token_tree(cx: &mut Change<'_>, tenant: &str, name: &str) -> Result<Reply, Rejection> {
+    let hash = resolve_token(cx, tenant, name)?;
+    remove_token_tree(cx, hash);
+    Ok(Reply::Done)
+}
+
+/// Revokes one token. Its children pass to its parent, so they can still be revoked with that.
+pub(crate) fn revoke_token_only(cx: &mut Change<'_>, tenant: &str, name: &str) -> Result<Reply, Rejection> {
+    let hash = resolve_token(cx, tenant, name)?;
+    let parent = tables::tokens::remove(cx.state, &hash).and_then(|token| token.parent);
+    for child in cx.state.index.tokens_created_by(hash) {
+        if let Some(token) = tables::tokens::remove(cx.state, &child) {
+            tables::tokens::insert(cx.state, child, Token { parent, ..token });
+        }
+    }
+    Ok(Reply::Done)
+}
+
+pub(crate) fn record_token_use(cx: &mut Change<'_>, tokens: &[TokenHash]) -> Reply {
+    for hash in tokens {
+        tables::tokens::update(cx.state, hash, |token| token.last_used = Some(cx.now));
+    }
+    Reply::Done
+}
+
+fn resolve_token(cx: &Change<'_>, tenant: &str, name: &str) -> Result<TokenHash, Rejection> {
+    let found = cx.state.token_named(token_tenant(cx, tenant)?, name);
+    found.map(|(hash, _)| hash).ok_or_else(|| Rejection::UnknownToken(name.to_owned()))
+}
+
+fn remove_token_tree(cx: &mut Change<'_>, root: TokenHash) {
+    for hash in cx.state.token_descendants(root).into_iter().chain([root]) {
+        tables::tokens::remove(cx.state, &hash);
+    }
+}
+
+pub(crate) fn require_auth(cx: &mut Change<'_>) -> Reply {
+    cx.state.tables.header.auth_required = true;
+    Reply::Done
+}
+
+/// Resolves a token's tenant. An empty name means a cluster-wide token.
+fn token_tenant(cx: &Change<'_>, tenant: &str) -> Result<Option<TenantHandle>, Rejection> {
+    (!tenant.is_empty()).then(|| cx.state.resolve_tenant(tenant)).transpose()
+}
+
+fn remove_expired_tokens(cx: &mut Change<'_>) {
+    let now = cx.state.retention_time(cx.now);
+    for hash in cx.state.index.tokens_expired_at(now) {
+        tables::tokens::remove(cx.state, &hash);
+    }
+}
+
+pub(crate) fn set_secret(
+    cx: &mut Change<'_>,
+    tenant: &str,
+    name: String,
+    sealed: Bytes,
+    store: Option<String>,
+) -> Result<Reply, Rejection> {
+    let tenant = cx.state.resolve_tenant(tenant)?;
+    if !is_secret_name(&name) {
+        let rule = "invalid secret name: expected letters, digits, `.`, `-` and `_`, optionally separated \
+             by `/`";
+        return Err(Rejection::Invalid(rule.into()));
+    }
+    let secrets = cx.state.tables.secrets();
+    let existing = secrets.get(&(tenant, name.clone()));
+    let (added, charged) = (u64::from(existing.is_none()), existing.map_or(0, Secret::memory));
+    store::check_share(cx.state, tenant, SharedResource::Secrets, added)?;
+    let version = existing.map_or(0, |secret| secret.version) + 1;
+    let before =
+        existing.into_iter().flat_map(|secret| iter::once(&secret.ciphertext).chain(&secret.previous));
+    let earlier = before.take(PREVIOUS_VALUES_MAX).cloned().collect();
+    let secret =
+        Secret { ciphertext: sealed, version, changed: cx.now, by: cx.actor.clone(), previous: earlier };
+    store::check_share(cx.state, tenant, SharedResource::Memory, secret.memory().saturating_sub(charged))?;
+    if let Some((connection, store)) = name.strip_prefix(CONNECTION_PREFIX).zip(store) {
+        cx.atomically(|cx| hooks::set_store(cx, tenant, connection.to_owned(), store))?;
+    }
+    tables::secrets::insert(cx.state, (tenant, name), secret);
+    Ok(Reply::Done)
+}
+
+pub(crate) fn delete_secret(cx: &mut Change<'_>, tenant: &str, name: String) -> Result<Reply, Rejection> {
+    let tenant = cx.state.resolve_tenant(tenant)?;
+    tables::secrets::remove(cx.state, &(tenant, name.clone()))
+        .ok_or_else(|| Rejection::UnknownSecret(name.clone()))?;
+    if let Some(connection) = name.strip_prefix(CONNECTION_PREFIX) {
+        hooks::forget_store(cx, tenant, connection);
+    }
+    Ok(Reply::Done)
+}
+
+pub(crate) fn reencrypt_secrets(cx: &mut Change<'_>, values: Vec<ReencryptedValue>) -> Reply {
+    for ReencryptedValue { tenant, name, replaces, ciphertext } in values {
+        let Some(tenant) = cx.state.tenant_named(&tenant) else { continue };
+        tables::secrets::update(cx.state, &(tenant, name), |secret| {
+            let all = iter::once(&mut secret.ciphertext).chain(&mut secret.previous);
+            all.filter(|old| hash::fingerprint(&**old) == replaces)
+                .for_each(|old| old.clone_from(&ciphertext));
+        });
+    }
+    Reply::Done
+}
+
+/// Appends an audit event. If the log of its kind is full, the payer that holds the most loses its oldest events.
+pub(crate) fn record_audit_event(cx: &mut Change<'_>, audit_event: AuditEvent, from: String, payer: Holder) {
+    let kind = audit_event.kind;
+    let record = AuditRecord { at: cx.now, by: cx.actor.clone(), from, audit_event, payer };
+    macro_rules! append {
+        ($log:ident, $account:ident) => {{
+            tables::$log::insert(cx.state, cx.entry.index, record);
+            while let Some(oldest) = cx.state.index.ledger.$account.victim(cx.state.limits.audit_bytes) {
+                tables::$log::remove(cx.state, &oldest);
+            }
+        }};
+    }
+    match kind {
+        AuditEventKind::Rule => append!(admin_audit_log, admin_audit),
+        AuditEventKind::Work => append!(job_audit_log, job_audit),
+        AuditEventKind::Run => append!(run_audit_log, run_audit),
+        AuditEventKind::Rejection => append!(rejection_audit_log, rejection_audit),
+    }
+}

@@ -1,0 +1,119 @@
+//! Reserves, commits and collects blobs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use berth_types::blob::{BLOB_BYTES_MAX, BLOBS_MAX, Blob, Digest};
+use berth_types::command::CommitBlobs;
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::model::{BlobHolder, BlobRecord};
+
+use super::{HOLD_MEMORY, RECORD_MEMORY, disk_bytes, hold_blob, manifest_memory};
+use crate::cluster::tables;
+use crate::store;
+use crate::store::{Change, SharedResource};
+
+const BLOB_SPACE_MIN: u64 = 1 << 20;
+
+/// Sets the capacity from which tenants' shares are derived. A lower value deletes nothing.
+pub(crate) fn set_blob_space(cx: &mut Change<'_>, bytes: u64) -> Result<Reply, Rejection> {
+    if bytes < BLOB_SPACE_MIN {
+        return Err(Rejection::Invalid("the blob space must be at least 1Mi".into()));
+    }
+    cx.state.tables.header.blob_space = Some(bytes);
+    Ok(Reply::Done)
+}
+
+/// Reserves all of the blobs or none, so that an upload that does not fit takes no space.
+pub(crate) fn reserve_blobs(cx: &mut Change<'_>, tenant: &str, blobs: &[Blob]) -> Result<Reply, Rejection> {
+    let tenant = cx.state.resolve_tenant(tenant)?;
+    check_count(blobs.len())?;
+    let (mut new, mut known) = (BTreeMap::new(), Vec::new());
+    for &Blob { digest, size } in blobs {
+        let expected = match cx.state.tables.blobs().get(&(tenant, digest)) {
+            Some(record) => {
+                known.push(digest);
+                record.size
+            }
+            None => *new.entry(digest).or_insert(size),
+        };
+        if size != expected || size > BLOB_BYTES_MAX {
+            return Err(Rejection::Invalid(format!("cannot reserve blob {digest}: its size is not {size}")));
+        }
+    }
+    let bytes = new.values().map(|size| disk_bytes(*size)).sum();
+    store::check_share(cx.state, tenant, SharedResource::Blobs, bytes)?;
+    store::check_share(cx.state, tenant, SharedResource::Memory, RECORD_MEMORY * new.len() as u64)?;
+    let (leased, created_index) = (cx.now, cx.entry.index);
+    for digest in known {
+        tables::blobs::update(cx.state, &(tenant, digest), |record| record.leased = leased);
+    }
+    for (digest, size) in new {
+        let record = BlobRecord { size, created_index, committed: false, leased, users: 0 };
+        tables::blobs::insert(cx.state, (tenant, digest), record);
+    }
+    cx.spend_saturating(blobs.len());
+    Ok(Reply::Done)
+}
+
+pub(crate) fn commit_blobs(cx: &mut Change<'_>, commit: CommitBlobs) -> Result<Reply, Rejection> {
+    let CommitBlobs { tenant, digests, confirmed_index, manifest, run } = commit;
+    let (tenant, tables) = (cx.state.resolve_tenant(&tenant)?, &cx.state.tables);
+    check_count(digests.len())?;
+    let digests: BTreeSet<Digest> = digests.into_iter().chain(manifest).collect();
+    for digest in &digests {
+        if tables.blobs().get(&(tenant, *digest)).is_none_or(|record| record.created_index > confirmed_index)
+        {
+            let message = format!("cannot commit blob {digest}: its reservation has expired; send it again");
+            return Err(Rejection::Invalid(message));
+        }
+    }
+    if run.is_some_and(|run| tables.runs().get(run).is_none_or(|run| run.compacting)) {
+        return Err(Rejection::Invalid("cannot commit the blobs: their run no longer exists".into()));
+    }
+    let new_manifest = manifest.filter(|digest| tables.manifests().get(&(tenant, *digest)).is_none());
+    let files: Vec<Digest> = digests.iter().copied().filter(|digest| Some(*digest) != manifest).collect();
+    let memory = new_manifest.map_or(0, |_| manifest_memory(&files))
+        + run.map_or(0, |_| HOLD_MEMORY * digests.len() as u64);
+    store::check_share(cx.state, tenant, SharedResource::Memory, memory)?;
+
+    cx.spend_saturating(digests.len());
+    for digest in digests {
+        let is_new_file = new_manifest.is_some_and(|manifest| manifest != digest);
+        tables::blobs::update(cx.state, &(tenant, digest), |record| {
+            record.committed = true;
+            record.users += u64::from(is_new_file);
+        });
+        if let Some(run) = run {
+            hold_blob(cx.state, BlobHolder::Run(run), (tenant, digest));
+        }
+    }
+    if let Some(manifest) = new_manifest {
+        tables::manifests::insert(cx.state, (tenant, manifest), Arc::new(files));
+    }
+    Ok(Reply::Done)
+}
+
+/// Deletes expired blobs until the entry's budget is exhausted. The leader repeats the command for the rest.
+pub(crate) fn collect_blobs(cx: &mut Change<'_>) -> Reply {
+    while let Some(key) = cx.state.expired_blob(cx.now)
+        && cx.try_spend()
+    {
+        tables::blobs::remove(cx.state, &key).expect("an indexed blob exists");
+        if let Some(files) = tables::manifests::remove(cx.state, &key) {
+            for file in files.iter() {
+                tables::blobs::update(cx.state, &(key.0, *file), |record| record.users -= 1);
+            }
+            cx.spend_saturating(files.len());
+        }
+    }
+    Reply::Done
+}
+
+/// Bounds the cost of a command, which is not split over several entries.
+fn check_count(blobs: usize) -> Result<(), Rejection> {
+    if blobs <= BLOBS_MAX {
+        return Ok(());
+    }
+    Err(Rejection::Full { what: "blobs in one request".into(), limit: BLOBS_MAX as u64 })
+}

@@ -1,0 +1,29 @@
+//! The `RaiseLevel` command: raises the cluster's feature level, which enables features from a newer release.
+
+use berth_types::command::reply::Reply;
+
+use crate::store::Change;
+
+/// Raises the cluster's feature level. The level never decreases, because the state may already contain
+/// data that requires it.
+pub(crate) fn raise_level(cx: &mut Change<'_>, level: u32) -> Reply {
+    let header = &mut cx.state.tables.header;
+    header.feature_level = header.feature_level.max(level);
+    Reply::Done
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_types::command::Command;
+
+    use crate::testing::Cluster;
+
+    #[test]
+    fn feature_level_never_decreases() {
+        let mut cluster = Cluster::new();
+        for level in [3, 2] {
+            cluster.execute(Command::RaiseLevel(level));
+            assert_eq!(cluster.state.tables().header.feature_level, 3);
+        }
+    }
+}

@@ -1,0 +1,209 @@
+//! `ChangeIdentity`: joins, renewals, revocations and bindings of nodes (ADR 79).
+
+use std::collections::BTreeSet;
+
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::command::{DrainRequest, IdentityChange, NodeJoin, Registration};
+use berth_types::model::{
+    CertificateSerial, NodeBinding, NodeCertificate, NodeFacts, NodeIdentity, NodeState,
+};
+
+use super::{NODES_MAX, allow_journals, drain_node, register_node};
+use crate::cluster::certificates::{CertificateStatus, is_lost_join};
+use crate::cluster::tables;
+use crate::hooks;
+use crate::store::Change;
+
+/// The number of records that a full table of identities loses at once, so that few joins have to scan it.
+const EVICTED_AT_ONCE: usize = 5_000;
+
+pub(crate) fn change_identity(
+    cx: &mut Change<'_>,
+    node: &str,
+    change: IdentityChange,
+) -> Result<Reply, Rejection> {
+    match change {
+        IdentityChange::Join(join) => return join_node(cx, node, join),
+        IdentityChange::Renew => {
+            check_has_certificate(cx, node)?;
+            update_identity(cx, node, |identity| identity.renewing = true);
+        }
+        IdentityChange::Confirm { certificate, binding } => confirm(cx, node, certificate, binding)?,
+        IdentityChange::Bind { binding } => {
+            if cx.state.node_named(node).is_none() && cx.state.identity(node).is_none() {
+                return Err(Rejection::UnknownNode(node.to_owned()));
+            }
+            check_binding_tenants(cx, binding.as_ref())?;
+            bind(cx, node, binding)?;
+        }
+        IdentityChange::Revoke => revoke_and_cordon(cx, node)?,
+    }
+    Ok(Reply::Done)
+}
+
+fn join_node(cx: &mut Change<'_>, name: &str, join: NodeJoin) -> Result<Reply, Rejection> {
+    // A host holds its name from the moment that it joins. Its token may retry, because the reply can be lost.
+    let holder = cx.state.identity(name).filter(|held| held.certificate.is_some() && !held.revoked);
+    let is_retry = holder.is_some_and(|held| held.token == join.token);
+    let is_taken = cx.state.node_named(name).is_some() || (holder.is_some() && !is_retry);
+    if is_taken && !join.may_replace {
+        return Err(Rejection::InUse(format!(
+            "cannot join as `{name}`: a node has this name; choose another with --name, or replace that \
+                 node's certificate with a token from `berth operator join-token agent --node {name}`"
+        )));
+    }
+    let sets_binding = if join.may_replace { join.binding.is_some() } else { !is_retry };
+    if sets_binding {
+        bind(cx, name, join.binding)?;
+    }
+    if join.may_replace {
+        allow_journals(cx, name);
+    }
+    let serial = CertificateSerial { join: hooks::allocate_attempt_handle(cx).0, renewals: 0 };
+    let certificate = Some(NodeCertificate { serial, expires: join.expires, authority: join.authority });
+    update_identity(cx, name, |identity| {
+        *identity = NodeIdentity {
+            certificate,
+            binding: identity.binding.take(),
+            token: join.token,
+            ..NodeIdentity::default()
+        };
+    });
+    Ok(Reply::Joined { serial })
+}
+
+fn confirm(
+    cx: &mut Change<'_>,
+    name: &str,
+    certificate: NodeCertificate,
+    binding: Option<NodeBinding>,
+) -> Result<(), Rejection> {
+    if cx.state.certificate_status(name, certificate.serial) != CertificateStatus::Valid {
+        return Err(Rejection::NodeRemoved(name.to_owned()));
+    }
+    let recorded = cx.state.identity(name).and_then(|identity| identity.certificate);
+    // The binding from the backup stays, unless the certificate comes from a later join and has its own.
+    if binding.is_some() && recorded.is_none_or(|recorded| recorded.serial.join < certificate.serial.join) {
+        update_identity(cx, name, |identity| identity.binding = binding);
+    }
+    update_identity(cx, name, |identity| {
+        (identity.certificate, identity.renewing) = (Some(certificate), false)
+    });
+    Ok(())
+}
+
+/// Checks that the tenants of a binding exist, because a misspelled one would leave the node unused.
+pub(in crate::cluster) fn check_binding_tenants(
+    cx: &Change<'_>,
+    binding: Option<&NodeBinding>,
+) -> Result<(), Rejection> {
+    let mut tenants = binding.into_iter().flat_map(|binding| &binding.tenants);
+    tenants.try_for_each(|tenant| cx.state.resolve_tenant(tenant).map(drop))
+}
+
+/// Replaces a binding. A connected node is registered again, so that the binding applies to the very next
+/// placement, and its agent reconnects to report the attributes that the old binding had hidden.
+fn bind(cx: &mut Change<'_>, name: &str, binding: Option<NodeBinding>) -> Result<(), Rejection> {
+    if cx.state.binding(name) == binding.as_ref() {
+        return Ok(());
+    }
+    check_no_excluded_attempts(cx, name, binding.as_ref())?;
+    cx.atomically(|cx| {
+        update_identity(cx, name, |identity| identity.binding = binding);
+        let node = cx.state.node_named(name).map(|node| cx.state.node(node));
+        let Some(node) = node.filter(|node| node.state == NodeState::Ready) else { return Ok(()) };
+        let facts = NodeFacts { tenants: BTreeSet::new(), ..NodeFacts::clone(&node.facts) };
+        register_node(cx, Registration { name: name.to_owned(), journal: node.journal, facts }).map(drop)
+    })
+}
+
+fn check_no_excluded_attempts(
+    cx: &Change<'_>,
+    name: &str,
+    binding: Option<&NodeBinding>,
+) -> Result<(), Rejection> {
+    let state = &*cx.state;
+    let Some((node, binding)) = state.node_named(name).zip(binding) else { return Ok(()) };
+    let bound = NodeFacts { tenants: binding.tenants.clone(), ..NodeFacts::default() };
+    let mut tenants =
+        state.index.attempts_on(node).map(|attempt| state.tenant_of_step(state.step_of_attempt(attempt)));
+    match tenants.find(|tenant| !bound.admits_tenant(state.tenant_path(*tenant))) {
+        None => Ok(()),
+        Some(tenant) => Err(Rejection::InUse(format!(
+            "cannot bind node `{name}`: it is running tasks of tenant `{}`, which the binding excludes; run \
+                 `berth node drain {name} --wait` first",
+            state.tenant(tenant).name
+        ))),
+    }
+}
+
+fn revoke_and_cordon(cx: &mut Change<'_>, name: &str) -> Result<(), Rejection> {
+    check_has_certificate(cx, name)?;
+    revoke_certificate(cx, name);
+    // The node stays ready until its lease expires, and must not be assigned tasks meanwhile.
+    if cx.state.node_named(name).is_some_and(|node| cx.state.node(node).drain.is_none()) {
+        drain_node(cx, name, Some(DrainRequest { stop_after: None, force: false }))?;
+    }
+    Ok(())
+}
+
+fn check_has_certificate(cx: &Change<'_>, name: &str) -> Result<(), Rejection> {
+    match (cx.state.identity(name).and_then(|identity| identity.certificate), cx.state.node_named(name)) {
+        (Some(_), _) => Ok(()),
+        (None, None) => Err(Rejection::UnknownNode(name.to_owned())),
+        (None, Some(_)) => Err(Rejection::Invalid(format!(
+            "node `{name}` has no certificate, because its agent never joined; drain and remove it instead"
+        ))),
+    }
+}
+
+/// Revokes the certificate of a node name. Returns false if it has no valid one.
+pub(in crate::cluster) fn revoke_certificate(cx: &mut Change<'_>, name: &str) -> bool {
+    let revoke = |identity: &mut NodeIdentity| {
+        identity.certificate.is_some() && !std::mem::replace(&mut identity.revoked, true)
+    };
+    tables::identities::update(cx.state, &name.to_owned(), revoke).unwrap_or(false)
+}
+
+/// Deletes the record of a revoked name that will never be used again.
+pub(in crate::cluster) fn forget_identity(cx: &mut Change<'_>, name: &str) {
+    if cx.state.identity(name).is_some_and(|identity| may_forget(cx, name, identity)) {
+        tables::identities::remove(cx.state, &name.to_owned());
+    }
+}
+
+/// Modifies the record of a name, creating it if necessary.
+fn update_identity(cx: &mut Change<'_>, name: &str, change: impl FnOnce(&mut NodeIdentity)) {
+    let existing = tables::identities::remove(cx.state, &name.to_owned());
+    let limit = NODES_MAX + cx.state.limits.removed as u64;
+    if existing.is_none() && cx.state.tables.identities().len() as u64 >= limit {
+        evict_identities(cx);
+    }
+    let mut identity = existing.unwrap_or_default();
+    change(&mut identity);
+    tables::identities::insert(cx.state, name.to_owned(), identity);
+}
+
+/// Evicts the oldest records that can be forgotten, preferring revoked ones.
+fn evict_identities(cx: &mut Change<'_>) {
+    let state = &*cx.state;
+    let mut unused: Vec<_> = state
+        .tables
+        .identities()
+        .iter()
+        .filter(|(name, identity)| may_forget(cx, name, identity))
+        .map(|(name, identity)| (!identity.revoked, identity.certificate.map(|own| own.serial), name))
+        .collect();
+    unused.sort_unstable();
+    let names: Vec<String> =
+        unused.into_iter().take(EVICTED_AT_ONCE).map(|(_, _, name)| name.clone()).collect();
+    for name in names {
+        tables::identities::remove(cx.state, &name);
+    }
+}
+
+fn may_forget(cx: &Change<'_>, name: &str, identity: &NodeIdentity) -> bool {
+    // Only the record keeps the certificate of a lost join from being accepted.
+    cx.state.node_named(name).is_none()
+        && !identity.certificate.is_some_and(|certificate| is_lost_join(cx.state, certificate.serial))
+}

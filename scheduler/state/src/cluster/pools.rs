@@ -1,0 +1,60 @@
+//! Queries over pools and their instances.
+
+pub(super) mod commands;
+
+use berth_types::id::NodeHandle;
+use berth_types::model::{FileLocation, Instance, InstanceState, Node, Packing, Pool};
+
+use super::tables;
+use crate::State;
+
+impl State {
+    pub fn pool(&self, name: &str) -> Option<&Pool> {
+        self.tables.pools().get(&name.to_owned())
+    }
+
+    /// Returns the packing strategy of a node's pool.
+    pub fn packing_of(&self, node: &Node) -> Packing {
+        self.pool(node.facts.pool()).map(|pool| pool.spec.packing).unwrap_or_default()
+    }
+
+    pub fn instance(&self, name: &str) -> Option<&Instance> {
+        self.tables.instances().get(&name.to_owned())
+    }
+
+    /// Returns a pool's instances by name, including recently terminated ones.
+    pub fn pool_instances<'a>(&'a self, pool: &'a str) -> impl Iterator<Item = (&'a String, &'a Instance)> {
+        // Instance names start with the pool name.
+        let from_here = self.tables.instances().range(pool.to_owned()..);
+        from_here
+            .take_while(move |(name, _)| name.starts_with(pool))
+            .filter(move |(_, instance)| instance.pool == pool)
+    }
+
+    /// Counts a pool's instances whose state matches `include`.
+    pub fn count_instances(&self, pool: &str, include: impl Fn(InstanceState) -> bool) -> u32 {
+        self.pool_instances(pool).map(|(_, instance)| u32::from(include(instance.state))).sum()
+    }
+
+    /// Returns the number of instances that count toward a pool's `max`.
+    pub fn pool_size(&self, pool: &str) -> u32 {
+        self.count_instances(pool, |state| state != InstanceState::Off)
+    }
+
+    /// Returns the error that the pool's provider reported for an instance that has not come up yet, if any.
+    pub fn scale_up_error<'a>(&'a self, pool: &'a str) -> Option<&'a str> {
+        self.pool_instances(pool)
+            .find_map(|(_, instance)| instance.error.as_deref().filter(|_| instance.state.is_pending()))
+    }
+
+    /// Returns true if the node has the only copy of a volume or of an active run's files.
+    pub fn has_files(&self, node: NodeHandle) -> bool {
+        self.index.runs_on(node).next().is_some()
+            || self.tables.unknown_volumes().get(&node).is_some_and(|dirs| !dirs.is_empty())
+            || self.tables.volumes().iter().any(|(_, volume)| volume.files == FileLocation::Node(node))
+    }
+}
+
+pub(crate) fn set_packing(state: &mut State, pool: &str, packing: Packing) {
+    tables::pools::update(state, &pool.to_owned(), |pool| pool.spec.packing = packing);
+}

@@ -1,0 +1,222 @@
+//! `ApplyPool`, `DeletePool` and `Scale`: node pools and the lifecycle of their instances.
+//!
+//! ```text
+//!   Grow ──> Requested ──add──> Starting ──agent registers──> Up
+//!                └─────────────────┴──── Release ─────────────┴──> Leaving ──remove returns `off`──> Off
+//! ```
+
+use berth_types::command::event::StateEvent;
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::command::{DrainRequest, ProviderCall, ProviderResponse, Scale};
+use berth_types::encoding::hash;
+use berth_types::id::NodeHandle;
+use berth_types::model::{Instance, InstanceState, NodeFacts, NodeState, Pool, PoolSpec};
+
+use crate::cluster::nodes::disconnect::{delete_node, evacuate, set_node_state};
+use crate::cluster::nodes::drain_node;
+use crate::cluster::nodes::identity::{forget_identity, revoke_certificate};
+use crate::cluster::tables;
+use crate::store::Change;
+
+const POOLS_MAX: usize = 100;
+
+pub(crate) fn apply_pool(cx: &mut Change<'_>, spec: PoolSpec) -> Result<Reply, Rejection> {
+    if cx.state.pool(&spec.name).is_none() && cx.state.tables.pools().len() >= POOLS_MAX {
+        return Err(Rejection::Full { what: "pools per cluster".into(), limit: POOLS_MAX as u64 });
+    }
+    if spec.scaling.is_none() {
+        check_no_instances(cx, &spec.name)?;
+    }
+    tables::pools::insert(cx.state, spec.name.clone(), Pool { spec, applied: cx.now, observed: None });
+    cx.emit(StateEvent::PoolApplied);
+    Ok(Reply::Done)
+}
+
+pub(crate) fn delete_pool(cx: &mut Change<'_>, name: String) -> Result<Reply, Rejection> {
+    check_no_instances(cx, &name)?;
+    if tables::pools::remove(cx.state, &name).is_none() {
+        return Err(Rejection::UnknownPool(name));
+    }
+    prune_instances(cx, &name, 0);
+    cx.emit(StateEvent::PoolApplied);
+    Ok(Reply::Done)
+}
+
+/// Fails if the pool still has instances, because nothing would terminate them afterward.
+fn check_no_instances(cx: &Change<'_>, pool: &str) -> Result<(), Rejection> {
+    match cx.state.pool_size(pool) {
+        0 => Ok(()),
+        size => Err(Rejection::InUse(format!(
+            "pool `{pool}` still has active instances ({size}); run `berth pool apply {pool} \
+                 --min 0 --max 0` to remove them"
+        ))),
+    }
+}
+
+/// Number of terminated instances retained per pool.
+const TERMINATED_RETAINED: usize = 100;
+
+pub(crate) fn scale(cx: &mut Change<'_>, changes: Vec<Scale>) -> Reply {
+    for change in changes {
+        match change {
+            Scale::Grow { pool, expected: expected_size, count, reason } => {
+                grow(cx, &pool, expected_size, count, &reason)
+            }
+            Scale::Release { instance, reason } => release(cx, &instance, reason),
+            Scale::Responded { instance, call, response } => {
+                handle_provider_response(cx, &instance, call, response)
+            }
+        }
+    }
+    Reply::Done
+}
+
+fn grow(cx: &mut Change<'_>, pool: &str, expected_size: u32, count: u32, reason: &str) {
+    let Some(scaling) = cx.state.pool(pool).and_then(|pool| pool.spec.scaling.as_ref()) else { return };
+    if cx.state.pool_size(pool) != expected_size {
+        return;
+    }
+    let instance = Instance {
+        pool: pool.to_owned(),
+        provider: scaling.provider.clone(),
+        state: InstanceState::Requested,
+        since: cx.now,
+        requested: cx.now,
+        registered: None,
+        reason: reason.to_owned(),
+        error: None,
+    };
+    for number in expected_size..expected_size.saturating_add(count).min(scaling.max) {
+        // Derive the name from a hash. A counter would reuse names after a restore, or across clusters
+        // that share a provider.
+        let suffix = hash::checksum(&(cx.now, (cx.entry.index, number))).below(1 << 32);
+        let name = format!("{pool}-{suffix:08x}");
+        // On a name collision, skip the instance. The leader will request it again.
+        if cx.state.instance(&name).is_none() && cx.state.node_named(&name).is_none() {
+            tables::instances::insert(cx.state, name, instance.clone());
+        }
+    }
+}
+
+fn release(cx: &mut Change<'_>, name: &str, reason: String) {
+    let has_files = cx.state.node_named(name).is_some_and(|node| cx.state.has_files(node));
+    if !has_files && cx.state.instance(name).is_some_and(|instance| instance.state.is_active()) {
+        begin_removal(cx, name, reason);
+    }
+}
+
+fn begin_removal(cx: &mut Change<'_>, name: &str, reason: String) {
+    set_instance_state(cx, name, InstanceState::Terminating);
+    update_instance(cx, name, |instance| instance.reason = reason);
+    if cx.state.node_named(name).is_some_and(|node| cx.state.node(node).drain.is_none()) {
+        drain_node(cx, name, Some(DrainRequest { stop_after: None, force: false })).expect("the node exists");
+    }
+}
+
+fn handle_provider_response(cx: &mut Change<'_>, name: &str, call: ProviderCall, response: ProviderResponse) {
+    let Some(Instance { state, pool, .. }) = cx.state.instance(name).cloned() else { return };
+    if let ProviderResponse::Failed(reason) = response {
+        return update_instance(cx, name, |instance| instance.error = Some(reason));
+    }
+    // Keep the error of an instance that never registered, because it explains the failure.
+    if call == ProviderCall::Add
+        || cx.state.instance(name).is_some_and(|instance| instance.registered.is_some())
+    {
+        update_instance(cx, name, |instance| instance.error = None);
+    }
+    let is_off = response == ProviderResponse::Off;
+    let is_lost = |node| cx.state.node(node).state != NodeState::Ready;
+    match call {
+        ProviderCall::Add if state == InstanceState::Requested => {
+            set_instance_state(cx, name, InstanceState::Starting)
+        }
+        // Act on an `off` response only if the node is still lost. If the node has since reconnected, the
+        // response is outdated.
+        ProviderCall::Status if is_off && cx.state.node_named(name).is_some_and(is_lost) => {
+            abandon_instance(cx, name);
+            begin_removal(
+                cx,
+                name,
+                "the node was lost and the provider reported its instance as powered off".to_owned(),
+            );
+        }
+        ProviderCall::Remove if is_off && state == InstanceState::Terminating => {
+            abandon_instance(cx, name);
+            set_instance_state(cx, name, InstanceState::Off);
+            prune_instances(cx, &pool, TERMINATED_RETAINED);
+        }
+        ProviderCall::Add | ProviderCall::Status | ProviderCall::Remove => {}
+    }
+}
+
+/// Declares an instance's node dead, so that its tasks are rescheduled immediately, and revokes its
+/// certificate.
+fn abandon_instance(cx: &mut Change<'_>, name: &str) {
+    revoke_certificate(cx, name);
+    let Some(node) = cx.state.node_named(name) else { return };
+    if cx.state.index.attempts_on(node).next().is_none() && !cx.state.has_files(node) {
+        return delete_node(cx, node);
+    }
+    set_node_state(cx, node, NodeState::Dead);
+    evacuate(cx, node);
+}
+
+/// Updates the pool instance, if there is one, for a node that has just registered.
+pub(in crate::cluster) fn on_instance_registered(cx: &mut Change<'_>, node: NodeHandle) {
+    let (name, now) = (cx.state.node(node).name.clone(), cx.now);
+    let Some(instance) = cx.state.instance(&name).cloned() else { return };
+    update_instance(cx, &name, |instance| instance.registered = instance.registered.or(Some(now)));
+    match instance.state {
+        InstanceState::Requested | InstanceState::Starting | InstanceState::Up => {
+            set_instance_state(cx, &name, InstanceState::Up);
+            update_instance(cx, &name, |instance| instance.error = None);
+        }
+        InstanceState::Terminating => begin_removal(cx, &name, instance.reason),
+        InstanceState::Off => begin_removal(
+            cx,
+            &name,
+            "the node registered after the provider reported its instance as powered off".to_owned(),
+        ),
+    }
+    let facts = NodeFacts::clone(&cx.state.node(node).facts);
+    tables::pools::update(cx.state, &instance.pool, |pool| {
+        if pool.applied <= instance.requested {
+            pool.observed = Some(NodeFacts { unhealthy: None, over_disk_quota: [].into(), ..facts });
+        }
+    });
+}
+
+/// Fails if the node's instance is being removed and may be terminated at any moment.
+pub(in crate::cluster) fn check_instance_not_leaving(cx: &Change<'_>, node: &str) -> Result<(), Rejection> {
+    let Some(Instance { pool, state: InstanceState::Terminating, .. }) = cx.state.instance(node) else {
+        return Ok(());
+    };
+    Err(Rejection::InUse(format!(
+        "pool `{pool}` is removing node `{node}`; run `berth pool apply {pool} --min N` to keep \
+             other instances"
+    )))
+}
+
+/// Deletes the records of a pool's terminated instances, except for the most recent `retained`.
+fn prune_instances(cx: &mut Change<'_>, pool: &str, retained: usize) {
+    let off = cx.state.pool_instances(pool).filter(|(_, instance)| instance.state == InstanceState::Off);
+    let mut off: Vec<_> = off.map(|(name, instance)| (instance.since, name.clone())).collect();
+    off.sort_unstable();
+    for (_, name) in off.iter().rev().skip(retained) {
+        tables::instances::remove(cx.state, name);
+        forget_identity(cx, name);
+    }
+}
+
+fn set_instance_state(cx: &mut Change<'_>, name: &str, state: InstanceState) {
+    let now = cx.now;
+    update_instance(cx, name, |instance| {
+        if instance.state != state {
+            (instance.state, instance.since) = (state, now);
+        }
+    });
+}
+
+fn update_instance(cx: &mut Change<'_>, name: &str, change: impl FnOnce(&mut Instance)) {
+    tables::instances::update(cx.state, &name.to_owned(), change);
+}

@@ -1,0 +1,262 @@
+//! Quota checks: decides whether a request fits within its tenant's limits. Placement, admission and
+//! explanations all share this logic.
+
+use std::fmt;
+
+use berth_types::id::{ResourceHandle, TenantHandle};
+use berth_types::job_spec::{Footprint, TaskSpec};
+use berth_types::model::Claim;
+use berth_types::resources;
+use berth_types::resources::{MEMORY, NamedResources, Resources};
+
+use crate::State;
+use crate::store::QuotaTree;
+
+/// The limits and current usage of a tenant and its ancestors.
+#[derive(Debug, Clone, Copy)]
+pub struct Quota<'a> {
+    state: &'a State,
+    quotas: &'a QuotaTree,
+    tenant: TenantHandle,
+    /// Total cluster capacity, used or free. If `None`, tenants' lending limits are checked only against
+    /// their parent tenants' limits, not against the capacity of the whole cluster.
+    cluster: Option<&'a Resources>,
+}
+
+/// A resource request that exceeds a limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Excess<'a> {
+    pub rule: Rule,
+    /// The tenant that has the limit, or `None` for the whole cluster.
+    pub owner: Option<TenantHandle>,
+    /// The name of the tenant that has the limit.
+    pub tenant: &'a str,
+    pub resource: &'a str,
+    /// The current usage that counts toward the limit.
+    pub used: u64,
+    /// Capacity that counts toward the limit although it is idle, because the tenants that own it do not lend
+    /// it to others.
+    pub unlent: u64,
+    pub requested: u64,
+    pub limit: u64,
+}
+
+/// The setting that determines the limit of an [`Excess`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Rule {
+    Limit,
+    /// The tenant's guarantee plus the most that it may borrow.
+    Borrowing,
+    /// Other tenants' limits on how much of their guarantee they lend.
+    Lending,
+    /// The limit on the number of running tasks. The amounts in the [`Excess`] are then task counts.
+    Running,
+}
+
+impl<'a> Quota<'a> {
+    pub fn of(state: &'a State, tenant: TenantHandle) -> Quota<'a> {
+        Quota { state, quotas: &state.index().quotas, tenant, cluster: None }
+    }
+
+    /// Returns a copy that takes its usage from `quotas` and assumes a cluster with the given capacity.
+    pub fn within(self, quotas: &'a QuotaTree, cluster: &'a Resources) -> Quota<'a> {
+        Quota { quotas, cluster: Some(cluster), ..self }
+    }
+
+    /// Returns the tenant's own limit for a resource, or `None` if it has none.
+    pub fn limit(self, resource: &str) -> Option<(u64, Rule)> {
+        let tenant = self.state.tenant(self.tenant);
+        let limit = tenant.limit.get(resource).map(|limit| (*limit, Rule::Limit));
+        let borrowing = tenant.policy.borrowing_limit.get(resource).map(|borrowed| {
+            let guarantee = amount(&self.quotas.account(self.tenant).tree.guarantee, self.handle(resource));
+            (guarantee.saturating_add(*borrowed), Rule::Borrowing)
+        });
+        limit.into_iter().chain(borrowing).min_by_key(|(max, _)| *max)
+    }
+
+    /// Returns the first limit that would be exceeded by starting `tasks` more tasks, each with this
+    /// claim.
+    #[inline]
+    pub fn excess(self, claim: Claim<'_>, tasks: u32) -> Option<Excess<'a>> {
+        let mut has_limits = !self.quotas.unlent().is_empty();
+        for (owner, account) in self.quotas.path(self.tenant).filter(|(_, account)| account.has_limits) {
+            let (tenant, used) = (self.state.tenant(owner), account.tree.running);
+            let max = tenant.policy.running_max.map_or(u64::MAX, u64::from);
+            if used + u64::from(tasks) > max {
+                return Some(Excess {
+                    used,
+                    ..self.new_excess(Some(owner), max, Rule::Running, "running tasks", tasks.into())
+                });
+            }
+            has_limits |= !tenant.limit.is_empty() || !tenant.policy.borrowing_limit.is_empty();
+        }
+        if !has_limits {
+            return None;
+        }
+        let by_request = claim.resources.iter().find_map(|(resource, requested)| {
+            let name = self.state.resource_name(resource);
+            self.check_resource(name, Some(resource), requested.saturating_mul(tasks.into()))
+        });
+        by_request.or_else(|| {
+            let memory_max = amount(claim.resources, self.handle(MEMORY)).saturating_add(claim.burst);
+            self.check_memory_max(memory_max.saturating_mul(tasks.into()))
+        })
+    }
+
+    /// Returns every resource of a task that does not fit on top of current usage.
+    pub fn excesses(self, task: &'a TaskSpec) -> Vec<Excess<'a>> {
+        let requests = task.resources.iter();
+        let mut excesses: Vec<_> = requests
+            .filter_map(|(name, &requested)| self.check_resource(name, self.handle(name), requested))
+            .collect();
+        if excesses.iter().all(|excess| excess.resource != MEMORY) {
+            excesses.extend(self.check_memory_max(memory_max(task)));
+        }
+        excesses
+    }
+
+    /// Returns the first resource of a task that would exceed a limit even if nothing else were running.
+    pub fn never_fits(self, task: &'a TaskSpec) -> Option<Excess<'a>> {
+        self.over_limit(&task.resources, memory_max(task))
+    }
+
+    /// Returns a limit that several tasks would exceed together, even if nothing else were running.
+    pub(crate) fn cannot_hold(self, footprint: &'a Footprint) -> Option<Excess<'a>> {
+        let Footprint { resources, burst, tasks } = footprint;
+        let by_count = self.quotas.path(self.tenant).find_map(|(tenant, _)| {
+            let max = u64::from(self.state.tenant(tenant).policy.running_max?);
+            // A limit of zero only pauses the tenant.
+            (1..*tasks)
+                .contains(&max)
+                .then(|| self.new_excess(Some(tenant), max, Rule::Running, "running tasks", *tasks))
+        });
+        let memory = resources.get(MEMORY).copied().unwrap_or(0);
+        by_count.or_else(|| self.over_limit(resources, memory.saturating_add(*burst)))
+    }
+
+    fn over_limit(self, requests: &'a NamedResources, memory_max: u64) -> Option<Excess<'a>> {
+        self.quotas.path(self.tenant).find_map(|(tenant, _)| {
+            let by_request = requests.iter().find_map(|(name, &requested)| {
+                let limit = Quota { tenant, ..self }.limit(name).filter(|(max, _)| requested > *max)?;
+                Some(self.new_excess(Some(tenant), limit.0, limit.1, name, requested))
+            });
+            by_request.or_else(|| {
+                let limit = self.memory_max_limit(tenant).filter(|limit| memory_max > *limit)?;
+                Some(self.new_excess(Some(tenant), limit, Rule::Limit, MEMORY, memory_max))
+            })
+        })
+    }
+
+    /// Checks the memory that the kernel lets tasks use against the limits of the tenant and all its ancestors.
+    fn check_memory_max(self, requested: u64) -> Option<Excess<'a>> {
+        self.quotas.path(self.tenant).filter(|(_, account)| account.has_limits).find_map(
+            |(tenant, account)| {
+                let limit = self.memory_max_limit(tenant)?;
+                let burst = u64::try_from(account.tree.burst).unwrap_or(u64::MAX);
+                let used = amount(&account.tree.used, self.handle(MEMORY)).saturating_add(burst);
+                (used.saturating_add(requested) > limit).then(|| Excess {
+                    used,
+                    ..self.new_excess(Some(tenant), limit, Rule::Limit, MEMORY, requested)
+                })
+            },
+        )
+    }
+
+    /// Returns a tenant's memory limit, unless an operator has allowed its tasks to use more than they request.
+    fn memory_max_limit(self, tenant: TenantHandle) -> Option<u64> {
+        let tenant = self.state.tenant(tenant);
+        tenant.limit.get(MEMORY).copied().filter(|_| !tenant.policy.memory_overcommit)
+    }
+
+    /// Checks one resource against the limits of the tenant and all its ancestors. The part of a tenant's
+    /// guarantee that it never lends is always counted in its ancestors' usage, so using that part does not
+    /// increase their usage.
+    fn check_resource(
+        self,
+        name: &'a str,
+        resource: Option<ResourceHandle>,
+        requested: u64,
+    ) -> Option<Excess<'a>> {
+        let check = |owner, limit: (u64, Rule), used: u64, unlent: u64, growth: u64| {
+            let exceeds_limit = used.saturating_add(requested) > limit.0
+                || (growth > 0 && used.saturating_add(unlent).saturating_add(growth) > limit.0);
+            exceeds_limit.then(|| Excess {
+                used,
+                unlent,
+                ..self.new_excess(owner, limit.0, limit.1, name, requested)
+            })
+        };
+        let mut growth = requested;
+        for (tenant, account) in self.quotas.path(self.tenant) {
+            let [used, unlent, unlendable] =
+                [&account.tree.used, &account.unlent, &account.unlendable].map(|all| amount(all, resource));
+            let limit = Quota { tenant, ..self }.limit(name);
+            if let Some(excess) = limit.and_then(|limit| check(Some(tenant), limit, used, unlent, growth)) {
+                return Some(excess);
+            }
+            growth = growth.saturating_sub(unlendable.saturating_sub(used.saturating_add(unlent)));
+        }
+        let [used, unlent, all] =
+            [self.quotas.used(), self.quotas.unlent(), self.cluster?].map(|all| amount(all, resource));
+        check(None, (all, Rule::Lending), used, unlent, growth).filter(|_| unlent > 0 && growth > 0)
+    }
+
+    fn new_excess(
+        self,
+        owner: Option<TenantHandle>,
+        limit: u64,
+        rule: Rule,
+        resource: &'a str,
+        requested: u64,
+    ) -> Excess<'a> {
+        let tenant = owner.map_or("", |owner| &self.state.tenant(owner).name);
+        Excess { rule, owner, tenant, resource, used: 0, unlent: 0, requested, limit }
+    }
+
+    fn handle(self, resource: &str) -> Option<ResourceHandle> {
+        self.state.index().resources().get(resource).copied()
+    }
+}
+
+/// Returns the bytes of memory that the kernel lets a task use.
+fn memory_max(task: &TaskSpec) -> u64 {
+    task.resources.get(MEMORY).copied().unwrap_or(0).saturating_add(task.memory_burst())
+}
+
+/// Returns the amount of `resource` in `all`, or 0 if `resource` is `None`. That happens when a limit names a
+/// resource that has not been assigned a handle yet.
+fn amount(all: &Resources, resource: Option<ResourceHandle>) -> u64 {
+    resource.map_or(0, |resource| all.get(resource))
+}
+
+impl Excess<'_> {
+    /// Formats an amount in the unit of the limit.
+    pub(crate) fn display(&self, amount: u64) -> String {
+        if self.rule == Rule::Running {
+            amount.to_string()
+        } else {
+            resources::display(self.resource, amount)
+        }
+    }
+}
+
+impl fmt::Display for Excess<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Excess { tenant, resource, .. } = self;
+        let [used, limit, requested, unlent] =
+            [self.used, self.limit, self.requested, self.unlent].map(|amount| self.display(amount));
+        match self.rule {
+            Rule::Limit | Rule::Running => write!(f, "tenant {tenant} uses {used} of its {limit} {resource}"),
+            Rule::Borrowing => write!(
+                f,
+                "tenant {tenant} uses {used} of the {limit} {resource} allowed by its guarantee and \
+                 borrowing limit"
+            ),
+            Rule::Lending => write!(f, "the cluster uses {used} of its {limit} {resource}"),
+        }?;
+        if self.unlent > 0 {
+            write!(f, ", and lending limits keep {unlent} idle")?;
+        }
+        write!(f, "; requested {requested}")
+    }
+}

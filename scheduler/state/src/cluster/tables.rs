@@ -1,0 +1,99 @@
+//! The tables that only `cluster` writes, with the indexes and charges that follow from their records.
+
+use std::sync::Arc;
+
+use berth_types::blob::{BlobKey, Digest};
+use berth_types::id::{JournalId, NodeHandle, ResourceHandle, TenantHandle, TokenHash};
+use berth_types::model::{
+    AuditRecord, BlobHolder, BlobRecord, Instance, Node, NodeIdentity, NodeState, Pool, RemovedNode, Secret,
+    Tenant, Token,
+};
+use berth_types::time::Timestamp;
+use imbl::{OrdMap, OrdSet};
+
+use super::blobs::{HOLD_MEMORY, RECORD_MEMORY, disk_bytes, manifest_memory};
+use crate::store::{ColdTable, HotTable, Memory, tables};
+
+tables! {
+    owner: cluster;
+
+    2: resources: ColdTable<ResourceHandle, String> {
+        index pub resources: OrdMap<String, ResourceHandle> = |&handle, name| Some((name.clone(), handle));
+    },
+    4: tenants: ColdTable<TenantHandle, Tenant> {
+        index pub tenants: OrdMap<String, TenantHandle> =
+            |&handle, tenant| (!tenant.deleted).then(|| (tenant.name.clone(), handle));
+        /// Every tenant that ever existed. Notifications can outlive their tenant.
+        index pub(crate) tenant_names: OrdMap<String, TenantHandle> =
+            |&handle, tenant| Some((tenant.name.clone(), handle));
+    },
+    /// The nodes. Wrapped in `Arc` because node records are large and every agent report modifies one.
+    14: nodes: HotTable<NodeHandle, Arc<Node>> {
+        /// Nodes by name, excluding those whose name was taken over by another host.
+        index pub nodes: OrdMap<String, NodeHandle> =
+            |&handle, node| node.owns_name().then(|| (node.name.clone(), handle));
+        /// Lost nodes whose name was taken over by another host.
+        index pub replaced: OrdSet<(String, NodeHandle)> = |&handle, node|
+            matches!(node.state, NodeState::Replaced { .. }).then(|| (node.name.clone(), handle));
+        /// Disconnected nodes that may still have running attempts.
+        index pub disconnected: OrdSet<NodeHandle> =
+            |&handle, node| node.disconnected_since().map(|_| handle);
+        charge node_bytes = |_, node| Some(node.facts.memory());
+    },
+    /// Deny list of agents that an operator has removed, by journal ID.
+    18: removed: ColdTable<JournalId, RemovedNode>,
+    170: blobs: ColdTable<BlobKey, BlobRecord> {
+        /// The blobs without users, by the start of their lease.
+        index pub(crate) unused_blobs: OrdSet<(Timestamp, BlobKey)> =
+            |&key, blob| (blob.users == 0).then_some((blob.leased, key));
+        charge blobs = |&(tenant, _), blob| Some((tenant, disk_bytes(blob.size)));
+        charge memory = |&(tenant, _), _| Some((tenant, RECORD_MEMORY));
+    },
+    /// The distinct files of each committed manifest, sorted.
+    171: manifests: ColdTable<BlobKey, Arc<Vec<Digest>>> {
+        charge memory = |&(tenant, _), files| Some((tenant, manifest_memory(files)));
+    },
+    172: blob_holds: ColdTable<(BlobHolder, BlobKey), ()> {
+        charge memory = |&(_, (tenant, _)), ()| Some((tenant, HOLD_MEMORY));
+    },
+    70: tokens: ColdTable<TokenHash, Token> {
+        index pub(crate) token_names: OrdMap<(Option<TenantHandle>, String), TokenHash> =
+            |&hash, token| Some(((token.tenant, token.name.clone()), hash));
+        index pub(crate) token_expiries: OrdSet<(Timestamp, TokenHash)> =
+            |&hash, token| token.expires.map(|at| (at, hash));
+        /// Pairs of a parent and its child.
+        index pub(crate) token_children: OrdSet<(TokenHash, TokenHash)> =
+            |&hash, token| token.parent.map(|parent| (parent, hash));
+        /// Single sign-on tokens, by user and creation time.
+        index pub(crate) sign_ins: OrdSet<(String, Timestamp, TokenHash)> =
+            |&hash, token| token.user.clone().map(|user| (user, token.created, hash));
+        charge tokens = |_, token| token.tenant.map(|tenant| (tenant, 1));
+    },
+    71: secrets: ColdTable<(TenantHandle, String), Secret> {
+        charge secrets = |&(tenant, _), _| Some((tenant, 1));
+        charge memory = |&(tenant, _), secret| Some((tenant, secret.memory()));
+    },
+    /// Audit events by log index, in one table per kind.
+    72: admin_audit_log: ColdTable<u64, AuditRecord> {
+        charge admin_audit = |&index, record| Some((record.payer, index, record.memory()));
+    },
+    73: job_audit_log: ColdTable<u64, AuditRecord> {
+        charge job_audit = |&index, record| Some((record.payer, index, record.memory()));
+    },
+    74: run_audit_log: ColdTable<u64, AuditRecord> {
+        charge run_audit = |&index, record| Some((record.payer, index, record.memory()));
+    },
+    77: rejection_audit_log: ColdTable<u64, AuditRecord> {
+        charge rejection_audit = |&index, record| Some((record.payer, index, record.memory()));
+    },
+    /// The certificate and binding of each node name.
+    79: identities: ColdTable<String, NodeIdentity>,
+    110: pools: ColdTable<String, Pool>,
+    /// Instances requested by pools, by node name.
+    111: instances: ColdTable<String, Instance>,
+
+    joins {
+        /// The number of classes, nodes, guarantees and daily usage records that refer to each resource name.
+        pub(crate) resource_users: OrdMap<ResourceHandle, u64>,
+    }
+}

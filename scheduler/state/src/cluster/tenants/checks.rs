@@ -1,0 +1,175 @@
+//! Validation of tenant changes. Each function is named after the rule it enforces.
+
+use berth_types::command::TenantInTree;
+use berth_types::command::reply::Rejection;
+use berth_types::id::{ResourceHandle, TenantHandle};
+use berth_types::resources;
+use berth_types::resources::{CPU, MEMORY};
+
+use crate::State;
+use crate::cluster::quota::Quota;
+
+/// Maximum depth of the tenant tree.
+const DEPTH_MAX: usize = 8;
+
+/// Rejects resource names that no node or job has used, because they are usually typos.
+pub(super) fn resources_are_known(state: &State, tenants: &[TenantInTree]) -> Result<(), Rejection> {
+    for (at, tenant) in tenants.iter().enumerate() {
+        let before = state.tenant_in_tree(&tenant.spec.name);
+        for ((field, amounts), (_, earlier)) in tenant.amounts().into_iter().zip(before.amounts()) {
+            let is_known = |name: &str| {
+                [CPU, MEMORY].contains(&name)
+                    || earlier.contains_key(name)
+                    || state.index.resources().contains_key(name)
+            };
+            if let Some(name) = amounts.keys().find(|name| !is_known(name)) {
+                return Err(Rejection::Invalid(format!(
+                    "tenants[{at}].{field}.{name}: no node has this resource; pass `--force` if \
+                     such nodes will join later"
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn parents_form_a_tree(state: &State) -> Result<(), Rejection> {
+    for (_, tenant) in state.tables.tenants().iter() {
+        let path = || std::iter::successors(Some(tenant), |tenant| Some(state.tenant(tenant.parent?)));
+        if path().nth(DEPTH_MAX).is_none() {
+            continue;
+        }
+        let mut names = Vec::new();
+        for ancestor in path().take(DEPTH_MAX + 1) {
+            if names.contains(&&ancestor.name) {
+                return Err(Rejection::Invalid(format!(
+                    "tenant `{}` would be its own ancestor",
+                    ancestor.name
+                )));
+            }
+            names.push(&ancestor.name);
+        }
+        return Err(Rejection::Invalid(format!(
+            "tenant `{}` would exceed the maximum nesting depth of {DEPTH_MAX}",
+            tenant.name
+        )));
+    }
+    Ok(())
+}
+
+/// Checks that child guarantees do not exceed their parent's guarantee, and that no guarantee exceeds a
+/// limit.
+pub(super) fn guarantees_fit_parents(state: &State, changed: &[TenantHandle]) -> Result<(), Rejection> {
+    for (handle, account) in changed.iter().flat_map(|tenant| state.index.quotas.path(*tenant)) {
+        let tenant = state.tenant(handle);
+        for (resource, sum) in account.tree.guarantee.iter() {
+            let name = state.resource_name(resource);
+            for (what, amounts) in [("guarantee", &tenant.policy.guarantee), ("limit", &tenant.limit)] {
+                let Some(max) = amounts.get(name).filter(|max| **max < sum) else { continue };
+                let who = if account.own.guarantee.get(resource) > 0 { "it" } else { "its descendants" };
+                let [max, sum] = [*max, sum].map(|amount| resources::display(name, amount));
+                return Err(Rejection::Invalid(format!(
+                    "the {what} of tenant `{}` is {max} {name}, but {who} would be guaranteed {sum}",
+                    tenant.name
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the change does not put any tenant over a limit, or further over one that it already exceeds.
+pub(super) fn limits_cover_usage(
+    before: &State,
+    after: &State,
+    changed: &[TenantHandle],
+) -> Result<(), Rejection> {
+    for (tenant, account) in changed.iter().flat_map(|tenant| after.index.quotas.path(*tenant)) {
+        for resource in account.tree.used.iter().map(|(resource, _)| Some(resource)).chain([None]) {
+            let Some((used, limit)) = usage_and_limit(after, tenant, resource) else { continue };
+            let was_over = usage_and_limit(before, tenant, resource)
+                .map_or(0, |(used, limit)| used.saturating_sub(limit));
+            if used.saturating_sub(limit) > was_over {
+                let name = resource.map_or("running tasks", |resource| after.resource_name(resource));
+                let [used, limit] = [used, limit].map(|amount| resources::display(name, amount));
+                return Err(Rejection::InUse(format!(
+                    "tenant `{}` is using {used} {name}, but its limit would be {limit}; pass \
+                     `--force` to let running tasks finish and hold new ones until usage is below \
+                     the limit",
+                    after.tenant(tenant).name
+                )));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns a tenant's usage and limit for a resource. If `resource` is `None`, returns its number of running
+/// tasks and their limit, both multiplied by 1,000. Returns `None` if the tenant or limit does not exist.
+fn usage_and_limit(
+    state: &State,
+    tenant: TenantHandle,
+    resource: Option<ResourceHandle>,
+) -> Option<(u64, u64)> {
+    let terms = &state.tables.tenants().get(&tenant)?.policy;
+    let balance = &state.index.quotas.account(tenant).tree;
+    Some(match resource {
+        Some(resource) => {
+            (balance.used.get(resource), Quota::of(state, tenant).limit(state.resource_name(resource))?.0)
+        }
+        None => (balance.running * 1000, u64::from(terms.running_max?) * 1000),
+    })
+}
+
+/// Checks that the change does not raise total guarantees above the cluster's capacity.
+pub(super) fn guarantees_fit_capacity(before: &State, after: &State) -> Result<(), Rejection> {
+    let [earlier, sums] = [before, after].map(|state| state.index.quotas.guaranteed());
+    for (resource, sum) in sums.iter().filter(|(resource, sum)| *sum > earlier.get(*resource)) {
+        let (name, capacity) = (after.resource_name(resource), after.capacity().get(resource));
+        if sum > capacity {
+            let [sum, capacity] = [sum, capacity].map(|amount| resources::display(name, amount));
+            return Err(Rejection::InUse(format!(
+                "guarantees would total {sum} {name}, but the cluster has only {capacity}; pass \
+                 `--force` if more nodes will join later"
+            )));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn owns_nothing(state: &State, tenant: TenantHandle) -> Result<(), Rejection> {
+    let (tables, index) = (&state.tables, &state.index);
+    let first = || (tenant, String::new())..(TenantHandle(tenant.0 + 1), String::new());
+    if let Some((_, job)) = index.instances().range(first()).next() {
+        return Err(Rejection::InUse(format!(
+            "tenant `{}` still has an instance of the job template `{job}`; move the tenant out of its parent with \
+             `berth tenant apply --no-parent`, which deletes its instances",
+            state.tenant(tenant).name
+        )));
+    }
+    let token = tables.tokens().iter().find(|(_, token)| token.tenant == Some(tenant));
+    let owned = [
+        (
+            "child",
+            "tenant delete",
+            index.quotas.children(tenant).next().map(|child| &state.tenant(child).name),
+        ),
+        ("job", "job delete", index.jobs().range(first()).next().map(|((_, name), _)| name)),
+        ("calendar", "calendar delete", tables.calendars().range(first()).next().map(|((_, name), _)| name)),
+        ("volume", "volume delete", tables.volumes().range(first()).next().map(|((_, name), _)| name)),
+        (
+            "semaphore",
+            "semaphore delete",
+            tables.semaphores().range(first()).next().map(|((_, name), _)| name),
+        ),
+        ("secret", "secret delete", tables.secrets().range(first()).next().map(|((_, name), _)| name)),
+        ("token", "token revoke", token.map(|(_, token)| &token.name)),
+    ];
+    let owned = owned.iter().filter_map(|(what, subcommand, name)| {
+        name.map(|name| format!("the {what} `{name}` (`berth {subcommand}`)"))
+    });
+    match owned.collect::<Vec<_>>().join(", ") {
+        list if list.is_empty() => Ok(()),
+        list => Err(Rejection::InUse(format!("tenant `{}` still has {list}", state.tenant(tenant).name))),
+    }
+}

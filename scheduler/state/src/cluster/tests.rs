@@ -1,0 +1,5 @@
+//! Tests of nodes, tokens and blobs.
+
+mod blobs;
+mod nodes;
+mod tokens;

@@ -1,0 +1,326 @@
+//! Tests of disconnected nodes.
+
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::command::{AttemptUpdate, Command, Registration};
+use berth_types::fixtures::{test_job, test_node, test_task};
+use berth_types::id::{AttemptHandle, JournalId, NodeHandle, RunHandle};
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{OnDisconnect, TaskSpec};
+use berth_types::model::{NodeState, TaskState};
+use berth_types::reason::EndReason;
+use berth_types::time::Millis;
+
+use crate::testing::Cluster;
+
+const SECOND: u64 = 1_000;
+
+fn with(on_disconnect: Option<OnDisconnect>) -> TaskSpec {
+    TaskSpec { on_disconnect, ..test_task("a", &[]) }
+}
+
+/// Runs a task on `n1` while `n2` is idle.
+fn running(task: TaskSpec) -> (Cluster, [NodeHandle; 2], RunHandle, AttemptHandle) {
+    let mut cluster = Cluster::new();
+    let nodes = [cluster.node("n1"), cluster.node("n2")];
+    let run = cluster.run(test_job("j", vec![task]));
+    let attempt = cluster.place(cluster.task(run, 0, 0), nodes[0]).unwrap();
+    (cluster, nodes, run, attempt)
+}
+
+impl Cluster {
+    pub(crate) fn lose(&mut self, node: NodeHandle) {
+        let epoch = self.state.node(node).epoch;
+        assert_eq!(self.execute(Command::MarkNodeLost { node, epoch }), Reply::Done);
+    }
+
+    fn abandon(&mut self, node: NodeHandle, disconnected_for: u64) -> Reply {
+        let epoch = self.state.node(node).epoch;
+        self.execute(Command::AbandonAttempts { node, epoch, disconnected_for: Millis(disconnected_for) })
+    }
+
+    fn register_with_journal(&mut self, name: &str, journal: u128) -> Reply {
+        self.execute(Command::RegisterNode(Registration { journal: JournalId(journal), ..test_node(name) }))
+    }
+}
+
+#[test]
+fn waits_for_disconnect_timeout_before_rescheduling() {
+    let (mut cluster, [lost, other], run, attempt) =
+        running(with(Some(OnDisconnect::StopAfter(Millis(30_000)))));
+    let task = cluster.task(run, 0, 0);
+    cluster.lose(lost);
+    cluster.sleep(Millis::from_secs(86_400));
+    cluster.advance_all();
+    assert!(cluster.state.attempt(attempt).is_live(), "elapsed state time alone does not abandon an attempt");
+    cluster.abandon(lost, 40_029);
+    assert_eq!(cluster.place(task, other), None);
+    // The 30 s timeout, plus 0.1% for clock drift, plus the grace period.
+    cluster.abandon(lost, 40_030);
+    assert!(cluster.place(task, other).is_some());
+}
+
+#[test]
+fn attempt_on_lost_node_counts_toward_quota_and_can_finish() {
+    let (mut cluster, [lost, _], run, attempt) = running(with(None));
+    cluster.lose(lost);
+    let tenant = cluster.state.tenant_named("default").unwrap();
+    assert!(!cluster.state.index().used_by(tenant).is_empty());
+    assert_eq!(cluster.node("n1"), lost);
+    assert!(cluster.state.attempt(attempt).is_live());
+    cluster.end(attempt, EndReason::Succeeded);
+    assert_eq!(cluster.result_of(run), Some(EndReason::Succeeded));
+    assert_eq!(cluster.state.task(cluster.task(run, 0, 0)).attempts, 1);
+}
+
+#[test]
+fn replace_reschedules_on_lease_expiry_and_keep_running_on_death() {
+    let (mut cluster, [lost, other], run, attempt) = running(with(Some(OnDisconnect::Replace)));
+    cluster.lose(lost);
+    assert!(!cluster.state.attempt(attempt).is_live());
+    assert!(cluster.place(cluster.task(run, 0, 0), other).is_some());
+
+    let (mut cluster, [lost, other], run, attempt) = running(with(Some(OnDisconnect::KeepRunning)));
+    cluster.lose(lost);
+    cluster.abandon(lost, u64::MAX);
+    assert!(cluster.state.attempt(attempt).is_live());
+    let dead = Command::RemoveNode { node: "n1".into(), dead: true };
+    assert_eq!(cluster.execute(dead), Reply::Done);
+    assert!(cluster.state.tables().nodes().get(lost).is_none());
+    assert!(cluster.place(cluster.task(run, 0, 0), other).is_some());
+}
+
+#[test]
+fn default_disconnect_timeout_applies_to_later_placements() {
+    let (mut cluster, [lost, _], run, before) =
+        running(TaskSpec { count: berth_types::job_spec::Count::Fixed(2), ..with(None) });
+    assert_eq!(cluster.state.abandon_after(cluster.state.attempt(before)), Some(Millis(610_600)));
+    assert_eq!(cluster.execute(Command::SetStopAfter { seconds: 60 }), Reply::Done);
+    let after = cluster.place(cluster.task(run, 0, 1), lost).unwrap();
+    cluster.lose(lost);
+    cluster.abandon(lost, 71 * SECOND);
+    assert!(cluster.state.attempt(before).is_live());
+    assert!(!cluster.state.attempt(after).is_live());
+    assert!(matches!(
+        cluster.execute(Command::SetStopAfter { seconds: 4 }),
+        Reply::Rejected(Rejection::Invalid(_))
+    ));
+}
+
+#[test]
+fn reconnected_node_keeps_its_attempts() {
+    let (mut cluster, [lost, _], _, attempt) = running(with(None));
+    let epoch = cluster.state.node(lost).epoch;
+    let abandon = || Command::AbandonAttempts { node: lost, epoch, disconnected_for: Millis(u64::MAX) };
+    assert_eq!(cluster.execute(abandon()), Reply::Rejected(Rejection::StaleEpoch), "it is not lost");
+    cluster.lose(lost);
+    cluster.node("n1");
+    assert_eq!(cluster.execute(abandon()), Reply::Rejected(Rejection::StaleEpoch));
+    cluster.lose(lost);
+    assert_eq!(
+        cluster.execute(abandon()),
+        Reply::Rejected(Rejection::StaleEpoch),
+        "the command refers to an earlier disconnection"
+    );
+    assert!(cluster.state.attempt(attempt).is_live());
+}
+
+#[test]
+fn new_host_takes_name_while_old_attempts_stay_live() {
+    let (mut cluster, [first, _], run, attempt) = running(with(None));
+    let task = cluster.task(run, 0, 0);
+    let Reply::Registered { node: second, .. } = cluster.register_with_journal("n1", 2) else { panic!() };
+    assert_ne!(second, first);
+    assert_eq!(cluster.state.node_named("n1"), Some(second));
+    assert!(cluster.state.attempt(attempt).is_live());
+    assert_eq!(cluster.place(task, second), None, "the task may still be running on the first host");
+    cluster.abandon(first, 611 * SECOND);
+    assert!(
+        cluster.state.tables().nodes().get(first).is_none(),
+        "the record is removed with its last attempt"
+    );
+    assert!(cluster.place(task, second).is_some());
+}
+
+#[test]
+fn returning_host_reclaims_name_and_tasks() {
+    let (mut cluster, [first, _], run, attempt) = running(with(Some(OnDisconnect::KeepRunning)));
+    cluster.lose(first);
+    let Reply::Registered { node: second, .. } = cluster.register_with_journal("n1", 2) else { panic!() };
+    let Reply::Registered { node: back, .. } = cluster.register_with_journal("n1", 1) else { panic!() };
+    assert_eq!((back, cluster.state.node_named("n1")), (first, Some(first)));
+    assert!(cluster.state.tables().nodes().get(second).is_none(), "it had no attempts or files");
+    cluster.end(attempt, EndReason::Succeeded);
+    assert_eq!(cluster.result_of(run), Some(EndReason::Succeeded));
+}
+
+#[test]
+fn replacing_host_fails_runs_that_need_its_files() {
+    let mut cluster = Cluster::new();
+    let first = cluster.node("n1");
+    let env = vec![("DIR".to_owned(), Template::parse("${run.dir}").unwrap())];
+    let files = |name: &str, after: &[u16]| TaskSpec { env: env.clone(), ..test_task(name, after) };
+    let run = cluster.run(test_job("j", vec![files("split", &[]), files("clean", &[0])]));
+    let attempt = cluster.place(cluster.task(run, 0, 0), first).unwrap();
+    cluster.end(attempt, EndReason::Succeeded);
+    assert_eq!(cluster.result_of(run), None);
+    cluster.register_with_journal("n1", 2);
+    assert!(
+        matches!(cluster.result_of(run), Some(EndReason::StartFailed(_))),
+        "{:?}",
+        cluster.result_of(run)
+    );
+}
+
+#[test]
+fn declaring_name_dead_targets_replaced_host() {
+    let (mut cluster, [first, _], run, _) = running(with(None));
+    cluster.register_with_journal("n1", 2);
+    let dead = || Command::RemoveNode { node: "n1".into(), dead: true };
+    assert_eq!(cluster.execute(dead()), Reply::Done);
+    assert!(cluster.state.tables().nodes().get(first).is_none());
+    let second = cluster.state.node_named("n1").unwrap();
+    assert!(cluster.place(cluster.task(run, 0, 0), second).is_some());
+    assert_eq!(cluster.execute(dead()), Reply::Rejected(Rejection::NodeInService("n1".into())));
+}
+
+#[test]
+fn abandoning_attempts_spans_several_entries() {
+    for dead in [false, true] {
+        let mut cluster = Cluster::new();
+        let (node, other) = (cluster.node("n1"), cluster.node("n2"));
+        let run = cluster
+            .run(test_job("j", (0..4).map(|position| test_task(&format!("t{position}"), &[])).collect()));
+        for position in 0..4 {
+            cluster.place(cluster.task(run, position, 0), node).unwrap();
+        }
+        cluster.state.limits.transitions = 2;
+        cluster.lose(node);
+        assert_eq!(cluster.state.index().attempts_on(node).count(), 2);
+        if dead {
+            cluster.execute(Command::RemoveNode { node: "n1".into(), dead });
+        }
+        cluster.advance_all();
+        assert_eq!(cluster.state.index().attempts_on(node).count(), 0);
+        assert_eq!(cluster.state.tables().nodes().get(node).is_none(), dead);
+        assert!(cluster.place(cluster.task(run, 3, 0), other).is_some());
+    }
+}
+
+#[test]
+fn tasks_needing_files_of_dead_host_fail_with_reason() {
+    let mut cluster = Cluster::new();
+    let (node, other) = (cluster.node("n1"), cluster.node("n2"));
+    let env = vec![("DIR".to_owned(), Template::parse("${run.dir}").unwrap())];
+    let files = |name: &str, after: &[u16]| TaskSpec { env: env.clone(), ..test_task(name, after) };
+    let run = cluster.run(test_job("j", vec![files("a", &[]), files("b", &[0]), test_task("c", &[])]));
+    cluster.place(cluster.task(run, 0, 0), node).unwrap();
+    let free = cluster.place(cluster.task(run, 2, 0), other).unwrap();
+    cluster.lose(node);
+    cluster.execute(Command::RemoveNode { node: "n1".into(), dead: true });
+    assert!(cluster.state.attempt(free).is_live(), "it needs no files");
+    cluster.end(free, EndReason::Succeeded);
+    let Some(EndReason::StartFailed(message)) = cluster.result_of(run) else {
+        panic!("{:?}", cluster.result_of(run))
+    };
+    assert_eq!(&*message, "the run's files were stored only on node n1, which is gone");
+}
+
+#[test]
+fn removed_node_is_denied_until_admitted() {
+    let mut cluster = Cluster::new();
+    let node = cluster.node("n1");
+    cluster.lose(node);
+    assert_eq!(cluster.execute(Command::RemoveNode { node: "n1".into(), dead: false }), Reply::Done);
+    let again = || Command::RegisterNode(test_node("n1"));
+    let out = Reply::Rejected(Rejection::NodeRemoved("n1".into()));
+    assert_eq!(cluster.execute(again()), out);
+    assert!(matches!(cluster.register_with_journal("n1", 2), Reply::Registered { .. }));
+    assert_eq!(cluster.execute(again()), out);
+    let admit = |name: &str| Command::AdmitNode { node: name.into() };
+    assert_eq!(cluster.execute(admit("n1")), Reply::Done);
+    assert_eq!(cluster.execute(admit("n1")), Reply::Done, "admitting a node is idempotent");
+    assert!(matches!(cluster.execute(again()), Reply::Registered { .. }));
+    assert_eq!(cluster.execute(admit("n7")), Reply::Rejected(Rejection::UnknownNode("n7".into())));
+}
+
+#[test]
+fn deny_list_evicts_oldest_entry() {
+    let mut cluster = Cluster::new();
+    cluster.state.limits.removed = 2;
+    for number in 1..=3 {
+        let name = format!("n{number}");
+        cluster.sleep(Millis(1));
+        cluster.register_with_journal(&name, number);
+        cluster.lose(cluster.state.node_named(&name).unwrap());
+        cluster.execute(Command::RemoveNode { node: name, dead: true });
+    }
+    assert!(matches!(cluster.register_with_journal("n1", 1), Reply::Registered { .. }));
+    assert!(matches!(cluster.register_with_journal("n2", 2), Reply::Rejected(Rejection::NodeRemoved(_))));
+}
+
+#[test]
+fn task_fails_after_16_losses_per_day_but_drains_do_not_count() {
+    let mut cluster = Cluster::new();
+    let node = cluster.node("n1");
+    let run = cluster.run(test_job("j", vec![with(Some(OnDisconnect::Replace)), test_task("b", &[])]));
+    let (lost, drained) = (cluster.task(run, 0, 0), cluster.task(run, 1, 0));
+    let lose = |cluster: &mut Cluster, times: usize| {
+        for _ in 0..times {
+            let attempt = cluster.place(lost, node).unwrap();
+            cluster.report(attempt, AttemptUpdate::Started { at: cluster.now, ports: Vec::new() });
+            cluster.lose(node);
+            cluster.node("n1");
+        }
+    };
+    lose(&mut cluster, 15);
+    cluster.sleep(Millis::from_secs(86_401));
+    lose(&mut cluster, 15);
+    assert_eq!(
+        cluster.state.task(lost).state,
+        TaskState::Ready,
+        "the first 15 losses are more than a day old"
+    );
+    for _ in 0..40 {
+        let attempt = cluster.place(drained, node).unwrap();
+        let drain = Some(berth_types::command::DrainRequest { stop_after: Some(Millis(0)), force: false });
+        cluster.execute(Command::DrainNode { node: "n1".into(), drain });
+        cluster.end(attempt, EndReason::FailedSignal(15));
+        cluster.execute(Command::DrainNode { node: "n1".into(), drain: None });
+    }
+    assert_eq!(cluster.state.task(drained).state, TaskState::Ready);
+    lose(&mut cluster, 1);
+    assert_eq!(cluster.state.task(lost).state, TaskState::Ended(EndReason::NodeLost));
+}
+
+#[test]
+fn maintenance_ended_early_keeps_announced_end() {
+    let mut cluster = Cluster::new();
+    let start = cluster.state.time();
+    assert_eq!(cluster.execute(Command::SetMaintenance { duration: Some(Millis(7_200_000)) }), Reply::Done);
+    let announced = cluster.state.tables().header.maintenance.unwrap();
+    assert_eq!(announced.until, announced.announced);
+    assert!(announced.until > start + Millis(7_199_999));
+    cluster.sleep(Millis(60_000));
+    cluster.execute(Command::SetMaintenance { duration: None });
+    let ended = cluster.state.tables().header.maintenance.unwrap();
+    assert_eq!((ended.until, ended.announced), (cluster.state.time(), announced.announced));
+    let years = Millis(u64::MAX);
+    assert!(matches!(
+        cluster.execute(Command::SetMaintenance { duration: Some(years) }),
+        Reply::Rejected(Rejection::Invalid(_))
+    ));
+}
+
+#[test]
+fn lost_node_with_attempts_can_only_be_removed_as_dead() {
+    let (mut cluster, [lost, _], ..) = running(with(None));
+    let remove = |dead| Command::RemoveNode { node: "n1".into(), dead };
+    assert_eq!(cluster.execute(remove(true)), Reply::Rejected(Rejection::NodeInService("n1".into())));
+    cluster.lose(lost);
+    assert!(matches!(
+        cluster.execute(remove(false)),
+        Reply::Rejected(Rejection::NodeBusy { attempts: 1, .. })
+    ));
+    assert!(matches!(cluster.state.node(lost).state, NodeState::Lost { .. }));
+    assert_eq!(cluster.execute(remove(true)), Reply::Done);
+}

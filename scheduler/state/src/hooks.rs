@@ -1,0 +1,153 @@
+//! Every call from a subsystem to one above it (ADR 151).
+//!
+//! Hooks run synchronously, and their order is part of the state machine's behavior, because IDs come from counters and
+//! work is charged to a budget. An event that concerns several subsystems is a function here. A request or a question that
+//! has one addressee is a re-export.
+
+use berth_types::command::reply::Rejection;
+use berth_types::id::{JobHandle, RunHandle, TenantHandle};
+use berth_types::job_spec::JobSpec;
+use berth_types::model::WorkItem;
+use berth_types::reason::EndReason;
+
+use crate::store::Change;
+use crate::{State, lineage, notifications, runs, services, triggers};
+
+// Used by `store`.
+pub(crate) use crate::services::wake_services;
+
+// Used by `cluster`.
+pub(crate) use crate::lineage::{forget_store, set_store};
+pub(crate) use crate::recovery::take_unknown_volumes;
+pub(crate) use crate::runs::{
+    abandon_attempts, allocate_attempt_handle, check_volumes_on, end_steps_needing_files, stop_attempts_on,
+    sync_tenant_later,
+};
+pub(crate) use crate::services::{
+    check_drain_can_finish, discard_instance_volumes, wake_node_dependent_services,
+};
+
+// Used by `runs`.
+pub(crate) use crate::lineage::{
+    Blocker, begin_window, blocker_of_run, blocker_of_target, declare_data, inputs_of, is_materialized,
+    is_wait_satisfied, repair_after, superseding_repair, target_window_for, uris_to_check, window_blocker,
+};
+pub(crate) use crate::notifications::{arm_deadline, arm_missed_run_deadline, disarm_deadline, notify};
+pub(crate) use crate::recovery::update_recovered;
+pub(crate) use crate::services::{
+    apply_restart_policy, begin_rollout, check_cancellable, check_same_kind, check_services_fit,
+    close_service_attempt, discovery, draining_predecessor, end_sessions_of, hand_over_capacity,
+    is_singleton, keep_capacity, mark_ready_if_unchecked, names_of_run, not_runnable, open_service_attempt,
+    release_service_data, restart_hold, run_services, service_failure, service_rival, sync_services_later,
+    update_leader, use_kept_capacity, watch_service,
+};
+pub(crate) use crate::triggers::{
+    ScheduledDates, begin_schedule, check_not_poller, end_schedule, forget_join, has_fired, joined_run_id,
+    known_files, owner_of_poller, poller_checkpoint, poller_of, revoke_unused_successes,
+    skip_downstream_jobs_later, stop_backfills, sync_event_queue, track_backfill_run,
+    trigger_task_dependents, wake_downstream,
+};
+
+// Used by `triggers`.
+pub(crate) use crate::lineage::{
+    abandon_rebuilds, advance_repair, delete_rebuilds, notify_repair_ended, requeue_failed_windows,
+    runs_of_repair, windows_at,
+};
+pub(crate) use crate::recovery::downstream_run_recovered;
+
+// Used by `recovery`.
+pub(crate) use crate::apply::apply;
+pub(crate) use crate::apply::work::propagate_results;
+
+/// A run has finished, and its outcome is about to be recorded.
+pub(crate) fn run_ended(cx: &mut Change<'_>, run: RunHandle, reason: &EndReason) {
+    disarm_deadline(cx, run);
+    if cx.state.run(run).cause.instance_index().is_some() {
+        return services::end_instance(cx, run);
+    }
+    notifications::notify_run_ended(cx, run);
+    lineage::end_window(cx, run, reason.is_success());
+}
+
+/// The outcome of a finished run has been recorded, so other runs may follow from it.
+pub(crate) fn outcome_recorded(cx: &mut Change<'_>, run: RunHandle, reason: &EndReason) {
+    triggers::enqueue_polled_events(cx, run);
+    runs::fill_free_slots(cx, cx.state.run(run).job);
+    triggers::trigger_downstream(cx, run, reason);
+    track_backfill_run(cx, run);
+}
+
+/// A job may have room for another run.
+pub(crate) fn slots_freed(cx: &mut Change<'_>, job: JobHandle) {
+    triggers::recheck_event_queue(cx, job);
+    if cx.state.spec(cx.state.job(job).spec).data.is_some()
+        && let Some(dataset) = cx.state.dataset_of(job)
+    {
+        lineage::recheck_queued(cx, dataset);
+    }
+}
+
+/// A job is no longer paused or stopped.
+pub(crate) fn job_resumed(cx: &mut Change<'_>, job: JobHandle) {
+    if let Some(dataset) = cx.state.dataset_of(job) {
+        lineage::recheck_dataset(cx, dataset);
+    }
+}
+
+/// A job is about to be deleted, and can still be found by its name.
+pub(crate) fn deleting_job(cx: &mut Change<'_>, job: JobHandle) {
+    triggers::remove_poller(cx, job);
+    triggers::remove_event_queue(cx, job);
+}
+
+/// A job has been marked as deleted, and still has its spec.
+pub(crate) fn job_deleted(cx: &mut Change<'_>, job: JobHandle) {
+    forget_join(cx, job);
+    stop_backfills(cx, job);
+    lineage::unlink_job(cx, job);
+    services::remove_service(cx, job);
+}
+
+/// Rejects a spec whose services conflict with those that exist.
+pub(crate) fn check_service_spec(
+    state: &State,
+    tenant: TenantHandle,
+    spec: &JobSpec,
+) -> Result<(), Rejection> {
+    services::check_names(state, tenant, spec)?;
+    services::check_leader_lock(state, tenant, spec)
+}
+
+/// Returns the tenant in whose queue an item belongs, or `None` if the item's subject no longer exists.
+pub(crate) fn queue_for(cx: &Change<'_>, item: &WorkItem) -> Option<TenantHandle> {
+    let state = &*cx.state;
+    match *item {
+        WorkItem::Open(step) | WorkItem::Release { step, .. } => {
+            state.owner_of_run(state.tables.steps().get(step)?.run)
+        }
+        WorkItem::SyncChild(task) | WorkItem::CheckAwaitedDate(task) => {
+            Some(state.tenant_of_step(state.step(state.step_of(task)?)))
+        }
+        WorkItem::OfferPermits { tenant, .. } => Some(tenant),
+        WorkItem::Retry(run) | WorkItem::Admit(run) | WorkItem::SyncServices(run) => state.owner_of_run(run),
+        WorkItem::Request(ref request) => state.owner_of_job(request.job),
+        WorkItem::CancelRuns { job, .. }
+        | WorkItem::SkipDownstream { job, .. }
+        | WorkItem::WakeRuns { job, .. }
+        | WorkItem::EventQueue(job)
+        | WorkItem::Reconcile(job)
+        | WorkItem::Dispatch(job) => state.owner_of_job(job),
+        // A change to a window stays in one queue even if it reaches other tenants' datasets. Otherwise, one of
+        // them could start a run on an input that is about to be marked as stale.
+        WorkItem::MarkReaders { window, .. }
+        | WorkItem::Wake { window, .. }
+        | WorkItem::Recheck { from: window, .. }
+        | WorkItem::Check(window) => cx.serving.or_else(|| Some(state.dataset(window.dataset).tenant)),
+        WorkItem::Start(window) => Some(state.dataset(window.dataset).tenant),
+        WorkItem::Link(dataset) | WorkItem::StartQueued(dataset) => Some(state.dataset(dataset).tenant),
+        WorkItem::Reschedule { tenant, .. }
+        | WorkItem::SyncTemplate { tenant, .. }
+        | WorkItem::SyncTenant { tenant, .. } => Some(tenant),
+        WorkItem::Batch(id) => state.tables.batches().get(&id).map(|batch| batch.tenant),
+    }
+}

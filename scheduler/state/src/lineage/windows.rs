@@ -1,0 +1,178 @@
+//! Data lineage: links jobs by their declared inputs and outputs, records which time windows of each dataset
+//! are materialized, propagates staleness and runs repairs.
+//!
+//! A change to a window only enqueues work items, so a change that affects a million windows does not block other
+//! commands (`docs/adr/0045`).
+
+pub(super) mod link;
+pub(super) mod notify;
+pub(super) mod record;
+pub(super) mod repair;
+pub(super) mod run;
+pub(super) mod start;
+
+use std::ops::Range;
+
+use berth_types::id::{DatasetHandle, RunHandle};
+use berth_types::model::{
+    Materialization, RevisionId, Run, RunState, RunWait, Stale, StaleCause, Window, WorkItem,
+};
+use berth_types::time::Timestamp;
+
+use self::notify::notify_stale;
+use self::repair::check_rebuilds;
+use self::start::{auto_rebuilds, recheck_queued, start_later};
+use super::edges::{
+    count_readers, dependents_of_window, has_changed_since, inputs_of, readers_of, revisions_reading,
+};
+use super::{ALL_WINDOWS, materializations, rebuilds_of, runs_for, tables};
+use crate::store::Change;
+use crate::{runs, triggers};
+
+/// Re-evaluates all pending time windows of a dataset after its job, or its links to other datasets, have
+/// changed.
+pub(crate) fn recheck_dataset(cx: &mut Change<'_>, dataset: DatasetHandle) {
+    recheck_windows(cx, dataset, ALL_WINDOWS);
+    recheck_queued(cx, dataset);
+}
+
+/// Enqueues a `Check` for each window in the range that has a pending run or repair, and a `Start` for each
+/// stale one if the job rebuilds those.
+pub(crate) fn recheck_windows(cx: &mut Change<'_>, dataset: DatasetHandle, mut numbers: Range<u32>) {
+    let rebuilds = auto_rebuilds(cx, dataset);
+    while let Some(window) = first_to_recheck(cx, dataset, numbers.clone()) {
+        if !cx.has_budget() {
+            return cx.enqueue_work(WorkItem::Recheck { from: window, until: numbers.end });
+        }
+        cx.spend_on_reads(4);
+        if runs_for(cx.state, window).next().is_some() || rebuilds_of(cx.state, window).next().is_some() {
+            cx.enqueue_work(WorkItem::Check(window));
+        }
+        if rebuilds && cx.state.is_stale(window) {
+            cx.enqueue_work(WorkItem::Start(window));
+        }
+        numbers.start = window.number + 1;
+    }
+}
+
+/// Returns the first window in the range that has a run, is part of a repair, or is stale and should be rebuilt.
+fn first_to_recheck(cx: &Change<'_>, dataset: DatasetHandle, numbers: Range<u32>) -> Option<Window> {
+    let Range { start, end } = Window::range(dataset, numbers.clone());
+    let rebuild = cx.state.tables.rebuilds().range((start, 0)..(end, 0)).next();
+    let run = cx.state.index.runs_of_window().range((start, RunHandle(0))..(end, RunHandle(0))).next();
+    let stale = cx.state.stale_in(dataset, numbers).next().filter(|_| auto_rebuilds(cx, dataset));
+    [rebuild.map(|(key, _)| key.0), run.map(|key| key.0), stale].into_iter().flatten().min()
+}
+
+/// Calls `visit` for each dataset revision that reads `input`, beginning with `from`. If the budget runs out,
+/// returns the revision with which to continue.
+fn visit_readers(
+    cx: &mut Change<'_>,
+    input: DatasetHandle,
+    mut from: RevisionId,
+    mut visit: impl FnMut(&mut Change<'_>, RevisionId),
+) -> Option<RevisionId> {
+    loop {
+        let reader = revisions_reading(cx.state, input, from).next()?;
+        if !cx.has_budget() {
+            return Some(reader);
+        }
+        cx.spend_on_reads(cx.state.revision(reader.dataset, reader.number).reads.len());
+        visit(cx, reader);
+        from = match reader.number.checked_add(1) {
+            Some(number) => RevisionId { number, ..reader },
+            None => RevisionId { dataset: DatasetHandle(reader.dataset.0 + 1), number: 0 },
+        };
+    }
+}
+
+pub(crate) fn mark_readers(cx: &mut Change<'_>, input: Window, from: RevisionId) {
+    let rest = visit_readers(cx, input.dataset, from, |cx, reader| {
+        let readers = [reader];
+        cx.spend_on_reads(count_readers(cx.state, input, &readers));
+        let dependents = dependents_of_window(cx.state, input, &readers);
+        let outdated: Vec<(Window, Timestamp)> =
+            dependents.filter(|(_, started)| has_changed_since(cx.state, input, *started)).collect();
+        for (window, started) in outdated {
+            mark_stale(cx, window, Stale { since: started, cause: StaleCause::Input(input) });
+        }
+    });
+    if let Some(from) = rest {
+        cx.enqueue_work(WorkItem::MarkReaders { window: input, from });
+    }
+}
+
+fn mark_readers_later(cx: &mut Change<'_>, window: Window) {
+    cx.enqueue_work(WorkItem::MarkReaders { window, from: RevisionId::FIRST });
+}
+
+fn wake_readers_later(cx: &mut Change<'_>, window: Window, starts: bool) {
+    cx.enqueue_work(WorkItem::Wake { window, starts, from: RevisionId::FIRST });
+}
+
+/// Marks a dataset's time window as stale, and enqueues a work item to propagate this to its downstream
+/// windows.
+fn mark_stale(cx: &mut Change<'_>, window: Window, stale: Stale) {
+    let before = cx.state.tables.stale().get(&window).copied();
+    if before.is_none_or(|before| before.since < stale.since) {
+        tables::stale::insert(cx.state, window, stale);
+    }
+    if before.is_none() {
+        mark_readers_later(cx, window);
+        notify_stale(cx, window);
+    }
+}
+
+pub(crate) fn wake_readers(cx: &mut Change<'_>, input: Window, starts: bool, from: RevisionId) {
+    // An input that a user marked as fresh, without a run producing it, does not trigger runs for missing
+    // downstream windows.
+    let has_run =
+        materializations(cx.state, input).iter().any(|record| record.run != Materialization::ACCEPTED);
+    let rest = visit_readers(cx, input.dataset, from, |cx, reader| {
+        let ranges: Vec<Range<u32>> =
+            readers_of(cx.state, input, &[reader]).map(|(_, numbers, _)| numbers).collect();
+        for numbers in ranges {
+            if starts && has_run {
+                start_later(cx, reader.dataset, numbers.clone());
+            }
+            recheck_windows(cx, reader.dataset, numbers);
+        }
+    });
+    if let Some(from) = rest {
+        return cx.enqueue_work(WorkItem::Wake { window: input, starts, from });
+    }
+    if let Some(job) = cx.state.dataset(input.dataset).job {
+        // These are the logical dates whose runs materialize the window.
+        let Range { start, end } =
+            cx.state.grid(input.dataset).range_of(&(input.number + 1..input.number + 3));
+        triggers::wake_downstream(cx, job, start..=end);
+    }
+}
+
+fn spend_on_inputs(cx: &mut Change<'_>, window: Window) {
+    cx.spend_on_reads(inputs_of(cx.state, window, cx.state.dataset(window.dataset).revision).count());
+}
+
+/// Returns the ID of the repair that supersedes this run. Repairs use the latest job version, so a new run
+/// of an older version must not start on a time window that is being repaired.
+pub(crate) fn superseding_repair(cx: &Change<'_>, run: &Run) -> Option<u64> {
+    let target = run
+        .target
+        .as_ref()
+        .filter(|_| run.retries.is_none() && run.version != cx.state.job(run.job).version)?;
+    rebuilds_of(cx.state, target.window).next().map(|(id, _)| id)
+}
+
+pub(crate) fn check_window(cx: &mut Change<'_>, window: Window) {
+    spend_on_inputs(cx, window);
+    let runs: Vec<RunHandle> = runs_for(cx.state, window).collect();
+    cx.spend_on_reads(runs.len());
+    for handle in runs {
+        if cx.state.run(handle).state != RunState::Waiting(RunWait::Inputs) {
+            continue;
+        }
+        if cx.has_budget() { runs::admit(cx, handle) } else { cx.enqueue_work(WorkItem::Admit(handle)) }
+    }
+    check_rebuilds(cx, window);
+    runs::wake_window_waiters(cx, window);
+}

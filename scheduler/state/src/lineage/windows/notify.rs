@@ -1,0 +1,142 @@
+//! Notifications about stale windows, rebuilt windows and finished repairs.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use berth_types::id::DatasetHandle;
+use berth_types::job_spec::NotificationTrigger;
+use berth_types::model::{
+    BatchState, DatasetEvent, NotificationEvent, RebuildState, Repair, StaleCause, Window,
+};
+use berth_types::time::Millis;
+use berth_types::time::window::format::to_template;
+
+use super::start::auto_rebuilds;
+use crate::lineage::edges::has_lost_input;
+use crate::lineage::{ALL_WINDOWS, rebuilds_in, rebuilds_of, rebuilds_of_dataset, tables};
+use crate::notifications;
+use crate::store::Change;
+
+/// Minimum interval between staleness notifications for a dataset that still has stale windows.
+const STALE_NOTIFY_INTERVAL: Millis = Millis::from_secs(3600);
+
+/// Sends a notification about a stale time window, unless it will be rebuilt automatically.
+pub(super) fn notify_stale(cx: &mut Change<'_>, window: Window) {
+    let has_failed =
+        cx.state.tables.stale().get(&window).is_some_and(|stale| stale.cause == StaleCause::Failed);
+    let is_rebuilt = auto_rebuilds(cx, window.dataset) && !has_failed && !has_lost_input(cx.state, window);
+    let recently_notified = || {
+        cx.state.dataset(window.dataset).notified + STALE_NOTIFY_INTERVAL > cx.now
+            && cx.state.stale_in(window.dataset, ALL_WINDOWS).nth(1).is_some()
+    };
+    if !is_rebuilt && rebuilds_of(cx.state, window).next().is_none() && !recently_notified() {
+        notify_stale_dataset(cx, window);
+    }
+}
+
+/// Handles notifications after a time window changes state within a repair. Sends one if the window was
+/// left stale, and another if the repair has now finished all windows of that dataset.
+pub(super) fn notify_rebuild_state(cx: &mut Change<'_>, id: u64, window: Window, state: RebuildState) {
+    if state == RebuildState::LeftStale && cx.state.is_stale(window) {
+        notify_stale(cx, window);
+    }
+    if state.is_finished() && first_unfinished(cx, id, window.dataset).is_none() {
+        notify_rebuilds_done(cx, id, window.dataset);
+    }
+}
+
+fn first_unfinished(cx: &Change<'_>, id: u64, dataset: DatasetHandle) -> Option<Window> {
+    let open = [RebuildState::Failed, RebuildState::Waiting, RebuildState::Ready, RebuildState::Running];
+    open.into_iter().find_map(|state| rebuilds_of_dataset(cx.state, id, state, dataset).next())
+}
+
+fn notify_rebuilds_done(cx: &mut Change<'_>, id: u64, dataset: DatasetHandle) {
+    let done = || rebuilds_of_dataset(cx.state, id, RebuildState::Done, dataset);
+    let ends = done().next().zip(done().next_back());
+    if let Some((first, last)) = ends {
+        notify_rebuilt(cx, dataset, &(first.number..last.number + 1));
+    }
+}
+
+fn notify_stale_dataset(cx: &mut Change<'_>, window: Window) {
+    let (dataset, now) = (window.dataset, cx.now);
+    tables::datasets::update(cx.state, &dataset, |dataset| dataset.notified = now);
+    let (name, reason) =
+        (cx.state.grid(dataset).name(&window.numbers()), cx.state.stale_reason(window).unwrap_or_default());
+    let command = format!("berth repair {} --stale --dry-run", cx.state.dataset_name(dataset));
+    notify_data(
+        cx,
+        dataset,
+        &window.numbers(),
+        NotificationTrigger::Stale,
+        format!("has stale windows, such as {name}: {reason}"),
+        command,
+    );
+}
+
+pub(super) fn notify_rebuilt(cx: &mut Change<'_>, dataset: DatasetHandle, numbers: &Range<u32>) {
+    let name = cx.state.grid(dataset).name(numbers);
+    let command = format!("berth lineage {} --window {name}", cx.state.dataset_name(dataset));
+    notify_data(
+        cx,
+        dataset,
+        numbers,
+        NotificationTrigger::Rebuilt,
+        format!("has new data for {name}"),
+        command,
+    );
+}
+
+pub(crate) fn notify_repair_ended(cx: &mut Change<'_>, id: u64, state: BatchState, repair: &Repair) {
+    cx.spend_on_reads(cx.state.rebuilds(id).count());
+    let open = cx.state.rebuilds(id).filter(|(_, state)| !state.is_finished());
+    let unfinished: BTreeSet<DatasetHandle> = open.map(|(window, _)| window.dataset).collect();
+    for dataset in unfinished {
+        notify_rebuilds_done(cx, id, dataset);
+        let left = first_unfinished(cx, id, dataset)
+            .filter(|window| dataset != repair.dataset && cx.state.is_stale(*window));
+        left.into_iter().for_each(|window| notify_stale_dataset(cx, window));
+    }
+    let count = |state| rebuilds_in(cx.state, id, state).count();
+    let (word, done, left) = (state.as_str(), count(RebuildState::Done), count(RebuildState::LeftStale));
+    let (all, failed) = (cx.state.rebuilds(id).count() - left, count(RebuildState::Failed));
+    let message = format!(
+        "finished repair {id} ({word}): {done} of {all} windows rebuilt, {failed} failed, \
+             {left} more left stale"
+    );
+    notify_data(
+        cx,
+        repair.dataset,
+        &(repair.from..repair.until),
+        NotificationTrigger::RepairEnded,
+        message,
+        format!("berth batch show {id}"),
+    );
+}
+
+fn notify_data(
+    cx: &mut Change<'_>,
+    dataset: DatasetHandle,
+    numbers: &Range<u32>,
+    trigger: NotificationTrigger,
+    message: String,
+    command: String,
+) {
+    let Some(job) = cx.state.dataset(dataset).job else { return };
+    let Range { start: from, end: until } = cx.state.grid(dataset).range_of(numbers);
+    let outputs =
+        cx.state.current_revision(dataset).writes.iter().map(|write| to_template(&write.uri)).collect();
+    notifications::notify(
+        cx,
+        job,
+        &NotificationEvent::Data(Arc::new(DatasetEvent {
+            trigger,
+            from,
+            until,
+            outputs,
+            description: message,
+            command,
+        })),
+    );
+}

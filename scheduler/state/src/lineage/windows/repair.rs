@@ -1,0 +1,181 @@
+//! Repairs: batches that rebuild time windows. A repair marks all of its windows as stale up front.
+//! Runs never start on stale inputs, so each window is rebuilt exactly once, in dependency order.
+
+use berth_types::command::RepairRequest;
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::id::{RunHandle, RunId};
+use berth_types::model::{
+    Batch, BatchState, BatchWork, PARALLEL_DEFAULT, Rebuild, RebuildState, Repair, RunCause, Stale,
+    StaleCause, TenantScope, Window, WorkItem,
+};
+
+use super::notify::{notify_rebuild_state, notify_stale};
+use super::start::run_window;
+use super::{mark_readers_later, spend_on_inputs, wake_readers_later};
+use crate::lineage::edges::{has_lost_input, writer_of};
+use crate::lineage::plan::RepairPlan;
+use crate::lineage::{
+    is_fresh, is_materialized, materializations, rebuilds_in, rebuilds_of, runs_for, tables,
+};
+use crate::store::Change;
+use crate::{store, triggers};
+
+pub(crate) fn repair(cx: &mut Change<'_>, request: &RepairRequest) -> Result<Reply, Rejection> {
+    let plan = RepairPlan::new(cx.state, request, cx.now)?;
+    let id = add_repair(cx, &plan, request.scope, request.max_parallel)?;
+    mark_plan(cx, &plan, (!request.only_stale).then_some(StaleCause::Repair(id)));
+    Ok(Reply::BatchStarted { id })
+}
+
+/// Starts a repair that covers a retried run's time window and everything downstream. The retry serves as
+/// the repair's first rebuild.
+pub(crate) fn repair_after(
+    cx: &mut Change<'_>,
+    handle: RunHandle,
+    scope: TenantScope,
+) -> Result<(), Rejection> {
+    let run = cx.state.run(handle);
+    let Some((window, run)) = run.target.as_ref().map(|target| (target.window, run.id)) else {
+        return Ok(());
+    };
+    let plan = RepairPlan::from_windows(cx.state, vec![window], scope)?;
+    let id = add_repair(cx, &plan, scope, PARALLEL_DEFAULT)?;
+    set_rebuild(cx, id, window, RebuildState::Running, Some(run));
+    mark_plan(cx, &plan, None);
+    Ok(())
+}
+
+pub(crate) fn requeue_failed_windows(cx: &mut Change<'_>, id: u64) {
+    for window in rebuilds_in(cx.state, id, RebuildState::Failed).collect::<Vec<_>>() {
+        set_rebuild(cx, id, window, RebuildState::Ready, None);
+    }
+}
+
+/// Releases the unfinished windows of a cancelled repair.
+pub(crate) fn abandon_rebuilds(cx: &mut Change<'_>, id: u64) {
+    for (window, state) in cx.state.rebuilds(id).filter(|(_, state)| !state.is_finished()).collect::<Vec<_>>()
+    {
+        if state == RebuildState::Running {
+            set_rebuild(cx, id, window, RebuildState::Waiting, None);
+        }
+        if !is_materialized(cx.state, window) {
+            wake_readers_later(cx, window, false);
+        }
+    }
+}
+
+/// Updates the state of a window in every repair that includes it. The window is done once it is fresh,
+/// regardless of which run materialized it.
+pub(super) fn check_rebuilds(cx: &mut Change<'_>, window: Window) {
+    let rebuilds: Vec<(u64, Rebuild)> = rebuilds_of(cx.state, window).collect();
+    for (id, Rebuild { state, run }) in rebuilds {
+        spend_on_inputs(cx, window);
+        let is_active = runs_for(cx.state, window).any(|active| Some(cx.state.run(active).id) == run);
+        let has_failed = run.is_some_and(|run| {
+            materializations(cx.state, window).iter().all(|record| record.run != run)
+                || cx.state.run_result(run).is_some_and(|reason| !reason.is_success())
+        });
+        let next = match cx.state.blocker_of_new_run(window) {
+            _ if is_active => RebuildState::Running,
+            _ if is_fresh(cx.state, window) => RebuildState::Done,
+            _ if cx.state.dataset(window.dataset).job.is_none() => RebuildState::LeftStale,
+            _ if window.dataset != repair_by_id(cx, id).dataset && has_lost_input(cx.state, window) => {
+                RebuildState::LeftStale
+            }
+            _ if has_failed => RebuildState::Failed,
+            Some(_) => RebuildState::Waiting,
+            None => RebuildState::Ready,
+        };
+        if next != state {
+            set_rebuild(cx, id, window, next, run);
+            notify_rebuild_state(cx, id, window, next);
+            cx.enqueue_work(WorkItem::Batch(id));
+        }
+    }
+}
+
+/// Requests at most one run, and returns the repair's new state.
+pub(crate) fn advance_repair(cx: &mut Change<'_>, id: u64, repair: &Batch) -> BatchState {
+    let running = rebuilds_in(cx.state, id, RebuildState::Running).count();
+    cx.spend_on_reads(running);
+    let first = |state| rebuilds_in(cx.state, id, state).next();
+    match first(RebuildState::Ready) {
+        _ if cx.state.rebuilds(id).all(|(_, state)| state.is_finished()) => BatchState::Succeeded,
+        _ if repair.state == BatchState::Paused => BatchState::Paused,
+        Some(window) if running < repair.max_parallel as usize => {
+            rebuild(cx, id, window);
+            BatchState::Running
+        }
+        _ if running > 0 => BatchState::Running,
+        _ if first(RebuildState::Failed).is_some() => BatchState::Failed,
+        _ => BatchState::Waiting,
+    }
+}
+
+fn rebuild(cx: &mut Change<'_>, id: u64, window: Window) {
+    // Another repair may have blocked the window since it became ready.
+    if cx.state.blocker_of_new_run(window).is_some() {
+        set_rebuild(cx, id, window, RebuildState::Waiting, None);
+    } else {
+        let run = run_window(cx, window, |at| RunCause::Repair { id, at });
+        set_rebuild(cx, id, window, RebuildState::Running, Some(run));
+    }
+    cx.enqueue_work(WorkItem::Batch(id));
+}
+
+fn add_repair(
+    cx: &mut Change<'_>,
+    plan: &RepairPlan,
+    scope: TenantScope,
+    max_parallel: u32,
+) -> Result<u64, Rejection> {
+    let RepairPlan { dataset, ref numbers, .. } = *plan;
+    let job = cx.state.dataset(dataset).job.ok_or_else(|| {
+        Rejection::Invalid("cannot repair time windows that the job no longer produces".into())
+    })?;
+    let repair = Repair { dataset, from: numbers.start, until: numbers.end, scope };
+    let id = triggers::add_batch(cx, job, max_parallel, BatchWork::Repair(repair))?;
+    let rebuilds: Vec<(Window, RebuildState)> = plan.rebuilds(cx.state, scope).collect();
+    for (window, state) in rebuilds {
+        set_rebuild(cx, id, window, state, None);
+        cx.enqueue_work(WorkItem::Check(window));
+    }
+    Ok(id)
+}
+
+/// Marks the time windows in a repair plan as stale. The windows that the user selected, as opposed to
+/// those downstream of them, are marked only if `selected_cause` is set.
+fn mark_plan(cx: &mut Change<'_>, plan: &RepairPlan, selected_cause: Option<StaleCause>) {
+    let since = store::unique_timestamp(cx);
+    for (&window, input) in &plan.windows {
+        let has_data = is_materialized(cx.state, window) || writer_of(cx.state, window).is_some();
+        if let Some(cause) = input.map(StaleCause::Input).or(selected_cause).filter(|_| has_data) {
+            tables::stale::insert(cx.state, window, Stale { since, cause });
+            notify_stale(cx, window);
+            if !plan.is_complete {
+                mark_readers_later(cx, window);
+            }
+        }
+    }
+}
+
+fn repair_by_id<'a>(cx: &'a Change<'_>, id: u64) -> &'a Repair {
+    cx.state
+        .tables
+        .batches()
+        .get(&id)
+        .and_then(Batch::repair)
+        .expect("a repair exists as long as its rebuilds do")
+}
+
+fn set_rebuild(cx: &mut Change<'_>, id: u64, window: Window, state: RebuildState, run: Option<RunId>) {
+    tables::rebuilds::insert(cx.state, (window, id), Rebuild { state, run });
+}
+
+/// Deletes the windows of a repair whose record is evicted.
+pub(crate) fn delete_rebuilds(cx: &mut Change<'_>, id: u64) {
+    for (window, _) in cx.state.rebuilds(id).collect::<Vec<_>>() {
+        tables::rebuilds::remove(cx.state, &(window, id));
+        cx.spend_on_reads(2);
+    }
+}

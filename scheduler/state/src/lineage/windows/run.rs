@@ -1,0 +1,189 @@
+//! Updates the lineage state of a dataset's time window when its run starts or finishes.
+
+use std::collections::BTreeMap;
+
+use berth_types::id::{JobHandle, RunHandle};
+use berth_types::job_spec::{JobSpec, ProgramSpec, TaskRole};
+use berth_types::model::{
+    AttemptState, Cost, DataVersion, Materialization, Run, RunCause, Stale, StaleCause, Step, StepState,
+    TargetWindow, Window, WorkItem,
+};
+use berth_types::resources::CPU;
+use berth_types::time::{Millis, Timestamp};
+
+use super::link::{find_dataset, intern_revision};
+use super::notify::notify_rebuilt;
+use super::record::record_materialization;
+use super::{mark_readers_later, mark_stale, wake_readers_later};
+use crate::lineage::blocker::{Blocker, blocker, uris_to_check};
+use crate::lineage::edges::{has_changed_since, inputs_of};
+use crate::lineage::{is_materialized, materializations, rebuilds_of, tables};
+use crate::store::Change;
+use crate::{State, runs, store};
+
+/// Number of an array's tasks that are sampled to estimate its cost.
+const COST_SAMPLE_SIZE: u32 = 16;
+
+/// Returns the time window that a run materializes: the last one that ends at or before the run's logical
+/// date.
+pub(crate) fn target_window_for(
+    cx: &mut Change<'_>,
+    job: JobHandle,
+    spec: &JobSpec,
+    logical_date: Timestamp,
+) -> Option<TargetWindow> {
+    let dataset = find_dataset(cx, job, spec.data.as_ref()?)?;
+    let window = Window { dataset, number: cx.state.grid(dataset).before(logical_date) };
+    Some(TargetWindow { window, revision: intern_revision(cx, dataset, spec), started: None })
+}
+
+/// Returns the reason a run cannot be retried yet. Retries adopted after a restore have already started and
+/// are never blocked.
+pub(crate) fn blocker_of_target(cx: &Change<'_>, target: TargetWindow) -> Option<Blocker> {
+    blocker(cx.state, target.window, target.revision).filter(|_| !cx.is_adopting)
+}
+
+/// Marks a run's time window as in progress. If a retry reuses results of earlier tasks, the run keeps its
+/// original start time, because it still depends on the inputs those tasks read.
+pub(crate) fn begin_window(cx: &mut Change<'_>, handle: RunHandle) {
+    let run = cx.state.run(handle);
+    let Some(&target) = run.target.as_deref() else { return };
+    if target.started.is_none() || working_steps(cx.state, run).all(|step| step.succeeded == 0) {
+        let started = Some(store::unique_timestamp(cx));
+        runs::set_target(cx, handle, TargetWindow { started, ..target });
+    }
+}
+
+/// Returns true if this is a wait step that has nothing to wait for, because other jobs have already
+/// materialized all the inputs that its conditions refer to.
+pub(crate) fn is_wait_satisfied(cx: &Change<'_>, step: &Step) -> bool {
+    let ProgramSpec::Wait(wait) = &cx.state.task_spec(step).program else { return false };
+    let run = cx.state.run(step.run);
+    wait.conditions
+        .iter()
+        .all(|condition| uris_to_check(cx.state, run, condition).is_some_and(|uris| uris.is_empty()))
+}
+
+pub(crate) fn end_window(cx: &mut Change<'_>, handle: RunHandle, succeeded: bool) {
+    let run = cx.state.run(handle);
+    let Some(&TargetWindow { window, revision, started }) = run.target.as_deref() else { return };
+    let no_downstream =
+        run.no_downstream && !matches!(run.cause, RunCause::Inputs { .. } | RunCause::Repair { .. });
+    let was_last_writer =
+        materializations(cx.state, window).last().is_some_and(|record| record.run == run.id);
+    let has_written =
+        is_materialized(cx.state, window) && working_steps(cx.state, run).any(|step| step.attempts > 0);
+    let spec = cx.state.spec(run.spec);
+    // A run with parameters of its own may write only part of what the job's automatic runs do.
+    let is_partial = runs::is_variant(cx.state, run) && (spec.schedule.is_some() || spec.after.is_some());
+    let is_complete = succeeded && !is_partial && has_written_outputs(cx.state, run);
+    let has_tried = |step: &Step| step.attempts > 0 && !cx.state.task_spec(step).flow.outputs.is_empty();
+    let is_damaged = !succeeded || (!is_partial && cx.state.task_steps(run).any(has_tried));
+    cx.enqueue_work(WorkItem::Check(window));
+    let Some(started) = started else { return };
+    wake_readers_later(cx, window, !no_downstream);
+    if is_complete {
+        record_success(cx, handle, window, revision, started);
+    } else if was_last_writer || (has_written && is_damaged) {
+        mark_stale(cx, window, Stale { since: Timestamp(0), cause: StaleCause::Failed });
+    } else if !is_materialized(cx.state, window) {
+        tables::stale::remove(cx.state, &window);
+    }
+}
+
+fn record_success(cx: &mut Change<'_>, handle: RunHandle, window: Window, revision: u16, started: Timestamp) {
+    let ended = store::unique_timestamp(cx);
+    let run = cx.state.run(handle);
+    let (job_version, data_version) =
+        (u32::try_from(run.version).unwrap_or(u32::MAX), data_version_of(cx.state, run));
+    let record = Materialization {
+        slot: window.slot(),
+        revision,
+        job_version,
+        run: run.id,
+        started,
+        ended,
+        data_version,
+    };
+    let cost = cost_of(cx.state, run);
+    tables::datasets::update(cx.state, &window.dataset, |dataset| {
+        let mean = |old: u64, new: u64| if old == 0 { new } else { old.midpoint(old.midpoint(new)) };
+        dataset.cost = Cost {
+            duration: Millis(mean(dataset.cost.duration.0, cost.duration.0)),
+            core_ms: mean(dataset.cost.core_ms, cost.core_ms),
+        };
+    });
+    // Skip the notification during a repair, which sends a single one for all windows of a dataset.
+    if is_materialized(cx.state, window) && rebuilds_of(cx.state, window).next().is_none() {
+        notify_rebuilt(cx, window.dataset, &window.numbers());
+    }
+    record_materialization(cx, window, record);
+    mark_readers_later(cx, window);
+    if cx.state.tables.stale().get(&window).is_some_and(|stale| stale.since < started) {
+        tables::stale::remove(cx.state, &window);
+    }
+    let changed =
+        inputs_of(cx.state, window, revision).find(|(input, _)| has_changed_since(cx.state, *input, started));
+    if let Some((input, _)) = changed {
+        mark_stale(cx, window, Stale { since: started, cause: StaleCause::Input(input) });
+    }
+    if cx.state.is_stale(window) {
+        cx.enqueue_work(WorkItem::Start(window));
+    }
+}
+
+/// Returns true if a task has succeeded, and each output that tasks declare has a writer that succeeded.
+fn has_written_outputs(state: &State, run: &Run) -> bool {
+    let has_worked =
+        |step: &Step| step.state == StepState::Succeeded || (step.succeeded > 0 && step.failed == 0);
+    let mut is_written: BTreeMap<u16, bool> = BTreeMap::new();
+    for step in state.task_steps(run) {
+        for output in &state.task_spec(step).flow.outputs {
+            *is_written.entry(*output).or_default() |= has_worked(step);
+        }
+    }
+    let can_write = |step: &&Step| {
+        let task = state.task_spec(step);
+        task.role == TaskRole::Main && (task.control().is_none() || task.child_job().is_some())
+    };
+    let mut work = working_steps(state, run).filter(can_write).peekable();
+    // A job that only waits stands for data that something else writes.
+    let only_waits = work.peek().is_none();
+    is_written.into_values().all(|is_written| is_written)
+        && if only_waits { state.task_steps(run).any(has_worked) } else { work.any(has_worked) }
+}
+
+/// Returns the steps of a run, excluding wait steps.
+fn working_steps<'a>(state: &'a State, run: &Run) -> impl DoubleEndedIterator<Item = &'a Step> + use<'a> {
+    state.task_steps(run).filter(|step| !matches!(state.task_spec(step).program, ProgramSpec::Wait(_)))
+}
+
+/// Returns the `version` or `data_version` output of the last non-array task that has one.
+fn data_version_of(state: &State, run: &Run) -> DataVersion {
+    let mut outputs =
+        working_steps(state, run).rev().filter(|step| step.size == 1).flat_map(|step| state.outputs_of(step));
+    let text = outputs
+        .find_map(|outputs| outputs.values("version").last().or(outputs.values("data_version").last()));
+    text.map(|text| DataVersion::of(text)).unwrap_or_default()
+}
+
+fn cost_of(state: &State, run: &Run) -> Cost {
+    let mut cost = Cost::default();
+    for step in working_steps(state, run).filter(|step| step.size > 0) {
+        let sample = step.size.min(COST_SAMPLE_SIZE);
+        let attempts =
+            (0..sample).filter_map(|index| state.tables.attempts().get(state.latest_attempt(step, index)?));
+        let durations = attempts.filter_map(|attempt| match attempt.state {
+            AttemptState::Ended { at, .. } => Some(at.since(attempt.placed)),
+            AttemptState::Starting | AttemptState::Running | AttemptState::Stopping(_) => None,
+        });
+        let mean = durations.fold(Millis(0), |sum, duration| sum + duration).0 / u64::from(sample);
+        let cpu_milli = state.task_spec(step).resources.get(CPU).copied().unwrap_or_default();
+        cost.duration = cost.duration + Millis(mean);
+        cost.core_ms = cost
+            .core_ms
+            .saturating_add(mean.saturating_mul(cpu_milli).saturating_mul(step.size.into()) / 1000);
+    }
+    // Steps may have run in parallel, so cap the sum at the run's elapsed time.
+    Cost { duration: cost.duration.min(state.time().since(run.created)), ..cost }
+}

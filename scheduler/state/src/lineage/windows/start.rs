@@ -1,0 +1,141 @@
+//! Starts runs when inputs are materialized: for missing windows, and for stale windows if the job sets
+//! `on_stale: rebuild`.
+
+use std::ops::Range;
+
+use berth_types::id::{DatasetHandle, RunId};
+use berth_types::model::{Materialization, PostponedWork, RunCause, Window, WorkItem};
+use berth_types::time::Timestamp;
+
+use super::spend_on_inputs;
+use crate::lineage::blocker::Blocker;
+use crate::lineage::edges::{has_lost_input, inputs_of};
+use crate::lineage::{ALL_WINDOWS, is_materialized, materializations, rebuilds_of, tables};
+use crate::runs::RunRequest;
+use crate::store::Change;
+use crate::{runs, store};
+
+/// Maximum number of queued windows per dataset. Additional windows stay missing until a repair selects them.
+const QUEUED_MAX: u32 = 100_000;
+
+/// Returns the time windows in the range for which the job may start a run automatically.
+fn start_candidates(
+    cx: &Change<'_>,
+    dataset: DatasetHandle,
+    numbers: Range<u32>,
+) -> impl Iterator<Item = Window> {
+    let job = cx.state.dataset(dataset).job.map(|job| cx.state.job(job));
+    let by_inputs = job.is_some_and(|job| cx.state.spec(job.spec).is_input_triggered());
+    let all = by_inputs.then(|| numbers.clone().map(move |number| Window { dataset, number }));
+    let missing = all.into_iter().flatten().filter(|window| !is_materialized(cx.state, *window));
+    missing
+        .chain(auto_rebuilds(cx, dataset).then(|| cx.state.stale_in(dataset, numbers)).into_iter().flatten())
+}
+
+/// Enqueues a `Start` for each candidate in the range. If the tenant's work queue is full, missing windows stay
+/// missing until a repair selects them.
+pub(super) fn start_later(cx: &mut Change<'_>, dataset: DatasetHandle, numbers: Range<u32>) {
+    if store::is_queue_full(cx, cx.state.dataset(dataset).tenant) {
+        return;
+    }
+    cx.spend_on_reads(numbers.len());
+    let windows: Vec<Window> = start_candidates(cx, dataset, numbers).collect();
+    windows.into_iter().for_each(|window| cx.enqueue_work(WorkItem::Start(window)));
+}
+
+pub(crate) fn start_window(cx: &mut Change<'_>, window: Window) {
+    spend_on_inputs(cx, window);
+    let is_blocked = || cx.state.blocker_of_new_run(window).is_some_and(|blocker| blocker != Blocker::NoJob);
+    if rebuilds_of(cx.state, window).next().is_some() || is_blocked() || !needs_run(cx, window) {
+        return;
+    }
+    cx.spend_on_reads(cx.state.dataset(window.dataset).job.map_or(0, |job| runs::busy_cost(cx.state, job)));
+    if may_start(cx, window.dataset) && !postpone_queue_if_full(cx, window.dataset) {
+        run_window(cx, window, |at| RunCause::Inputs { at });
+    } else if cx.state.dataset(window.dataset).queued < QUEUED_MAX
+        && tables::queued_windows::insert(cx.state, window, ()).is_none()
+    {
+        tables::datasets::update(cx.state, &window.dataset, |dataset| dataset.queued += 1);
+    }
+}
+
+pub(crate) fn recheck_queued(cx: &mut Change<'_>, dataset: DatasetHandle) {
+    if cx.state.dataset(dataset).queued > 0 {
+        cx.enqueue_work(WorkItem::StartQueued(dataset));
+    }
+}
+
+/// Starts a run for one queued time window, and enqueues a work item for the next. If the job no longer
+/// exists, the window is dropped.
+pub(crate) fn start_queued(cx: &mut Change<'_>, dataset: DatasetHandle) {
+    let first = cx
+        .state
+        .tables
+        .queued_windows()
+        .range(Window::range(dataset, ALL_WINDOWS))
+        .next()
+        .map(|(window, ())| *window);
+    let Some(window) = first.filter(|_| may_start(cx, dataset) || cx.state.dataset(dataset).job.is_none())
+    else {
+        return;
+    };
+    if postpone_queue_if_full(cx, dataset) {
+        return;
+    }
+    tables::queued_windows::remove(cx.state, &window);
+    tables::datasets::update(cx.state, &dataset, |dataset| dataset.queued -= 1);
+    start_window(cx, window);
+    recheck_queued(cx, dataset);
+}
+
+fn postpone_queue_if_full(cx: &mut Change<'_>, dataset: DatasetHandle) -> bool {
+    let record = cx.state.dataset(dataset);
+    runs::postpone_if_full(cx, record.tenant, record.job, PostponedWork::StartQueued(dataset))
+}
+
+pub(super) fn auto_rebuilds(cx: &Change<'_>, dataset: DatasetHandle) -> bool {
+    let spec = cx.state.dataset(dataset).job.map(|job| cx.state.spec(cx.state.job(job).spec));
+    spec.and_then(|spec| spec.data.as_ref()).is_some_and(|data| data.rebuilds)
+}
+
+/// Creates a run for a time window that is no longer blocked. Jobs that list this job in `after` are
+/// triggered only the first time that a window is materialized.
+pub(super) fn run_window(
+    cx: &mut Change<'_>,
+    window: Window,
+    cause: impl FnOnce(Timestamp) -> RunCause,
+) -> RunId {
+    let job = cx.state.dataset(window.dataset).job.expect("runs start only for datasets that have a job");
+    let end = cx.state.grid(window.dataset).range(window.number).end;
+    let request = RunRequest {
+        no_downstream: is_materialized(cx.state, window),
+        ..RunRequest::new(cause(store::unique_timestamp(cx)), end)
+    };
+    runs::request_run(cx, job, request)
+}
+
+fn needs_run(cx: &Change<'_>, window: Window) -> bool {
+    let (state, dataset) = (&*cx.state, cx.state.dataset(window.dataset));
+    if start_candidates(cx, window.dataset, window.numbers()).next().is_none()
+        || !state.grid(window.dataset).has(window.number)
+    {
+        return false;
+    }
+    // A missing window gets a run only if its input was first produced after the job was linked to it.
+    // Repairing older data does not trigger a run.
+    let is_new =
+        |first: &Materialization| first.run != Materialization::ACCEPTED && first.ended > dataset.since;
+    if is_materialized(state, window) {
+        !has_lost_input(state, window)
+    } else {
+        inputs_of(state, window, dataset.revision)
+            .any(|(input, read)| !read.optional && materializations(state, input).first().is_some_and(is_new))
+    }
+}
+
+fn may_start(cx: &Change<'_>, dataset: DatasetHandle) -> bool {
+    cx.state.dataset(dataset).job.is_some_and(|handle| {
+        let job = cx.state.job(handle);
+        job.enabled && job.pause.is_none() && !runs::is_busy(cx.state, handle)
+    })
+}

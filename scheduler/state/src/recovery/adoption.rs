@@ -1,0 +1,30 @@
+//! The commands with which a restored cluster adopts the attempts that its nodes have reported.
+
+use berth_expression::COST_MAX;
+use berth_types::command::Command;
+use berth_types::model::Restore;
+
+use crate::State;
+use crate::runs::{DateFormatter, conditions};
+
+/// Maximum number of commands for one run's conditions. The rest are evaluated once the cluster has resumed, so that a
+/// run cannot hold up the restore.
+const ROUNDS_MAX: u32 = 16;
+/// Maximum number of results in one command.
+const RESULTS_MAX: usize = 1_000;
+
+/// Returns the next command, or `None` if there is nothing to adopt.
+pub fn adoption(state: &State, format_date: DateFormatter) -> Option<Command> {
+    let restore = state.restore().filter(Restore::is_adopting)?;
+    let replayed = restore.replayed.filter(|replayed| replayed.rounds < ROUNDS_MAX);
+    let pending = replayed.into_iter().flat_map(|replayed| conditions::pending_in(state, replayed.run));
+    let (mut results, mut spent) = (Vec::new(), 0);
+    for (result, cost) in conditions::evaluate_each(state, pending.take(RESULTS_MAX), format_date) {
+        results.push(result);
+        spent += cost;
+        if spent >= COST_MAX {
+            break;
+        }
+    }
+    Some(if results.is_empty() { Command::Adopt } else { Command::ResolveConditions(results) })
+}

@@ -1,0 +1,231 @@
+//! Dry run of `berth operator resume`. It applies the real commands to a copy of the state, so the prediction
+//! cannot diverge from the actual behavior.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::successors;
+
+use berth_types::command::reply::Applied;
+use berth_types::command::{Command, Envelope, Fire, Origin, RecoveredAttempt};
+use berth_types::id::{EntryId, NodeHandle, RunId};
+use berth_types::job_spec::Calendar;
+use berth_types::model::{
+    OutcomeKind, Packing, RecoveryState, Run, RunCause, RunState, Step, StepState, TaskState,
+};
+use berth_types::reason::SkipReason;
+use berth_types::time::Timestamp;
+
+use super::adoption;
+use crate::hooks::apply;
+use crate::runs::DateFormatter;
+use crate::triggers::due;
+use crate::{State, cluster, triggers};
+
+/// Maximum number of schedule and timer commands to simulate.
+const ROUNDS_MAX: usize = 1_000;
+
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Forecast {
+    /// Number of tasks that are still running and will continue.
+    pub running: u64,
+    /// Number of tasks that finished after the backup was taken and whose results the restored cluster will
+    /// adopt.
+    pub ended: u64,
+    /// Runs that were cancelled after the backup.
+    pub cancelled: BTreeSet<RunId>,
+    /// Runs that have tasks whose final result is not known to any node. Some of these tasks may have started
+    /// before the restore.
+    pub pending_runs: Vec<PendingRun>,
+    /// Jobs for which the attempts found on nodes do not match the backup, keyed by tenant and job name.
+    pub diverged_jobs: BTreeMap<(String, String), DivergedJob>,
+    /// Volume directories that the cluster does not recognize and leaves in place, as `(node name,
+    /// directory)`.
+    pub unknown_volumes: Vec<(String, String)>,
+    /// The scheduled times that are skipped after a promotion, keyed by tenant and job name.
+    pub skipped: BTreeMap<(String, String), SkippedTimes>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SkippedTimes {
+    pub first: Timestamp,
+    pub last: Timestamp,
+    pub count: u64,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PendingRun {
+    pub tenant: String,
+    pub job: String,
+    pub run: RunId,
+    pub logical_date: Timestamp,
+    /// The name of each task, with the number of its array indexes that will start. The number is 0 if the
+    /// task is still waiting for upstream tasks.
+    pub tasks: Vec<(String, u32)>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct DivergedJob {
+    /// The job is not in the backup.
+    pub unknown: bool,
+    /// Nodes have run a later version of the job than the one in the backup.
+    pub changed: bool,
+    /// A backfill of the job was started after the backup was taken, and will not be resumed.
+    pub backfill: bool,
+    /// Number of running tasks that will be stopped.
+    pub stopped: u64,
+    /// Number of finished tasks that will be missing from the history.
+    pub dropped: u64,
+}
+
+/// Predicts the effects of resuming the cluster at `now`.
+pub fn plan_resume(
+    before: &State,
+    calendar: &mut dyn Calendar,
+    format_date: DateFormatter,
+    now: Timestamp,
+    catch_up: bool,
+) -> Forecast {
+    let mut after = before.clone();
+    simulate(&mut after, Command::Resume { force: true, catch_up }, now);
+    while after.is_frozen()
+        && let Some(command) = adoption(&after, format_date)
+    {
+        simulate(&mut after, command, now);
+    }
+    let mut forecast = Forecast::default();
+    for (_, (_, recovered)) in before.tables.recovered().iter() {
+        forecast.count(&after, recovered);
+    }
+    for _ in 0..ROUNDS_MAX {
+        match due::fires(&after, calendar, now, usize::MAX) {
+            fires if !fires.is_empty() => {
+                let applied = simulate(&mut after, Command::Fire(fires.clone()), now);
+                fires.iter().for_each(|fire| forecast.count_skipped(&after, calendar, fire));
+                applied
+            }
+            _ if !after.index.runs_without_interval().is_empty() => {
+                let intervals = due::intervals(&after, calendar);
+                simulate(&mut after, Command::SetIntervals(intervals), now)
+            }
+            _ if due::advance_needed(&after, now) => simulate(&mut after, Command::Advance, now),
+            _ => break,
+        };
+    }
+    let active = after.index.active_runs().iter();
+    forecast.pending_runs =
+        active.filter_map(|(_, run)| pending_run(before, &after, after.run(*run))).collect();
+    for (node, dirs) in after.tables.unknown_volumes().iter() {
+        forecast.unknown_volumes.extend(dirs.iter().map(|dir| (after.node(*node).name.clone(), dir.clone())));
+    }
+    forecast
+}
+
+impl Forecast {
+    fn count_skipped(&mut self, after: &State, calendar: &mut dyn Calendar, fire: &Fire) {
+        let (job, mut previous) = (after.job(fire.job), fire.expected);
+        let when = after.spec(job.spec).schedule.as_ref().map(|schedule| &schedule.when);
+        for last in fire.decisions.iter().map(|decision| decision.logical_date) {
+            if let Some(outcome) = after.tables.outcomes().get(&(fire.job, last))
+                && outcome.kind == OutcomeKind::Skipped(SkipReason::Promotion)
+            {
+                let key = (after.tenant(job.tenant).name.clone(), job.name.clone());
+                let times = self.skipped.entry(key).or_insert_with(|| {
+                    // One decision can cover many times. Nodes may have reported runs for the earliest ones.
+                    let next = |at: &Timestamp| {
+                        calendar.next_after(when?, after.schedule_owner(job.tenant, &job.name, when?), *at)
+                    };
+                    let covered = successors(Some(previous), next).skip(1);
+                    let first = covered
+                        .take_while(|at| *at < last)
+                        .find(|at| !triggers::has_fired(after, fire.job, *at));
+                    SkippedTimes { first: first.unwrap_or(last), last, count: 0 }
+                });
+                times.last = times.last.max(last);
+                times.count += u64::from(outcome.count);
+            }
+            previous = last;
+        }
+    }
+
+    fn count(&mut self, after: &State, recovered: &RecoveredAttempt) {
+        let labels = &recovered.labels;
+        let job = after.tenant_named(&labels.tenant).and_then(|tenant| after.job_named(tenant, &labels.job));
+        // Ignore jobs that were updated after the backup, because their spec already reflects the operator's
+        // intent.
+        let old = job
+            .map(|job| after.job(job))
+            .filter(|job| after.restore().is_some_and(|restore| job.updated <= restore.as_of));
+        let changed =
+            old.zip(recovered.origin.as_ref()).is_some_and(|(job, origin)| origin.version > job.version);
+        let (adopted, live) = (after.tables.attempts().get(recovered.attempt).is_some(), recovered.is_live());
+        self.running += u64::from(adopted && live);
+        self.ended += u64::from(adopted && !live);
+        if adopted && recovered.is_cancelled() {
+            self.cancelled.insert(labels.run);
+        }
+        let cause = recovered.origin.as_ref().map(|origin| origin.cause);
+        let backfill =
+            matches!(cause, Some(RunCause::Backfill { id, .. }) if after.tables.batches().get(&id).is_none());
+        if changed || backfill || !adopted {
+            let diverged = self.diverged_jobs.entry((labels.tenant.clone(), labels.job.clone())).or_default();
+            diverged.unknown = job.is_none();
+            diverged.changed |= changed;
+            diverged.backfill |= backfill;
+            diverged.stopped += u64::from(!adopted && live);
+            diverged.dropped += u64::from(!adopted && !live);
+        }
+    }
+}
+
+fn pending_run(before: &State, after: &State, run: &Run) -> Option<PendingRun> {
+    let starting = |step: &Step| {
+        let open = after.index.open_tasks_of(step).map(|task| after.task(task));
+        let unrecovered = open.filter(|task| {
+            task.state == TaskState::Live
+                && task
+                    .latest_attempt()
+                    .is_some_and(|attempt| before.tables.recovered().get(&attempt).is_none())
+        });
+        let count = step.ready() + step.blocked + step.backoff + unrecovered.map(|_| 1).sum::<u32>();
+        (count > 0 || step.state == StepState::Waiting).then(|| (after.task_spec(step).name.clone(), count))
+    };
+    let tasks: Vec<(String, u32)> = after.task_steps(run).filter_map(starting).collect();
+    // Steps that are still waiting for upstream tasks cannot have started, so they do not count.
+    let starts = match run.state {
+        RunState::Active => tasks.iter().any(|(_, count)| *count > 0),
+        RunState::Waiting(_) => true,
+        RunState::Cancelling { runs_finally, .. } => runs_finally && !tasks.is_empty(),
+        RunState::Ended { .. } => false,
+    };
+    let job = after.job(run.job);
+    let (tenant, job) = (after.tenant(job.tenant).name.clone(), job.name.clone());
+    starts.then_some(PendingRun { tenant, job, run: run.id, logical_date: run.logical_date, tasks })
+}
+
+/// Applies a command to a copy of the state.
+pub fn simulate(state: &mut State, command: Command, time: Timestamp) -> Applied {
+    let (header, entry) = (state.tables.header, EntryId::default());
+    let envelope = Envelope {
+        feature_level: header.feature_level,
+        cluster_epoch: header.cluster_epoch,
+        term: entry.term,
+        time,
+        request: None,
+        actor: String::new(),
+        origin: Origin::Leader,
+        command,
+        from: String::new(),
+        audit_event: None,
+    };
+    apply(state, entry, envelope)
+}
+
+/// Sets a pool's packing strategy in a copy of the state, bypassing validation.
+pub fn assume_packing(state: &mut State, pool: &str, packing: Packing) {
+    cluster::set_packing(state, pool, packing);
+}
+
+/// Marks a node as fully recovered after a restore, meaning that the cluster has adopted all of its attempts.
+/// Only for use on a copy of the state.
+pub fn assume_recovered(state: &mut State, node: NodeHandle) {
+    cluster::set_recovery_state(state, node, RecoveryState::Adopted);
+}

@@ -1,0 +1,108 @@
+//! Jobs and their runs, steps, tasks and attempts: admission, control flow, retries, placement and retention.
+
+pub mod admission;
+mod affinity;
+pub mod assignment;
+mod charges;
+pub mod conditions;
+pub mod control;
+mod groups;
+mod history;
+mod index;
+mod invariants;
+pub(crate) mod job;
+pub mod metering;
+pub mod outcomes;
+pub mod outputs;
+mod queries;
+mod queue;
+mod records;
+mod results;
+mod retention;
+mod retry;
+mod rewind;
+mod run;
+pub mod semaphores;
+mod specs;
+mod tables;
+mod task;
+pub mod templates;
+#[cfg(test)]
+pub(crate) mod tests;
+mod volumes;
+
+pub use self::affinity::Affinity;
+pub use self::history::Details;
+pub use self::index::{NodeAllocation, QueueKey};
+pub use self::templates::instances::{Forecast, forecast_instances, instance_error};
+
+pub(crate) use self::admission::admit::{
+    ALL_DATES, admit, apply_overlap_policy, dispatch_queue, end_jitter, fill_free_slots, readmit,
+    set_intervals, start_run, wake_runs, wake_runs_from,
+};
+pub(crate) use self::admission::past::{depends_on_past, is_regular};
+pub(crate) use self::admission::{WAITING_MAX, busy_cost, has_too_many_waiting, is_busy};
+pub(crate) use self::affinity::volume_owners;
+pub(crate) use self::assignment::DateFormatter;
+pub(crate) use self::charges::{check_finished_runs, check_room_for_run_of, postpone_if_full};
+pub(crate) use self::control::approval::decide_approval;
+pub(crate) use self::control::child::sync_child;
+pub(crate) use self::control::lifecycle::{
+    check_awaited_date, start_control_tasks, time_out_control_task, wake_window_waiters,
+};
+pub(crate) use self::history::RunEnd;
+pub(crate) use self::invariants::{
+    check_run_transition, check_runs, cursors_are_monotonic, transitions_are_legal,
+};
+pub(crate) use self::job::control::{
+    delete_job, end_pause, pause_job, purge_deleted_job, remove_job, resolve_job,
+};
+pub(crate) use self::job::{continue_stopping, disable_job, register_and_start, stop_job, submit};
+pub(crate) use self::outcomes::record::record_skip;
+pub(crate) use self::outcomes::{
+    DateStatus, Timezone, are_tasks_done, date_sources, deciding_step, descendants, has_params,
+    has_task_succeeded, is_done, is_variant, required_tasks,
+};
+pub(crate) use self::records::{
+    assume_succeeded, clear_alerts, discard_attempt, forget_crashes, mark_outdated, mark_released,
+    mark_service_ready, raise_retry_count, record_alert, record_first_failure, record_job_health,
+    renumber_attempt, set_target, update_schedule,
+};
+pub(crate) use self::results::{item_upstream_steps, upstream_steps};
+pub(crate) use self::retention::{
+    DETAILS_RETENTION_MIN, SUMMARY_RETENTION, compact_expired_runs, compact_run, compact_step,
+    delete_summary, rearm_compaction, set_retention,
+};
+pub(crate) use self::retry::mark::mark_task;
+pub(crate) use self::retry::{continue_retry, retry_downstream, retry_run};
+pub(crate) use self::rewind::{rearm_run_timeouts, rewind_job, rewind_runs};
+pub(crate) use self::run::flow::{release_items, resolve_conditions};
+pub(crate) use self::run::kill::{kill_attempts_of, kill_run};
+pub(crate) use self::run::params::{inheritable, inherited_params, joined_params};
+pub(crate) use self::run::step::{open_queued_step, open_step, open_steps, open_with_size};
+pub(crate) use self::run::stop::{cancel_runs, existing_runs, is_caused_by_backfill, stop_reason, sweep_run};
+pub(crate) use self::run::timeout::{check_queue_timeout, times_out_at};
+pub(crate) use self::run::user::{restore_user_id, set_user_ids, skip_user_id};
+pub(crate) use self::run::{
+    RunRequest, cancel_run, cancel_run_with_id, check_run_capacity, create_run, dated_request, request_run,
+    request_run_with_id, run_id, spend_on_steps, sweep_step,
+};
+pub(crate) use self::semaphores::commands::{delete_semaphore, offer_permits, set_semaphore};
+pub(crate) use self::specs::{intern_spec, release_spec, retain_spec};
+pub(crate) use self::tables::{OwnIndexes, OwnTables};
+pub(crate) use self::task::eviction::{abandon_attempts, end_steps_needing_files, stop_attempts_on};
+pub(crate) use self::task::placement::{
+    allocate_attempt_handle, check_gang_timeout, create_attempt, place_all, reserve_all,
+};
+pub(crate) use self::task::report::{apply_attempt_report, apply_report};
+pub(crate) use self::task::{
+    create_task, end_backoff, end_task, lose_attempt, may_stop, ready_task, stop_attempt,
+};
+pub(crate) use self::templates::check_runnable;
+pub(crate) use self::templates::instances::{
+    retry_instances, sync_template, sync_tenant, sync_tenant_later, tenant_to_retry,
+};
+pub(crate) use self::volumes::{
+    check_volumes_on, delete_volume, remove_volume, replace_volume, run_using_volume, swap_volume_rank,
+    transfer_volumes,
+};

@@ -1,0 +1,377 @@
+//! Admission: the one decision of whether a run may start, whatever requested it.
+//!
+//! Every run is created, or retried, in the waiting state. [`State::admission`] is evaluated against the current
+//! state at the moment the run would start, and `berth why` shows the same result. `runs/admission/admit.rs` acts on it
+//! (`docs/adr/0059`).
+
+pub(super) mod admit;
+mod explain;
+pub(super) mod past;
+
+use berth_types::id::{JobHandle, RunHandle, RunId};
+use berth_types::job_spec::{JoinPolicy, RunLimit, UpstreamJobs, UpstreamResult};
+use berth_types::model::{BatchState, OutcomeKind, Run, RunCause, RunState, RunWait};
+use berth_types::reason::{EndReason, SkipReason};
+use berth_types::time::Timestamp;
+
+use self::past::past_hold;
+use super::outcomes::{DateStatus, are_tasks_done, has_params, is_current, window_of};
+use super::semaphores::{Shortage, shortages};
+use crate::hooks::Blocker;
+use crate::{State, hooks};
+
+/// Maximum number of waiting runs per job. At this limit, requests from users are rejected, scheduled and
+/// downstream runs are recorded as skipped, and events and batches wait.
+pub(crate) const WAITING_MAX: usize = 10_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Admission {
+    Start,
+    /// The run has nothing to do, and ends without starting.
+    Skip(SkipReason),
+    Wait(Hold),
+}
+
+/// The reason a run cannot start yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Hold {
+    Jitter(Timestamp),
+    /// The leader has not computed the run's interval yet.
+    Interval,
+    /// The run's interval contains too many upstream scheduled times to check.
+    IntervalOverflow,
+    /// The upstream job at this position in `after` has not succeeded for a date that the run depends on.
+    Upstream(usize),
+    /// The job has `depends_on_past`, and this earlier logical date has not succeeded.
+    Past(Timestamp),
+    /// Another run for the same logical date is in progress.
+    SameDate(RunId),
+    /// The instance that this one replaces is still draining.
+    Predecessor(RunId),
+    Inputs(Blocker),
+    /// The batch with this ID has as many runs in progress as it allows. Only retries can cause this.
+    BatchLimit(u64),
+    JobPaused,
+    BatchPaused(u64),
+    /// The job has as many runs in progress as it may have.
+    Concurrency(RunLimit),
+    /// One of the run's semaphores has too few free permits.
+    Semaphore,
+    /// The services of the tenant's other runs, such as this one, leave no room for the run's own.
+    Services(RunId),
+}
+
+impl Hold {
+    /// Returns the kind of change that can lift the hold.
+    pub fn wait(self) -> RunWait {
+        match self {
+            Hold::Jitter(until) => RunWait::Until(until),
+            Hold::Interval => RunWait::Interval,
+            Hold::IntervalOverflow
+            | Hold::Upstream(_)
+            | Hold::Past(_)
+            | Hold::SameDate(_)
+            | Hold::Predecessor(_)
+            | Hold::BatchLimit(_) => RunWait::Runs,
+            Hold::Inputs(_) => RunWait::Inputs,
+            Hold::JobPaused | Hold::BatchPaused(_) => RunWait::Paused,
+            Hold::Concurrency(_) | Hold::Semaphore | Hold::Services(_) => RunWait::Queued,
+        }
+    }
+}
+
+impl State {
+    /// Decides whether a waiting run may start now.
+    pub fn admission(&self, run: &Run) -> Admission {
+        if is_redundant(self, run) {
+            return Admission::Skip(SkipReason::AlreadySucceeded);
+        }
+        match holds(self, run).next() {
+            Some(hold) => Admission::Wait(hold),
+            None if is_interval_empty(self, run) => Admission::Skip(SkipReason::Upstream),
+            None => Admission::Start,
+        }
+    }
+}
+
+/// Returns everything that keeps a run from starting. Concurrency limits come last, so that a run joins its
+/// job's queue only when nothing else holds it.
+pub(super) fn holds<'a>(state: &'a State, run: &'a Run) -> impl Iterator<Item = Hold> + 'a {
+    let checks: [fn(&State, &Run) -> Option<Hold>; _] = [
+        |_, run| match run.state {
+            RunState::Waiting(RunWait::Until(until)) => Some(Hold::Jitter(until)),
+            _ => None,
+        },
+        upstream_hold,
+        |state, run| past_hold(state, run, &mut 0),
+        |state, run| hooks::blocker_of_run(state, run).map(Hold::Inputs),
+        same_date_hold,
+        |state, run| hooks::draining_predecessor(state, run).map(|old| Hold::Predecessor(old.id)),
+        pause_hold,
+        batch_hold,
+        concurrency_hold,
+        |state, run| run_shortage(state, run).map(|_| Hold::Semaphore),
+        |state, run| hooks::service_rival(state, run, &mut 0).map(Hold::Services),
+    ];
+    checks.into_iter().filter_map(move |check| check(state, run))
+}
+
+/// Returns true if the run was requested only to cover its logical date, which has succeeded since.
+fn is_redundant(state: &State, run: &Run) -> bool {
+    let succeeded = || state.date_status(run.job, run.logical_date) == DateStatus::Succeeded;
+    match run.cause {
+        _ if run.retries.is_some() => false,
+        RunCause::Schedule { .. } => succeeded(),
+        RunCause::After(_) => {
+            let outcome = state.tables.outcomes().get(&(run.job, run.logical_date));
+            let is_same_work = outcome.is_some_and(|outcome| {
+                    matches!(outcome.kind, OutcomeKind::Run(id) if has_params(state, id, run.params.as_deref()))
+                });
+            joins_on_date(state, run) && succeeded() && is_same_work
+        }
+        RunCause::Backfill { id, .. } => {
+            let backfill = state.tables.batches().get(&id).and_then(|batch| batch.backfill());
+            backfill.is_some_and(|backfill| !backfill.rerun) && is_current(state, run.job, run.logical_date)
+        }
+        // Requests for data windows check staleness instead, and the others are always new work.
+        RunCause::Inputs { .. }
+        | RunCause::Repair { .. }
+        | RunCause::Manual(_)
+        | RunCause::Parent { .. }
+        | RunCause::Instance { .. }
+        | RunCause::TriggerEvents { .. } => false,
+    }
+}
+
+fn joins_on_date(state: &State, run: &Run) -> bool {
+    required_upstream(state, run).is_some_and(|after| after.join == JoinPolicy::SameRun)
+}
+
+/// Returns the upstream jobs that must succeed before the run starts.
+fn required_upstream<'a>(state: &'a State, run: &Run) -> Option<&'a UpstreamJobs> {
+    let after = state.spec(run.spec).after.as_ref();
+    after.filter(|after| after.on == UpstreamResult::Succeeded && !run.forced)
+}
+
+/// Returns the logical dates for which the upstream job at `position` must have succeeded.
+fn required_dates<'a>(
+    state: &'a State,
+    run: &'a Run,
+    after: &UpstreamJobs,
+    position: usize,
+) -> &'a [Timestamp] {
+    let same_date = std::slice::from_ref(&run.logical_date);
+    match (after.join, run.cause) {
+        (JoinPolicy::Window, _) => {
+            run.interval.as_ref().and_then(|interval| interval.times.get(position)).map_or(&[], Vec::as_slice)
+        }
+        // The upstream jobs need not share any dates, so use the last one that each had by then.
+        (JoinPolicy::Latest, RunCause::Backfill { .. }) if after.jobs.len() > 1 => {
+            let upstream = state.job_named(state.job(run.job).tenant, &after.jobs[position]);
+            let last = upstream.and_then(|job| {
+                state.tables.outcomes().range((job, Timestamp(0))..=(job, run.logical_date)).next_back()
+            });
+            last.map_or(same_date, |((_, date), _)| std::slice::from_ref(date))
+        }
+        (JoinPolicy::SameRun, RunCause::After(_)) | (_, RunCause::Backfill { .. }) => same_date,
+        (JoinPolicy::SameRun, RunCause::Manual(_) | RunCause::Parent { .. }) if !run.ad_hoc => same_date,
+        // No upstream run corresponds to the logical date of the remaining runs.
+        (JoinPolicy::SameRun | JoinPolicy::Latest, _) => &[],
+    }
+}
+
+fn upstream_hold(state: &State, run: &Run) -> Option<Hold> {
+    let after = required_upstream(state, run)?;
+    match &run.interval {
+        None if after.join == JoinPolicy::Window => return Some(Hold::Interval),
+        Some(interval) if interval.overflowed => return Some(Hold::IntervalOverflow),
+        Some(_) | None => {}
+    }
+    let is_unmet = |position: &usize| unmet_dates(state, run, after, *position).next().is_some();
+    (0..after.jobs.len()).find(is_unmet).map(Hold::Upstream)
+}
+
+/// Returns the required dates that the upstream job at `position` has yet to provide, with their status.
+fn unmet_dates<'a>(
+    state: &'a State,
+    run: &'a Run,
+    after: &'a UpstreamJobs,
+    position: usize,
+) -> impl Iterator<Item = (Timestamp, DateStatus)> + 'a {
+    let upstream = state.job_named(state.job(run.job).tenant, &after.jobs[position]);
+    required_dates(state, run, after, position).iter().filter_map(move |&date| {
+        let Some(upstream) = upstream else { return Some((date, DateStatus::Missing)) };
+        if provides(state, upstream, date, after) || has_own_input(state, run, upstream, date) {
+            return None;
+        }
+        let status = state.date_status(upstream, date);
+        // A run that its upstream jobs triggered must not get stuck when their outcomes are evicted.
+        let is_evicted = Some(date) <= state.job(upstream).evicted_until;
+        let allows_missing = (is_evicted && matches!(run.cause, RunCause::After(_)))
+            || (after.allow_gaps && is_decided(state, upstream, date));
+        (status != DateStatus::Missing || !allows_missing).then_some((date, status))
+    })
+}
+
+/// Returns true if a run has inherited parameters from a successful run of `upstream`. Other runs of that job for the
+/// same date do different work.
+fn has_own_input(state: &State, run: &Run, upstream: JobHandle, date: Timestamp) -> bool {
+    let trigger = run.upstream.filter(|_| run.params.is_some()).and_then(|run| state.tables.runs().get(run));
+    trigger.is_some_and(|trigger| {
+        (trigger.job, trigger.logical_date) == (upstream, date)
+            && matches!(trigger.state, RunState::Ended { reason: EndReason::Succeeded, .. })
+    })
+}
+
+/// Returns true if a job's result for a logical date is available to the jobs that run after it. For a job
+/// that declares data, this is the same test that `inputs` applies.
+pub(super) fn provides(state: &State, job: JobHandle, date: Timestamp, after: &UpstreamJobs) -> bool {
+    let tasks = after.tasks_of(&state.job(job).name);
+    if !tasks.is_empty() {
+        return are_tasks_done(state, job, date, tasks);
+    }
+    match window_of(state, job, date).map(|window| hooks::window_blocker(state, window)) {
+        Some(None) => true,
+        // A window has no record if its run predates the job's data declaration.
+        Some(Some(Blocker::Missing(_))) | None => state.date_status(job, date) == DateStatus::Succeeded,
+        Some(Some(_)) => false,
+    }
+}
+
+/// Returns true if a job's schedule will not create a run for this time any more.
+fn is_decided(state: &State, job: JobHandle, time: Timestamp) -> bool {
+    let job = state.job(job);
+    time <= state.time() && job.superseded.is_empty() && job.cursor.is_none_or(|cursor| cursor.last >= time)
+}
+
+/// Returns true if no upstream job has produced anything in the interval of a run with `join: window`.
+fn is_interval_empty(state: &State, run: &Run) -> bool {
+    let after = required_upstream(state, run).filter(|after| after.join == JoinPolicy::Window);
+    let (Some(after), Some(interval)) = (after, &run.interval) else {
+        return false;
+    };
+    let tenant = state.job(run.job).tenant;
+    let has_result = |(name, times): (&String, &Vec<Timestamp>)| {
+        state
+            .job_named(tenant, name)
+            .is_some_and(|job| times.iter().any(|time| provides(state, job, *time, after)))
+    };
+    // A user who asks for a run gets one.
+    run.retries.is_none()
+        && !run.cause.is_explicit()
+        && !after.jobs.iter().zip(&interval.times).any(has_result)
+}
+
+fn same_date_hold(state: &State, run: &Run) -> Option<Hold> {
+    let covers_date = match run.cause {
+        RunCause::Schedule { .. } | RunCause::Backfill { .. } => true,
+        // Runs with explicit parameters do different work, for example one for each customer.
+        RunCause::After(_) => joins_on_date(state, run) && run.params.is_none(),
+        RunCause::Manual(_) | RunCause::Parent { .. } => {
+            !run.ad_hoc && run.params.is_none() && !run.is_forced_start()
+        }
+        RunCause::Inputs { .. }
+        | RunCause::Repair { .. }
+        | RunCause::Instance { .. }
+        | RunCause::TriggerEvents { .. } => false,
+    };
+    if !covers_date {
+        return None;
+    }
+    let other = state.index.running_runs_on(run.job, run.logical_date).next()?;
+    Some(Hold::SameDate(state.run(other).id))
+}
+
+fn pause_hold(state: &State, run: &Run) -> Option<Hold> {
+    // A user can still start a single run of a paused job, for example to test a fix.
+    let requested = match (&run.retries, run.cause) {
+        (Some(retries), _) => Some(retries.at).filter(|_| !retries.automatic),
+        (None, RunCause::Manual(_)) => Some(run.created),
+        (None, _) => None,
+    };
+    let pause = state.job(run.job).pause.as_ref();
+    if pause.is_some_and(|pause| requested.is_none_or(|requested| requested < pause.since)) {
+        return Some(Hold::JobPaused);
+    }
+    let id = run.cause.batch().filter(|_| requested.is_none())?;
+    (state.tables.batches().get(&id)?.state == BatchState::Paused).then_some(Hold::BatchPaused(id))
+}
+
+fn batch_hold(state: &State, run: &Run) -> Option<Hold> {
+    let id = run.cause.batch()?;
+    let limit = state.tables.batches().get(&id)?.max_parallel as usize;
+    let running =
+        state.index.running_runs_of(run.job).filter(|other| state.run(*other).cause.batch() == Some(id));
+    (running.take(limit).count() >= limit).then_some(Hold::BatchLimit(id))
+}
+
+fn concurrency_hold(state: &State, run: &Run) -> Option<Hold> {
+    if run.is_forced_start() {
+        return None;
+    }
+    limit_reached(state, run.job, run.cause.root().is_batch(), 0)
+}
+
+/// Returns a semaphore that the run cannot acquire. Even a forced run must, because other jobs rely on it.
+fn run_shortage<'a>(state: &'a State, run: &Run) -> Option<Shortage<'a>> {
+    shortages(state, state.job(run.job).tenant, &state.spec(run.spec).semaphores, 1).next()
+}
+
+/// Returns the first run in the queue that `run` is in. It may need other semaphores than the runs behind it.
+pub(super) fn queue_head<'a>(state: &'a State, run: &Run) -> Option<&'a Run> {
+    let head = state.index.queued_runs_of(run.job, run.cause.root().is_batch()).next()?;
+    (run.state == RunState::Waiting(RunWait::Queued)).then(|| state.run(head))
+}
+
+/// Returns the limit that one more run of a job would exceed, if `ahead` queued runs start before it.
+fn limit_reached(state: &State, job: JobHandle, is_batch: bool, ahead: usize) -> Option<Hold> {
+    let limit = run_limit(state, job).filter(|limit| !(limit.is_default && is_batch))?;
+    let counts = |run: &RunHandle| !(limit.is_default && state.run(*run).cause.root().is_batch());
+    let running = state.index.running_runs_of(job).filter(counts).take(limit.runs as usize).count();
+    (running + ahead >= limit.runs as usize).then_some(Hold::Concurrency(limit))
+}
+
+fn run_limit(state: &State, job: JobHandle) -> Option<RunLimit> {
+    state.spec(state.job(job).spec).run_limit()
+}
+
+/// Returns a job's runs in progress that no backfill or repair caused, oldest logical date first.
+fn running_outside_batches(state: &State, job: JobHandle) -> impl Iterator<Item = RunHandle> + '_ {
+    state.index.running_runs_of(job).filter(|run| !state.run(*run).cause.root().is_batch())
+}
+
+/// Returns true if a run that is requested now would have to wait for other runs of its job. Events and input
+/// changes have queues of their own, and stay there until this is false.
+pub(crate) fn is_busy(state: &State, job: JobHandle) -> bool {
+    limit_reached(state, job, false, state.index.queued_runs_of(job, false).count()).is_some()
+        || has_too_many_waiting(state, job)
+}
+
+/// Returns an upper bound on the number of reads that [`State::admission`] needs.
+fn admission_cost(state: &State, run: &Run) -> usize {
+    let upstream = required_upstream(state, run).map_or(0, |after| after.jobs.len());
+    let times = run.interval.as_ref().map_or(0, |interval| interval.count());
+    let inputs = run
+        .target
+        .as_ref()
+        .map_or(0, |target| hooks::inputs_of(state, target.window, target.revision).count());
+    let is_limited = run.cause.batch().is_some() || run_limit(state, run.job).is_some();
+    let tasks = required_upstream(state, run).and_then(|after| after.tasks.values().map(Vec::len).max());
+    let mut reads = 0;
+    past_hold(state, run, &mut reads);
+    hooks::service_rival(state, run, &mut reads);
+    (upstream + times) * tasks.unwrap_or(1)
+        + reads
+        + inputs
+        + if is_limited { state.index.running_runs_of(run.job).count() } else { 0 }
+}
+
+/// Returns an upper bound on the number of reads that `is_busy` needs.
+pub(crate) fn busy_cost(state: &State, job: JobHandle) -> usize {
+    let running = if run_limit(state, job).is_some() { state.index.running_runs_of(job).count() } else { 0 };
+    running + state.index.queued_runs_of(job, false).count()
+}
+
+pub(crate) fn has_too_many_waiting(state: &State, job: JobHandle) -> bool {
+    state.index.count_waiting(job) >= WAITING_MAX
+}

@@ -1,0 +1,389 @@
+//! Acts on admission decisions: starts, skips or parks waiting runs, and wakes them when the state changes.
+//!
+//! A parked run records the kind of change that it waits for ([`RunWait`]). Each such change enqueues work items,
+//! which evaluate [`crate::State::admission`] again:
+//!
+//! ```text
+//!   Queued     a run of the job finished          Dispatch: the head of the queue
+//!              permits were released              OfferPermits: the heads of the queues that need them
+//!   Runs       a run or scheduled time finished   Admit: the runs that depend on its logical date
+//!   Inputs     a time window changed              Check: the runs of that window
+//!   Paused     the job or batch was resumed       Admit: all waiting runs of the job
+//!   Until      its timer fired
+//!   Interval   the leader proposed `SetIntervals`
+//! ```
+
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+
+use berth_types::command::RunInterval;
+use berth_types::command::event::StateEvent;
+use berth_types::command::reply::Reply;
+use berth_types::id::{JobHandle, RunHandle, StepHandle};
+use berth_types::job_spec;
+use berth_types::job_spec::Overlap;
+use berth_types::model::transition::Phased;
+use berth_types::model::{
+    CancelCause, Interval, Job, PostponedWork, Run, RunState, RunWait, StepState, Timer, WorkItem,
+};
+use berth_types::reason::{EndReason, SkipReason};
+use berth_types::time::{Millis, Timestamp};
+
+use super::past::{depends_on_past, is_regular};
+use super::{Admission, Hold, admission_cost, busy_cost, running_outside_batches};
+use crate::runs::outcomes::Timezone;
+use crate::runs::outcomes::record::record_run;
+use crate::runs::retry::resume_step;
+use crate::runs::run::step::fail_waiting_step;
+use crate::runs::run::stop::{cancel_runs, existing_runs};
+use crate::runs::run::timeout::{arm_queue_timeout, arm_run_timeout, disarm_timeouts};
+use crate::runs::run::{cancel_run, create_steps, recharge_run, spend_on_steps, timezone_for};
+use crate::runs::specs::{intern_spec, release_spec, retain_spec};
+use crate::runs::tables;
+use crate::store::{Change, Memory};
+use crate::{hooks, store};
+
+pub(crate) const ALL_DATES: RangeInclusive<Timestamp> = Timestamp(0)..=Timestamp::MAX;
+
+/// Starts, skips or parks a waiting run.
+pub(crate) fn admit(cx: &mut Change<'_>, handle: RunHandle) {
+    let job = cx.state.run(handle).job;
+    // Queued runs start in order, so this run must not overtake them.
+    act_on_admission(cx, handle, !cx.state.index.has_queued_runs(job));
+    dispatch_later(cx, job);
+}
+
+/// Like `admit`, for a run that was woken and may no longer be waiting. It starts through its job's
+/// queue, so that runs that are woken together start in order.
+pub(crate) fn readmit(cx: &mut Change<'_>, handle: RunHandle) {
+    let Some(run) = cx.state.tables.runs().get(handle) else { return };
+    let (RunState::Waiting(_), job) = (&run.state, run.job) else { return };
+    act_on_admission(cx, handle, false);
+    dispatch_later(cx, job);
+}
+
+/// Considers the head of a job's queue. Runs of backfills and repairs go only when no other run can. Returns
+/// true if a run left the queue.
+pub(crate) fn dispatch_queue(cx: &mut Change<'_>, job: JobHandle) -> bool {
+    for is_batch in [false, true] {
+        let Some(head) = cx.state.index.queued_runs_of(job, is_batch).next() else { continue };
+        act_on_admission(cx, head, true);
+        if cx.state.run(head).state != RunState::Waiting(RunWait::Queued) {
+            fill_free_slots(cx, job);
+            return true;
+        }
+    }
+    false
+}
+
+fn act_on_admission(cx: &mut Change<'_>, handle: RunHandle, is_next: bool) {
+    switch_to_latest_version(cx, handle);
+    adopt_latest_semaphores(cx, handle);
+    let run = cx.state.run(handle);
+    let (job, was_queued) = (run.job, cx.state.index.is_queued(handle, run));
+    // A run that `job stop` is about to cancel must not start first.
+    let is_stopping = cx.state.job(job).stopping.as_ref().is_some_and(|stopping| handle < stopping.until);
+    let may_start = (is_next || run.is_forced_start()) && !is_stopping;
+    let admission = cx.state.admission(run);
+    cx.spend_on_reads(admission_cost(cx.state, run));
+    match admission {
+        Admission::Skip(reason) => skip_run(cx, handle, reason),
+        Admission::Wait(hold) => {
+            park(cx, handle, hold.wait());
+            if let Hold::Services(_) = hold {
+                // Too many changes can make room for each of them to wake the run.
+                cx.postpone(PostponedWork::Dispatch(job));
+            }
+            if was_queued && hold.wait() != RunWait::Queued {
+                fill_free_slots(cx, job);
+            }
+        }
+        Admission::Start if !may_start => park(cx, handle, RunWait::Queued),
+        Admission::Start => match hooks::superseding_repair(cx, cx.state.run(handle)) {
+            Some(id) => cancel_run(cx, handle, &format!("repair {id}, which uses the latest job version")),
+            None => start_run(cx, handle),
+        },
+    }
+}
+
+/// Lets queued runs, events and changed inputs use the slots that may have become free in a job.
+pub(crate) fn fill_free_slots(cx: &mut Change<'_>, job: JobHandle) {
+    dispatch_later(cx, job);
+    hooks::slots_freed(cx, job);
+}
+
+pub(in crate::runs) fn dispatch_later(cx: &mut Change<'_>, job: JobHandle) {
+    if cx.state.index.has_queued_runs(job) {
+        cx.enqueue_work(WorkItem::Dispatch(job));
+    }
+}
+
+/// Wakes the runs of the same job that may have waited for a finished run: those for its logical date, and
+/// those of its batch.
+pub(in crate::runs) fn wake_siblings(cx: &mut Change<'_>, finished: RunHandle) {
+    let Run { job, logical_date, cause, .. } = *cx.state.run(finished);
+    let dates = if cause.batch().is_some() { ALL_DATES } else { logical_date..=logical_date };
+    wake_runs(cx, job, dates, |run| {
+        run.logical_date == logical_date
+            || (run.state == RunState::Waiting(RunWait::Runs) && run.cause.batch() == cause.batch())
+    });
+}
+
+/// Wakes the next runs after a logical date, if the job has `depends_on_past`. Later ones wait for those.
+pub(in crate::runs) fn wake_successors(cx: &mut Change<'_>, job: JobHandle, date: Timestamp) {
+    if !depends_on_past(cx.state, job) {
+        return;
+    }
+    let mut reads = 0;
+    let later = cx.state.index.waiting_runs_of(job, date + Millis(1)..=Timestamp::MAX);
+    let next = later.map(|run| cx.state.run(run).logical_date).inspect(|_| reads += 1).find(is_regular);
+    cx.spend_on_reads(reads);
+    if let Some(next) = next {
+        // Each set of inherited parameters has its own next date.
+        let spec = cx.state.spec(cx.state.job(job).spec);
+        let last = if spec.after.is_some() && !spec.params.is_empty() { Timestamp::MAX } else { next };
+        wake_runs(cx, job, next..=last, |run| run.state == RunState::Waiting(RunWait::Runs));
+    }
+}
+
+/// Enqueues some of a job's waiting runs for readmission.
+pub(crate) fn wake_runs(
+    cx: &mut Change<'_>,
+    job: JobHandle,
+    dates: RangeInclusive<Timestamp>,
+    is_affected: impl Fn(&Run) -> bool,
+) {
+    wake_runs_from(cx, job, dates, RunHandle(0), is_affected);
+}
+
+/// Like `wake_runs`, but skips the runs of the first date that come before `from`. If the budget runs
+/// out, a work item wakes all remaining runs in `dates`, which is harmless for those that are not affected.
+pub(crate) fn wake_runs_from(
+    cx: &mut Change<'_>,
+    job: JobHandle,
+    dates: RangeInclusive<Timestamp>,
+    from: RunHandle,
+    is_affected: impl Fn(&Run) -> bool,
+) {
+    let (first, until) = dates.into_inner();
+    let mut next = cx.state.index.next_waiting_run(job, first, from);
+    while let Some((date, run)) = next.filter(|(date, _)| *date <= until) {
+        if !cx.has_budget() {
+            return cx.enqueue_work(WorkItem::WakeRuns { job, date, from: run, until });
+        }
+        cx.spend_on_reads(1);
+        if is_affected(cx.state.run(run)) {
+            cx.enqueue_work(WorkItem::Admit(run));
+        }
+        next = cx.state.index.next_waiting_run(job, date, RunHandle(run.0 + 1));
+    }
+}
+
+/// Reconsiders everything that waits for a job, after the job was changed or resumed.
+pub(in crate::runs) fn wake_job(cx: &mut Change<'_>, job: JobHandle) {
+    wake_runs(cx, job, ALL_DATES, |_| true);
+    hooks::wake_downstream(cx, job, ALL_DATES);
+    fill_free_slots(cx, job);
+}
+
+/// Applies a job's overlap policy to a scheduled run that is due, and returns the reason if it must be
+/// skipped. Cancels earlier runs if the policy requires it. `run` is the handle that the run has or will get.
+pub(crate) fn apply_overlap_policy(
+    cx: &mut Change<'_>,
+    job: JobHandle,
+    run: RunHandle,
+) -> Result<(), SkipReason> {
+    let spec = cx.state.spec(cx.state.job(job).spec);
+    let Some((schedule, limit)) = spec.schedule.as_ref().zip(spec.run_limit()) else { return Ok(()) };
+    let overlap = schedule.overlap;
+    let allowed = match overlap {
+        Overlap::AllowAll | Overlap::BufferAll => return Ok(()),
+        Overlap::Skip | Overlap::CancelOther => limit.runs as usize,
+        Overlap::BufferOne => limit.runs as usize + 1,
+    };
+    cx.spend_on_reads(busy_cost(cx.state, job));
+    let earlier = || running_outside_batches(cx.state, job).chain(cx.state.index.queued_runs_of(job, false));
+    if earlier().nth(allowed - 1).is_none() {
+        return Ok(());
+    }
+    if overlap != Overlap::CancelOther {
+        return Err(SkipReason::Overlap);
+    }
+    cancel_runs(cx, job, existing_runs(cx), CancelCause::NewerRun(run), None);
+    Ok(())
+}
+
+/// Ends the jitter delay of a scheduled run. The overlap policy applies only now.
+pub(crate) fn end_jitter(cx: &mut Change<'_>, handle: RunHandle) {
+    let Some(run) = cx.state.tables.runs().get(handle) else { return };
+    let (RunState::Waiting(RunWait::Until(_)), job) = (&run.state, run.job) else { return };
+    match apply_overlap_policy(cx, job, handle) {
+        Ok(()) => {
+            park(cx, handle, RunWait::Queued);
+            cx.enqueue_work(WorkItem::Admit(handle));
+        }
+        Err(reason) => skip_run(cx, handle, reason),
+    }
+}
+
+pub(crate) fn set_intervals(cx: &mut Change<'_>, intervals: Vec<RunInterval>) -> Reply {
+    for RunInterval { run, version, interval } in intervals {
+        let record = cx.state.tables.runs().get(run);
+        if record
+            .is_some_and(|run| run.state == RunState::Waiting(RunWait::Interval) && run.version == version)
+        {
+            set_interval(cx, run, Some(interval));
+            park(cx, run, RunWait::Runs);
+            cx.enqueue_work(WorkItem::Admit(run));
+        }
+    }
+    Reply::Done
+}
+
+fn set_interval(cx: &mut Change<'_>, handle: RunHandle, interval: Option<Interval>) {
+    let memory = |interval: Option<&Interval>| interval.map_or(0, Interval::memory);
+    let run = cx.state.run(handle);
+    let (tenant, before) = (cx.state.job(run.job).tenant, memory(run.interval.as_deref()));
+    cx.state.index.refund(tenant, before);
+    cx.state.index.charge(tenant, memory(interval.as_ref()));
+    tables::runs::update(cx.state, handle, |run| run.interval = interval.map(Arc::new));
+}
+
+/// Records what a waiting run waits for.
+fn park(cx: &mut Change<'_>, handle: RunHandle, wait: RunWait) {
+    if cx.state.run(handle).state != RunState::Waiting(wait) {
+        set_run_state(cx, handle, RunState::Waiting(wait));
+    } else {
+        // A run that was just created or retried is not indexed yet.
+        cx.state.index.track_run(&cx.state.tables, handle);
+    }
+    if let RunWait::Until(at) = wait {
+        cx.arm(at, Timer::Start(handle));
+    }
+}
+
+/// Changes a run's state, and updates the indexes and the timer that depend on it.
+pub(in crate::runs) fn set_run_state(cx: &mut Change<'_>, handle: RunHandle, state: RunState) {
+    let before = tables::runs::update(cx.state, handle, |run| run.state.transition_to(state));
+    cx.state.index.track_run(&cx.state.tables, handle);
+    if let RunState::Waiting(RunWait::Until(at)) = before {
+        cx.disarm(at, Timer::Start(handle));
+    }
+}
+
+/// Ends a run that has not started, without running any of its steps.
+fn skip_run(cx: &mut Change<'_>, handle: RunHandle, reason: SkipReason) {
+    let steps = cx.state.run(handle).step_handles();
+    // Go in reverse, so that no step is marked as an upstream failure.
+    for step in steps.rev() {
+        cx.try_spend();
+        fail_waiting_step(cx, step, EndReason::Skipped(reason));
+    }
+}
+
+/// Starts a waiting run. Only admission may call this, unless the run has no work left or is known to have
+/// started before a restore.
+pub(crate) fn start_run(cx: &mut Change<'_>, handle: RunHandle) {
+    set_run_state(cx, handle, RunState::Active);
+    if let Some(&Interval { from, .. }) = cx.state.run(handle).interval.as_deref() {
+        let interval = Interval { from, ..Interval::default() };
+        set_interval(cx, handle, Some(interval));
+    }
+    spend_on_steps(cx, handle);
+    arm_run_timeout(cx, handle);
+    hooks::begin_window(cx, handle);
+    // A run whose result was only marked executes nothing, so it does not displace another run's success.
+    if cx.state.run(handle).steps_open > 0 {
+        record_run(cx, handle, false);
+    }
+    // The tasks that a retry keeps may be all that a downstream run needs.
+    if let Run { job, logical_date, retries: Some(_), .. } = *cx.state.run(handle) {
+        hooks::wake_downstream(cx, job, logical_date..=logical_date);
+    }
+    start_steps(cx, handle);
+}
+
+/// Has the steps of a run evaluated that wait for no other step, and resumes those that a retry has reopened.
+pub(in crate::runs) fn start_steps(cx: &mut Change<'_>, handle: RunHandle) {
+    // `to_open` is a stack, so push in reverse to open the first steps first.
+    cx.state.run(handle).step_handles().rev().for_each(|step| start_step(cx, step));
+}
+
+fn start_step(cx: &mut Change<'_>, handle: StepHandle) {
+    let step = cx.state.step(handle);
+    match step.state {
+        _ if !cx.state.may_run(step) || step.was_ready => {}
+        StepState::Waiting if step.waits_for == 0 || !cx.state.task_spec(step).flow.after_each.is_empty() => {
+            cx.to_open.push(handle)
+        }
+        StepState::Open => resume_step(cx, handle),
+        StepState::Waiting | StepState::Succeeded | StepState::Failed | StepState::Skipped => {}
+    }
+}
+
+/// Gives a run that keeps an earlier version the semaphores of the latest one, because other jobs rely on those.
+fn adopt_latest_semaphores(cx: &mut Change<'_>, handle: RunHandle) {
+    let own = cx.state.run(handle).spec;
+    let latest = cx.state.job(cx.state.run(handle).job).spec;
+    if own == latest {
+        return;
+    }
+    cx.spend_on_reads(cx.state.spec(own).tasks.len() + cx.state.spec(latest).tasks.len());
+    let Some(spec) = cx.state.spec(own).with_semaphores_of(cx.state.spec(latest)) else { return };
+    cx.spend_saturating(spec.tasks.len());
+    cx.state.index.runs.semaphores.dequeue_run(&cx.state.tables, handle);
+    recharge_run(cx, handle, |cx| {
+        let spec = intern_spec(cx.state, &Arc::new(spec));
+        release_spec(cx.state, own);
+        tables::runs::update(cx.state, handle, |run| run.spec = spec);
+    });
+    cx.state.index.track_run_spec(&cx.state.tables, handle);
+}
+
+/// Moves a run that has never started to its job's latest version. The run keeps its version if the new one
+/// rejects its parameters, would materialize a different time window, or has more tasks while the tenant has used
+/// up its share of memory.
+fn switch_to_latest_version(cx: &mut Change<'_>, handle: RunHandle) {
+    let run = cx.state.run(handle);
+    let Job { spec, version, .. } = *cx.state.job(run.job);
+    if run.version == version || run.pinned || run.retries.is_some() {
+        return;
+    }
+    let (run, latest) = (run.clone(), Arc::clone(cx.state.spec(spec)));
+    let target = hooks::target_window_for(cx, run.job, &latest, run.logical_date);
+    let params = run.params.as_deref().cloned().unwrap_or_default();
+    if target.map(|target| target.window) != run.target.as_ref().map(|target| target.window)
+        || job_spec::params_error(&latest.params, &params).is_some()
+        || (latest.tasks.len() > usize::from(run.steps)
+            && !store::has_memory(cx.state, cx.state.job(run.job).tenant))
+    {
+        return;
+    }
+    // An unchanged deadline keeps its timer, so that it does not notify a second time.
+    let moves_deadline = cx.state.spec(run.spec).deadline != latest.deadline;
+    disarm_timeouts(cx, handle);
+    if moves_deadline {
+        hooks::disarm_deadline(cx, handle);
+    }
+    cx.spend_saturating(run.steps.into());
+    cx.state.index.runs.semaphores.dequeue_run(&cx.state.tables, handle);
+    recharge_run(cx, handle, |cx| {
+        run.step_handles().for_each(|step| drop(tables::steps::remove(cx.state, step)));
+        let (first_step, steps) = create_steps(cx, handle, &latest);
+        retain_spec(cx.state, spec);
+        release_spec(cx.state, run.spec);
+        let timezone = timezone_for(cx, run.job, Timezone::Inherited(run.timezone));
+        tables::runs::update(cx.state, handle, |run| {
+            (run.spec, run.version, run.timezone) = (spec, version, timezone);
+            (run.first_step, run.steps, run.steps_open) = (first_step, steps, steps);
+            run.target = target.map(Arc::new);
+        });
+    });
+    cx.state.index.track_run_spec(&cx.state.tables, handle);
+    set_interval(cx, handle, None);
+    arm_queue_timeout(cx, handle);
+    if moves_deadline {
+        hooks::arm_deadline(cx, handle);
+    }
+    cx.emit(StateEvent::RunUpdated(handle));
+}

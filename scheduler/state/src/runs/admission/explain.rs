@@ -1,0 +1,139 @@
+//! Describes why a run or a backfill is waiting, and what would let it continue.
+
+use berth_types::job_spec::RunLimit;
+use berth_types::model::{BatchState, DateState, Interval, Run, RunCause};
+use berth_types::reason::WaitReason;
+use berth_types::time::Timestamp;
+
+use super::past::describe_past;
+use super::{Admission, Hold, queue_head, required_dates, required_upstream, run_shortage, unmet_dates};
+use crate::State;
+use crate::runs::outcomes::DateStatus;
+use crate::runs::semaphores::describe_shortage;
+
+/// Maximum number of upstream dates listed in an explanation.
+const LISTED_DATES_MAX: usize = 8;
+
+impl State {
+    /// Explains why a waiting run has not started. Returns `None` if it is about to start or to be skipped.
+    pub fn run_wait_reason(&self, run: &Run) -> Option<WaitReason> {
+        let Admission::Wait(hold) = self.admission(run) else {
+            let head = queue_head(self, run).filter(|head| head.id != run.id)?;
+            let what = format!("earlier run {} must start first: {}", head.id, self.run_wait_reason(head)?);
+            return Some(WaitReason::Overlap { what });
+        };
+        let job = &self.job(run.job).name;
+        let dependency = |what| WaitReason::Window { what };
+        Some(match hold {
+            Hold::Jitter(at) => WaitReason::Fire { at },
+            Hold::Interval => dependency("finding the scheduled times that it depends on".into()),
+            Hold::IntervalOverflow => dependency(format!(
+                "the upstream jobs have more than {} scheduled times in this run's interval, or exceptions that take too long to evaluate; \
+                 schedule job {job} more often, add a job in between, or simplify `except`",
+                Interval::TIMES_MAX
+            )),
+            Hold::Upstream(position) => dependency(describe_upstream(self, run, position)?),
+            Hold::Past(date) => dependency(describe_past(self, run, date)),
+            Hold::Inputs(blocker) => dependency(blocker.describe_for(self, Some(run))),
+            Hold::SameDate(other) => WaitReason::Overlap {
+                what: format!("run {other} for the same logical date must finish first"),
+            },
+            Hold::Predecessor(old) => WaitReason::Overlap {
+                what: format!("run {old}, which this instance replaces, must stop first"),
+            },
+            Hold::BatchLimit(id) => WaitReason::Overlap {
+                what: format!("batch {id} has as many runs in progress as its `--max-parallel`"),
+            },
+            Hold::Semaphore => describe_shortage(self, self.job(run.job).tenant, run_shortage(self, run)?),
+            Hold::Services(other) => WaitReason::Quota {
+                what: format!(
+                    "its services would leave no room for tasks; run {other} or another must release its services first"
+                ),
+            },
+            Hold::JobPaused => {
+                WaitReason::Paused { what: format!("the job is paused; run `berth job resume {job}`") }
+            }
+            Hold::BatchPaused(id) => {
+                WaitReason::Paused { what: format!("batch {id} is paused; run `berth batch resume {id}`") }
+            }
+            Hold::Concurrency(RunLimit { runs, is_default }) => {
+                let mut running = self.index.running_runs_of(run.job).map(|other| self.run(other));
+                let other = running.find(|other| !(is_default && other.cause.root().is_batch()))?.id;
+                let source = if is_default { ", the default for this job" } else { "" };
+                let what = format!("earlier run {other} must finish first (`concurrency: {runs}`{source})");
+                WaitReason::Overlap { what }
+            }
+        })
+    }
+
+    /// Explains why a backfill has failed, or why none of its runs is in progress.
+    pub fn backfill_note(&self, id: u64) -> Option<String> {
+        let batch = self.tables.batches().get(&id)?;
+        let backfill = batch.backfill()?;
+        if batch.state == BatchState::Failed {
+            let (date, _) = backfill.dates.iter().find(|(_, state)| *state == DateState::Failed)?;
+            return Some(format!(
+                "the run for {} failed; fix the job, then run `berth batch resume {id}`",
+                date.rfc3339()
+            ));
+        }
+        let is_own = |run: &&Run| matches!(run.cause, RunCause::Backfill { id: own, .. } if own == id);
+        if self.index.running_runs_of(backfill.job).any(|run| is_own(&self.run(run))) {
+            return None;
+        }
+        let waiting = self.index.waiting_runs_of(backfill.job, Timestamp(0)..=Timestamp::MAX);
+        let reason = self.run_wait_reason(waiting.map(|run| self.run(run)).find(is_own)?)?;
+        Some(format!("waiting: {reason}"))
+    }
+}
+
+fn describe_upstream(state: &State, run: &Run, position: usize) -> Option<String> {
+    let after = required_upstream(state, run)?;
+    let (name, required) = (&after.jobs[position], required_dates(state, run, after, position).len());
+    let unmet: Vec<(Timestamp, DateStatus)> = unmet_dates(state, run, after, position).collect();
+    let tasks = after.tasks_of(name);
+    let describe = |(date, status): &(Timestamp, DateStatus)| {
+        let status = match status {
+            DateStatus::Missing => "no run",
+            DateStatus::Unfinished(_) => "not finished",
+            DateStatus::Failed(_) => "failed",
+            DateStatus::Succeeded if tasks.is_empty() => "stale",
+            DateStatus::Succeeded => "the run succeeded without it",
+        };
+        format!("{} ({status})", date.rfc3339())
+    };
+    let mut listed: Vec<String> = unmet.iter().take(LISTED_DATES_MAX).map(describe).collect();
+    if unmet.len() > LISTED_DATES_MAX {
+        listed.push(format!("and {} more", unmet.len() - LISTED_DATES_MAX));
+    }
+    let scope = match required {
+        1 => String::new(),
+        _ => format!("{} of {required} scheduled times: ", unmet.len()),
+    };
+    let part = if tasks.is_empty() { String::new() } else { format!("task {} of ", tasks.join(" or ")) };
+    let mut text = format!("{part}upstream job {name} has not succeeded for {scope}{}", listed.join(", "));
+    let mut absent = unmet
+        .iter()
+        .filter(|(date, status)| {
+            *date <= state.time() && matches!(status, DateStatus::Missing | DateStatus::Failed(_))
+        })
+        .map(|(date, _)| *date);
+    if let Some(first) = absent.next() {
+        // A backfill supplies only times of the current schedule.
+        let upstream = state.job(state.job_named(state.job(run.job).tenant, name)?);
+        let is_current = upstream.past_schedules.last().is_none_or(|past| past.until < first);
+        let first = first.rfc3339();
+        text += &match absent.next_back().filter(|_| is_current).map(Timestamp::rfc3339) {
+            Some(last) => {
+                format!("; run `berth job backfill {name} --from {first} --until {last} --mode failed`")
+            }
+            None => format!("; run `berth job run {name} --as-of {first}`"),
+        };
+    } else if tasks.is_empty() && unmet.iter().any(|(_, status)| *status == DateStatus::Succeeded) {
+        text += &format!("; run `berth repair {name} --stale`");
+    }
+    if matches!(run.cause, RunCause::Manual(_)) && run.retries.is_none() {
+        text += "; to start without it, cancel this run and use `--force`";
+    }
+    Some(text)
+}

@@ -1,0 +1,167 @@
+//! `depends_on_past`: a run waits for the previous logical date in its job's schedule and history (`docs/adr/0106`).
+
+use berth_types::id::JobHandle;
+use berth_types::job_spec::Values;
+use berth_types::model::{OutcomeKind, RootCause, Run, RunCause, RunState};
+use berth_types::reason::SkipReason;
+use berth_types::time::{Millis, Timestamp};
+
+use super::Hold;
+use crate::State;
+use crate::hooks::joined_run_id;
+use crate::runs::outcomes::{DateStatus, date_sources, has_params, is_variant};
+
+/// Returns true if a logical date can be a scheduled time. The ad hoc dates in a job's history are never whole seconds.
+pub(crate) fn is_regular(date: &Timestamp) -> bool {
+    date.0.is_multiple_of(1000)
+}
+
+/// Returns true for a run that an upstream job has triggered. Each set of inherited parameters has its own sequence of dates.
+fn has_own_sequence(run: &Run) -> bool {
+    matches!(run.cause, RunCause::After(_))
+}
+
+pub(crate) fn depends_on_past(state: &State, job: JobHandle) -> bool {
+    state.spec(state.job(job).spec).depends_on_past
+}
+
+/// Returns what `depends_on_past` makes a run wait for. Adds the number of records visited to `reads`.
+pub(super) fn past_hold(state: &State, run: &Run, reads: &mut usize) -> Option<Hold> {
+    let Run { job, logical_date, .. } = *run;
+    if !depends_on_past(state, job)
+        || run.forced
+        || run.ad_hoc
+        || !is_regular(&logical_date)
+        || logical_date.0 == 0
+    {
+        return None;
+    }
+    unmet_past_date(state, run, reads).map(Hold::Past).or_else(|| gap_hold(state, run, reads))
+}
+
+/// Holds a run if the previous scheduled time is not in its job's history yet.
+fn gap_hold(state: &State, run: &Run, reads: &mut usize) -> Option<Hold> {
+    // A job's own schedule records every time in order, and a date that has run before had its turn then.
+    if matches!(run.cause, RunCause::Schedule { .. })
+        || run.retries.is_some()
+        || is_variant(state, run)
+        || state.date_status(run.job, run.logical_date) == DateStatus::Succeeded
+    {
+        return None;
+    }
+    let sources = date_sources(state, run.job);
+    *reads += 2 * sources.len();
+    sources.first()?;
+    let Some(interval) = &run.interval else { return Some(Hold::Interval) };
+    let previous = interval.previous.filter(|date| Some(*date) > state.job(run.job).evicted_until)?;
+    if state.tables.outcomes().get(&(run.job, previous)).is_some() {
+        return None;
+    }
+    // The gap before a scheduled run is a pause, or the time before the job existed.
+    let mut history = state.tables.outcomes().range((run.job, Timestamp(0))..(run.job, previous));
+    let leaves_gap = run.cause.root() != RootCause::Schedule
+        && history.any(|((_, date), _)| {
+            *reads += 1;
+            is_regular(date)
+        });
+    (leaves_gap || has_pending_upstream_run(state, run.job, previous)).then_some(Hold::Past(previous))
+}
+
+/// Returns true if the upstream runs for a date have been requested, and will give the job a run or a skip for it.
+fn has_pending_upstream_run(state: &State, job: JobHandle, date: Timestamp) -> bool {
+    let is_recent = |source: JobHandle| {
+        let outcome =
+            state.tables.outcomes().get(&(source, date)).filter(|outcome| !outcome.no_downstream)?;
+        let OutcomeKind::Run(id) = outcome.kind else { return None };
+        Some(state.run_with_id(id).is_some_and(|run| match state.run(run).state {
+            RunState::Ended { at, .. } => at >= state.job(job).updated,
+            RunState::Waiting(_) | RunState::Active | RunState::Cancelling { .. } => true,
+        }))
+    };
+    let runs: Option<Vec<bool>> = date_sources(state, job).into_iter().map(is_recent).collect();
+    runs.is_some_and(|runs| runs.contains(&true))
+}
+
+/// Returns the date in the job's history that a run has to wait for, or its own if that date is no longer known.
+fn unmet_past_date(state: &State, run: &Run, reads: &mut usize) -> Option<Timestamp> {
+    let Run { job, logical_date, .. } = *run;
+    let evicted = state.job(job).evicted_until.filter(|evicted| *evicted < logical_date);
+    let history = state.tables.outcomes().range((job, evicted.unwrap_or_default())..(job, logical_date));
+    let previous = history
+        .rev()
+        .inspect(|_| *reads += 1)
+        .filter(|((_, date), outcome)| is_regular(date) && was_meant_to_run(state, job, outcome.kind))
+        .find_map(|((_, date), _)| Some((*date, status_in_sequence(state, run, *date)?)));
+    let since = match previous {
+        Some((date, DateStatus::Succeeded)) => date,
+        Some((date, _)) => return Some(date),
+        // The evicted outcome may have been a failure.
+        None if state.job(job).evicted_until.is_some() => return evicted.or(Some(logical_date)),
+        None => Timestamp(0),
+    };
+    // A date that has succeeded may be about to run again.
+    let dates = since..=logical_date - Millis(1);
+    let unfinished = state.index.running_runs_of(job).chain(state.index.waiting_runs_of(job, dates.clone()));
+    unfinished
+        .inspect(|_| *reads += 1)
+        .map(|other| state.run(other))
+        .filter(|other| !has_own_sequence(run) || !has_own_sequence(other) || other.params == run.params)
+        .map(|other| other.logical_date)
+        .find(|date| dates.contains(date) && is_regular(date))
+}
+
+/// Returns the status of an earlier date for a run's own parameters, or `None` if it has run only with others.
+fn status_in_sequence(state: &State, run: &Run, date: Timestamp) -> Option<DateStatus> {
+    let kind = state.tables.outcomes().get(&(run.job, date)).map(|outcome| outcome.kind);
+    let Some(OutcomeKind::Run(latest)) = kind.filter(|_| has_own_sequence(run)) else {
+        return Some(state.date_status(run.job, date));
+    };
+    let own = joined_run_id(state, run.job, date, run.params.as_deref().unwrap_or(&Values::new()));
+    if own == latest || has_params(state, latest, run.params.as_deref()) {
+        return Some(state.date_status(run.job, date));
+    }
+    match state.run_result(own) {
+        Some(result) if result.is_success() => Some(DateStatus::Succeeded),
+        Some(_) => Some(DateStatus::Failed(own)),
+        None => state.has_run(own).then_some(DateStatus::Unfinished(own)),
+    }
+}
+
+/// Returns false for a date that was skipped because a user or the job's own policies asked for that.
+fn was_meant_to_run(state: &State, job: JobHandle, outcome: OutcomeKind) -> bool {
+    match outcome {
+        OutcomeKind::Run(_) | OutcomeKind::Skipped(SkipReason::Full) => true,
+        // With a schedule, this means that the run's interval was empty.
+        OutcomeKind::Skipped(SkipReason::Upstream) => state.spec(state.job(job).spec).schedule.is_none(),
+        OutcomeKind::Skipped(_) => false,
+    }
+}
+
+pub(super) fn describe_past(state: &State, run: &Run, date: Timestamp) -> String {
+    let run_for =
+        |date: Timestamp| format!("berth job run {} --as-of {}", state.job(run.job).name, date.rfc3339());
+    if date == run.logical_date {
+        return format!(
+            "`depends_on_past`: the previous run is no longer in the job's history; check it, then run `{} --force`",
+            run_for(date)
+        );
+    }
+    let remedy = match status_in_sequence(state, run, date).unwrap_or(DateStatus::Missing) {
+        DateStatus::Unfinished(_) | DateStatus::Succeeded => None,
+        DateStatus::Missing
+            if state.tables.outcomes().get(&(run.job, date)).is_none()
+                && has_pending_upstream_run(state, run.job, date) =>
+        {
+            return format!("`depends_on_past`: the upstream runs for {} have not finished", date.rfc3339());
+        }
+        DateStatus::Failed(id) if state.run_with_id(id).is_some() => Some(format!("berth run retry {id}")),
+        DateStatus::Failed(_) | DateStatus::Missing => Some(run_for(date)),
+    };
+    let status = remedy.map_or("has not finished".to_owned(), |remedy| {
+        format!(
+            "has not succeeded; run `{remedy}`, or continue without it with `{} --force`",
+            run_for(run.logical_date)
+        )
+    });
+    format!("`depends_on_past`: the run for {} {status}", date.rfc3339())
+}

@@ -1,0 +1,122 @@
+//! Data affinity: run directories and volumes that restrict a step's tasks to certain nodes.
+
+use berth_types::id::{JobHandle, NodeHandle, TenantHandle};
+use berth_types::job_spec::VolumeMount;
+use berth_types::model::{FileLocation, Node, Run, Step, Volume, Writes};
+
+use crate::State;
+
+/// Files that a step's tasks need and that are not available on every node.
+#[derive(Debug, Clone, Copy)]
+pub struct Affinity<'a> {
+    pub files: &'a FileLocation,
+    /// The volume name, or `None` for the run directory.
+    pub volume: Option<&'a str>,
+}
+
+impl Affinity<'_> {
+    /// Returns true if the files are accessible from the node.
+    pub fn is_accessible_from(self, handle: NodeHandle, node: &Node) -> bool {
+        match self.files {
+            FileLocation::Node(home) => *home == handle,
+            FileLocation::Shared(name) => node.facts.shared.as_ref() == Some(name),
+        }
+    }
+
+    /// Returns the only node that has the files, or `None` if they are in a shared directory.
+    pub fn home(self) -> Option<NodeHandle> {
+        match self.files {
+            FileLocation::Node(home) => Some(*home),
+            FileLocation::Shared(_) => None,
+        }
+    }
+
+    /// Returns how error messages refer to these files: `files`, or ``volume `data` ``.
+    pub fn describe(self) -> String {
+        self.volume.map_or_else(|| "files".to_owned(), |name| format!("volume `{name}`"))
+    }
+}
+
+impl State {
+    /// Returns the placement constraints that a step's run directory and volumes impose. A volume that has
+    /// never been used is not bound to a node yet, so it imposes no constraint.
+    pub fn affinities(&self, step: &Step) -> Vec<Affinity<'_>> {
+        let run = self.run(step.run);
+        let uses_run_dir = self.class(self.step_class(step)).uses_run_dir;
+        let files = run.files.as_ref().filter(|_| uses_run_dir).map(|files| Affinity { files, volume: None });
+        let tenant = self.job(run.job).tenant;
+        let volumes = self.volumes_for(step).filter_map(|(name, is_own)| {
+            let key = (tenant, name);
+            let ((_, name), Volume { files, .. }) = self.tables.volumes().get_key_value(&key)?;
+            (is_own || !has_shared_run_dirs(self, files)).then_some(Affinity { files, volume: Some(name) })
+        });
+        files.into_iter().chain(volumes).collect()
+    }
+
+    /// Returns the volumes that constrain a step's placement, each with a flag that is true if the step
+    /// itself uses the volume. Other steps' volumes can matter too, because the first task that uses the run
+    /// directory pins all other tasks that use it to the same node.
+    pub fn volumes_for(&self, step: &Step) -> impl Iterator<Item = (String, bool)> {
+        let run = self.run(step.run);
+        let record = self.spec_record(run.spec);
+        let own = usize::from(step.position);
+        let binds_run_dir = run.files.is_none() && self.class(record.classes[own]).uses_run_dir;
+        let is_pinned =
+            move |position: usize| binds_run_dir && self.class(record.classes[position]).uses_run_dir;
+        let tasks = record.spec.tasks.iter().enumerate();
+        let tasks = tasks.filter(move |(position, task)| {
+            !task.volumes.is_empty() && (*position == own || is_pinned(*position))
+        });
+        tasks.flat_map(move |(position, task)| {
+            task.volumes.iter().map(move |volume| (volume_name(run, volume), position == own))
+        })
+    }
+
+    /// Returns the locations that a step's tasks can write to.
+    pub fn writes(&self, step: &Step) -> Writes {
+        let volume = self.task_spec(step).volumes.iter().any(|volume| !volume.read_only);
+        Writes { volume, run_dir: self.class(self.step_class(step)).uses_run_dir }
+    }
+
+    /// Returns the reason why the tenant's disk quota prevents placing a step's tasks on `node`, or `None` if
+    /// it does not.
+    pub fn disk_quota_rejection<'a>(&self, step: &Step, node: &'a Node) -> Option<&'a str> {
+        let tenant = self.tenant(self.job(self.run(step.run).job).tenant);
+        node.facts.disk_quota_rejection(&tenant.name, self.writes(step))
+    }
+
+    /// Returns a tenant's volume, if any task has used it.
+    pub fn volume(&self, tenant: TenantHandle, name: &str) -> Option<&Volume> {
+        self.tables.volumes().get(&(tenant, name.to_owned()))
+    }
+}
+
+/// Returns true if a step needs its run directory and the only node that had the directory was removed.
+/// The step may still have live tasks if they were found running on another node after a restore.
+pub(super) fn has_lost_run_dir(state: &State, step: &Step) -> bool {
+    let Some(FileLocation::Node(home)) = state.run(step.run).files else { return false };
+    state.tables.nodes().get(home).is_none() && state.class(state.step_class(step)).uses_run_dir
+}
+
+/// Returns the names of the volumes that a step's tasks mount, in the order of the spec.
+pub(super) fn volume_names<'a>(state: &'a State, step: &Step) -> impl Iterator<Item = String> + use<'a> {
+    let run = state.run(step.run);
+    state.task_spec(step).volumes.iter().map(move |mount| volume_name(run, mount))
+}
+
+/// Returns true if a volume's node stores run directories on a shared file system.
+fn has_shared_run_dirs(state: &State, files: &FileLocation) -> bool {
+    let FileLocation::Node(home) = files else { return false };
+    state.tables.nodes().get(*home).is_some_and(|node| node.facts.shared.is_some())
+}
+
+/// Returns the names of a tenant's volumes that have an owner, each with that service.
+pub(crate) fn volume_owners(state: &State, tenant: TenantHandle) -> impl Iterator<Item = (&str, JobHandle)> {
+    let volumes =
+        state.tables.volumes().range((tenant, String::new())..).take_while(move |(key, _)| key.0 == tenant);
+    volumes.filter_map(|((_, name), volume)| Some((name.as_str(), volume.owner?)))
+}
+
+fn volume_name(run: &Run, mount: &VolumeMount) -> String {
+    mount.name_for(run.cause.instance_index().unwrap_or(0))
+}

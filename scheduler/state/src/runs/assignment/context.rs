@@ -1,0 +1,465 @@
+//! Builds the launch spec for one attempt.
+
+mod upstream;
+pub(in crate::runs) mod values;
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+use berth_types::assignment::{FileSource, Labels, Launch, LaunchFile, Limits, Part, Program, Volume};
+use berth_types::command::ControlInput;
+use berth_types::encoding::stored;
+use berth_types::job_spec::template::{Piece, Template, Variable};
+use berth_types::job_spec::{
+    Approval, Control, FileContent, HealthCheck, PROCESSES_DEFAULT, ProgramSpec, TaskFile, TaskRole,
+    TaskSpec, Values,
+};
+use berth_types::model::{Attempt, AttemptState, Node, Run, RunOrigin, Step, TargetWindow, Task, UserIds};
+use berth_types::reason::EndReason;
+use berth_types::resources::{CPU, MEMORY};
+
+use super::budget::Budget;
+use super::syntax::Syntax;
+use super::{DateFormatter, Error, TEXT_BYTES_MAX};
+use crate::runs::affinity::volume_names;
+use crate::runs::outputs::{LoadedValues, PageLine};
+use crate::runs::run::stop::outcome_of;
+use crate::{State, hooks};
+
+/// The work of looking up one variable, in the units of [`Budget::add_work`].
+const PIECE_WORK: usize = 16;
+/// The memory of an argument apart from its text.
+const ARGUMENT_BYTES: usize = 24;
+
+/// The records that supply an attempt's template variables.
+pub(super) struct LaunchContext<'a> {
+    pub(super) state: &'a State,
+    /// `None` for a control task.
+    pub(super) attempt: Option<&'a Attempt>,
+    /// The attempt number.
+    pub(super) number: u32,
+    /// The task's index in its array.
+    pub(super) index: u32,
+    pub(super) step: &'a Step,
+    pub(super) spec: &'a TaskSpec,
+    pub(super) run: &'a Run,
+    pub(super) tenant: &'a str,
+    pub(super) job: &'a str,
+    format_date: DateFormatter,
+    pub(super) budget: Budget,
+    /// The values from large lists, once a server has loaded them.
+    pub(super) loaded: Option<&'a LoadedValues>,
+    /// The values from large lists that were replaced with placeholders.
+    pub(super) deferred: RefCell<BTreeSet<PageLine>>,
+}
+
+impl<'a> LaunchContext<'a> {
+    pub(super) fn new(
+        state: &'a State,
+        attempt: &'a Attempt,
+        format_date: DateFormatter,
+    ) -> LaunchContext<'a> {
+        LaunchContext::of_task(state, state.task(attempt.task), attempt, format_date)
+    }
+
+    pub(super) fn of_task(
+        state: &'a State,
+        task: &'a Task,
+        attempt: &'a Attempt,
+        format_date: DateFormatter,
+    ) -> LaunchContext<'a> {
+        let context = LaunchContext::without_node(
+            state,
+            state.step(task.step),
+            task.index,
+            attempt.number,
+            format_date,
+        );
+        LaunchContext { attempt: Some(attempt), ..context }
+    }
+
+    /// Creates the context for attempt `number` of a task that is not placed.
+    pub(super) fn without_node(
+        state: &'a State,
+        step: &'a Step,
+        index: u32,
+        number: u32,
+        format_date: DateFormatter,
+    ) -> LaunchContext<'a> {
+        let run = state.run(step.run);
+        let job = state.job(run.job);
+        LaunchContext {
+            state,
+            attempt: None,
+            number,
+            index,
+            step,
+            spec: state.task_spec(step),
+            run,
+            tenant: &state.tenant(job.tenant).name,
+            job: &job.name,
+            format_date,
+            budget: Budget::new(state.task_spec(step), step),
+            loaded: None,
+            deferred: RefCell::default(),
+        }
+    }
+
+    pub(super) fn attempt(&self) -> Result<&Attempt, Error> {
+        self.attempt.ok_or(Error::NoNode)
+    }
+
+    /// Returns `None` if the attempt has finished and its node was removed.
+    fn node(&self) -> Result<Option<&Node>, Error> {
+        Ok(self.state.tables().nodes().get(self.attempt()?.node).map(AsRef::as_ref))
+    }
+
+    /// Renders the templates of a control task.
+    pub(super) fn control_input(&self) -> Result<ControlInput, Error> {
+        self.charge_in_advance()?;
+        let within =
+            |what, bytes, max| if bytes <= max { Ok(()) } else { Err(Error::InputTooLong { what, max }) };
+        match self.spec.control().ok_or(Error::NoNode)? {
+            Control::Approval(approval) => {
+                let message = self.render(&approval.message)?;
+                within("message", message.len(), Approval::MESSAGE_BYTES_MAX)?;
+                Ok(ControlInput::Message(message))
+            }
+            // `control::starts` turns the text into a date.
+            Control::Await(awaited) => {
+                let date = awaited.date.as_ref().map(|date| self.render(date)).transpose()?;
+                Ok(date.map_or(ControlInput::Date(self.run.logical_date), ControlInput::Message))
+            }
+            Control::Delay(_) => Ok(ControlInput::Delay),
+            Control::Group(_) => Err(Error::NoNode),
+            Control::Job(job) => {
+                let params = job.params.iter().map(|(name, value)| Ok((name.clone(), self.render(value)?)));
+                let params: Values = params.collect::<Result<_, Error>>()?;
+                within("params", params.values().map(String::len).sum(), TEXT_BYTES_MAX)?;
+                Ok(ControlInput::Params(params))
+            }
+        }
+    }
+
+    pub(super) fn name(&self) -> String {
+        let run = self.run.id.to_string();
+        format!("{}.{}.{}.{}", &run[..10], self.spec.name, self.index, self.number)
+    }
+
+    pub(super) fn launch(&self) -> Result<Launch, Error> {
+        let spec = self.spec;
+        self.charge_in_advance()?;
+        let mut launch = Launch {
+            program: self.program()?,
+            env: Vec::new(),
+            secret_env: Vec::new(),
+            limits: Limits {
+                cpu_milli: spec.resources.get(CPU).copied(),
+                memory_max: spec.memory_max.or_else(|| spec.resources.get(MEMORY).copied()),
+                pids: spec.processes.unwrap_or(PROCESSES_DEFAULT),
+                cpu_max: spec.cpu_max,
+                disk_max: spec.disk_max,
+            },
+            run_dir: spec.uses_run_dir().then(|| self.run_dir()).transpose()?,
+            needs_run_dir: self.run.retries.as_ref().is_some_and(|retries| retries.needs_dir),
+            runtime: spec.runtime,
+            disconnect_timeout: self.state.on_disconnect(self.attempt()?).disconnect_timeout(),
+            labels: Labels {
+                tenant: self.tenant.to_owned(),
+                job: self.job.to_owned(),
+                run: self.run.id,
+                task: spec.name.clone(),
+                index: self.index,
+                number: self.number,
+            },
+            user: self.run.user,
+            tenant_user: Some(UserIds::of_tenant(self.state.job(self.run.job).tenant)),
+            volumes: self.volumes(),
+            container: spec.container.clone(),
+            upload: self.state.spec(self.run.spec).upload.clone(),
+            files: self.files()?,
+            security: spec.security.clone(),
+            resources: self.named_resources(),
+            discovery: hooks::discovery(self.state, self.step, self.index),
+            origin: Some(self.origin()),
+            needs_inputs: false,
+            service: self.spec.service.clone(),
+        };
+        self.add_env(&mut launch)?;
+        launch.needs_inputs = !self.deferred.borrow().is_empty()
+            || launch.files.iter().any(|file| matches!(file.source, FileSource::Output { .. }));
+        self.budget.reach_bytes(stored::write(&launch, u32::MAX).len())?;
+        Ok(launch)
+    }
+
+    /// Charges for walking the templates, and for the values of any size that are copied without rendering.
+    fn charge_in_advance(&self) -> Result<(), Error> {
+        let pieces: usize = self.spec.templates().map(|template| template.pieces().len()).sum();
+        self.budget.add_work(pieces * PIECE_WORK)?;
+        let params = self.run.params.iter().flat_map(|params| params.values());
+        let copied = params.chain(&self.spec.container.entrypoint).chain(&self.spec.security.devices);
+        self.budget.add_bytes(copied.map(String::len).sum())
+    }
+
+    fn origin(&self) -> RunOrigin {
+        let Run { cause, logical_date, version, no_downstream, .. } = *self.run;
+        let params = self.run.params.as_deref().cloned().unwrap_or_default();
+        let upstream_run =
+            self.run.upstream.and_then(|run| self.state.tables().runs().get(run)).map(|run| run.id);
+        RunOrigin {
+            cause,
+            logical_date,
+            version,
+            params,
+            no_downstream,
+            upstream: upstream_run,
+            step_size: self.step.size,
+            retries: self.run.times_retried(),
+            timezone: self.run.timezone.clone(),
+            ad_hoc: self.run.ad_hoc,
+        }
+    }
+
+    /// Replaces a missing value with a default if the attempt is already running. In that case, the
+    /// assignment only tells the agent to keep the process running, so the value is unused. Values can be
+    /// missing after a restore from a backup, which may lose the outputs that the attempt was started with.
+    fn default_if_running<T: Default>(&self, value: Result<T, Error>) -> Result<T, Error> {
+        if self.attempt.is_some_and(|attempt| attempt.state == AttemptState::Running) {
+            Ok(value.unwrap_or_default())
+        } else {
+            value
+        }
+    }
+
+    fn named_resources(&self) -> Vec<(String, u64)> {
+        let named = self.spec.resources.iter().filter(|(name, _)| !matches!(name.as_str(), CPU | MEMORY));
+        named.map(|(name, amount)| (name.clone(), *amount)).collect()
+    }
+
+    fn files(&self) -> Result<Vec<LaunchFile>, Error> {
+        let files = &self.spec.files;
+        let file = |file: &'a TaskFile| -> Result<LaunchFile, Error> {
+            let source = match &file.content {
+                FileContent::Text(text) => self.render_file(text, Syntax::Plain)?,
+                FileContent::Output { directory, .. } => return self.output_file(file, *directory),
+                FileContent::Download { url, sha256, unpack } => {
+                    FileSource::Download { url: self.render(url)?, sha256: sha256.clone(), unpack: *unpack }
+                }
+            };
+            Ok(LaunchFile { path: file.path.clone(), executable: file.executable, source })
+        };
+        let mut files = files.iter().map(file).collect::<Result<Vec<_>, _>>()?;
+        match &self.spec.program {
+            ProgramSpec::Transfer(transfer) => files.extend(self.transfer_files(transfer)?),
+            ProgramSpec::Wait(wait) => files.extend(self.wait_files(wait)?),
+            ProgramSpec::Remote(remote) => files.extend(self.remote_files(remote)?),
+            ProgramSpec::Sql(sql) => files.extend(self.sql_files(sql)?),
+            ProgramSpec::Exec { .. }
+            | ProgramSpec::Docker { .. }
+            | ProgramSpec::Python { .. }
+            | ProgramSpec::Fake(_)
+            | ProgramSpec::Control(_) => {}
+        }
+        Ok(files)
+    }
+
+    fn volumes(&self) -> Vec<Volume> {
+        let tenant = self.state.job(self.run.job).tenant;
+        let used = self.spec.volumes.iter().zip(volume_names(self.state, self.step));
+        used.filter_map(|(used, name)| {
+            let volume = self.state.volume(tenant, &name)?;
+            Some(Volume {
+                dir: volume.dir_name(self.tenant, &name),
+                path: used.path.clone(),
+                read_only: used.read_only,
+                exists: volume.exists,
+            })
+        })
+        .collect()
+    }
+
+    fn node_name(&self) -> Result<String, Error> {
+        Ok(self.node()?.map_or("${node.name}", |node| &node.name).to_owned())
+    }
+
+    fn run_dir(&self) -> Result<String, Error> {
+        let Some(node) = self.node()? else { return Ok("${run.dir}".to_owned()) };
+        Ok(format!("{}/{}", node.facts.run_dirs.trim_end_matches('/'), self.run.dir_name()))
+    }
+
+    pub(super) fn program(&self) -> Result<Program, Error> {
+        match &self.spec.program {
+            ProgramSpec::Exec { command, image } => {
+                Ok(Program::Exec { command: self.render_all(command)?, image: image.clone() })
+            }
+            ProgramSpec::Docker { image, command } => {
+                Ok(Program::Docker { image: self.render(image)?, command: self.render_all(command)? })
+            }
+            ProgramSpec::Python { python, args } => {
+                let requirements: usize = python.requirements.iter().map(String::len).sum();
+                self.budget.add_bytes(python.entry.field().1.len() + requirements)?;
+                Ok(Program::Python { python: python.clone(), args: self.render_all(args)? })
+            }
+            ProgramSpec::Fake(fake) => Ok(Program::Fake {
+                runs_for: fake.runs_for,
+                exit_code: if self.number <= fake.fail_first { 1 } else { fake.exit_code },
+                output: fake.output.clone(),
+            }),
+            ProgramSpec::Transfer(_)
+            | ProgramSpec::Wait(_)
+            | ProgramSpec::Remote(_)
+            | ProgramSpec::Sql(_) => Ok(Program::Transfer),
+            ProgramSpec::Control(_) => Err(Error::NoNode),
+        }
+    }
+
+    fn add_env(&self, launch: &mut Launch) -> Result<(), Error> {
+        let mut env: Vec<(String, String)> = [
+            ("BERTH_TENANT", self.tenant.to_owned()),
+            ("BERTH_JOB", self.job.to_owned()),
+            ("BERTH_RUN_ID", self.run.id.to_string()),
+            ("BERTH_LOGICAL_DATE", self.run.logical_date.rfc3339()),
+            ("BERTH_TASK", self.spec.name.clone()),
+            ("BERTH_TASK_INDEX", self.index.to_string()),
+            ("BERTH_TASK_COUNT", self.step.size.to_string()),
+            ("BERTH_ATTEMPT", self.number.to_string()),
+            ("BERTH_NODE", self.node_name()?),
+        ]
+        .map(|(name, value)| (name.to_owned(), value))
+        .into();
+        if let Some(before) = self.run.upstream.and_then(|run| self.state.tables().runs().get(run)) {
+            env.push(("BERTH_AFTER_RUN".to_owned(), before.id.to_string()));
+        }
+        if let Some(service) = &self.spec.service
+            && let HealthCheck::Notify { watchdog: Some(period) } = service.health.check
+        {
+            env.push(("WATCHDOG_USEC".to_owned(), period.0.saturating_mul(1000).to_string()));
+        }
+        if self.spec.role != TaskRole::Main {
+            env.push(("BERTH_RUN_OUTCOME".to_owned(), self.outcome().to_owned()));
+        }
+        if let Some(&TargetWindow { window, revision, .. }) = self.run.target.as_deref() {
+            let reads = self.state.revision(window.dataset, revision).reads.iter();
+            let read: Vec<String> = reads.flat_map(|read| self.state.uris_read(window, read)).collect();
+            self.budget.add_bytes(read.iter().map(String::len).sum())?;
+            env.push(("BERTH_WINDOW_START".to_owned(), self.value(&Variable::WindowStart)?));
+            env.push(("BERTH_WINDOW_END".to_owned(), self.value(&Variable::WindowEnd)?));
+            env.push(("BERTH_READS".to_owned(), read.join("\n")));
+            env.push((
+                "BERTH_WRITES".to_owned(),
+                Vec::from_iter(self.state.uris_written(window, revision)).join("\n"),
+            ));
+        }
+        if self.spec.uses_run_dir() {
+            env.push(("BERTH_RUN_DIR".to_owned(), self.run_dir()?));
+        }
+        for param in &self.state.spec(self.run.spec).params {
+            let value = self.default_if_running(self.or_defer(self.param(&param.name), String::new))?;
+            self.budget.add_bytes(value.len())?;
+            env.push((param.env_name(), value));
+        }
+        let standard = env.len();
+        for (name, template) in &self.spec.env {
+            // Tasks rely on Berth's standard environment variables, so a spec cannot override them.
+            if env[..standard].iter().any(|(known, _)| known == name) {
+                continue;
+            }
+            if template.has_secret() {
+                launch.secret_env.push((name.clone(), self.render_parts(template, Syntax::Plain)?));
+            } else {
+                env.push((name.clone(), self.render(template)?));
+            }
+        }
+        launch.env = env;
+        Ok(())
+    }
+
+    /// Returns the outcome of the tasks in the lists that precede this task's list.
+    fn outcome(&self) -> &'static str {
+        let is_earlier = |step: &_| self.state.task_spec(self.state.step(*step)).role < self.spec.role;
+        match outcome_of(self.state, self.run, self.run.step_handles().filter(is_earlier), self.state.time())
+        {
+            reason @ (EndReason::Succeeded | EndReason::Cancelled(_) | EndReason::TimedOut) => {
+                reason.as_str()
+            }
+            _ => "failed",
+        }
+    }
+
+    /// Renders a command. An argument with a `[*]` variable is repeated for each of its values.
+    fn render_all(&self, templates: &[Template]) -> Result<Vec<String>, Error> {
+        let mut arguments = Vec::new();
+        for template in templates {
+            let Some((prefix, list, suffix)) = template.split_at_splat() else {
+                arguments.push(self.render(template)?);
+                continue;
+            };
+            let (prefix, suffix) = (self.render(&prefix)?, self.render(&suffix)?);
+            for item in self.default_if_running(self.or_defer(self.items(list), Vec::new))? {
+                let argument = format!("{prefix}{item}{suffix}");
+                if argument.len() > TEXT_BYTES_MAX {
+                    return Err(Error::TextTooLong);
+                }
+                self.budget.add_bytes(argument.len() + ARGUMENT_BYTES)?;
+                arguments.push(argument);
+            }
+        }
+        Ok(arguments)
+    }
+
+    pub(super) fn render(&self, template: &Template) -> Result<String, Error> {
+        self.render_as(template, Syntax::Plain)
+    }
+
+    /// Renders a template that must not contain secrets.
+    pub(super) fn render_as(&self, template: &Template, syntax: Syntax) -> Result<String, Error> {
+        let text = |part| match part {
+            Part::Text(text) => Ok(text),
+            Part::Secret(name) => Err(Error::MisplacedSecret { name }),
+        };
+        self.render_parts(template, syntax)?.into_iter().map(text).collect()
+    }
+
+    pub(super) fn render_file(&self, template: &Template, syntax: Syntax) -> Result<FileSource, Error> {
+        if template.has_secret() {
+            self.render_parts(template, syntax).map(FileSource::SecretText)
+        } else {
+            self.render_as(template, syntax).map(FileSource::Text)
+        }
+    }
+
+    /// Substitutes every variable except secrets, whose values only the node receives.
+    fn render_parts(&self, template: &Template, syntax: Syntax) -> Result<Vec<Part>, Error> {
+        // `text` is everything except the secrets, and `parts` holds a copy of it up to `copied`.
+        let (mut text, mut parts, mut copied) = (String::new(), Vec::new(), 0);
+        for piece in template.pieces() {
+            let before = text.len();
+            match piece {
+                Piece::Text(literal) => text.push_str(literal),
+                Piece::Variable(variable @ (Variable::Secret(_) | Variable::Connection { .. })) => {
+                    let name = variable.delivered_secret().unwrap_or_default();
+                    self.budget.add_bytes(name.len())?;
+                    parts.extend([Part::Text(text[copied..].to_owned()), Part::Secret(name)]);
+                    copied = text.len();
+                }
+                Piece::Variable(variable) => {
+                    let mut value = self.value(variable);
+                    if variable.is_data() && syntax != Syntax::Plain {
+                        // Escaping scans the text so far, several bytes at a time.
+                        self.budget.add_work(text.len() / 4)?;
+                        let to_error = |problem| Error::Unsafe { variable: variable.to_string(), problem };
+                        value = value.and_then(|value| syntax.escape(&text, value).map_err(to_error));
+                    }
+                    let value = self.or_defer(value, || format!("${{{variable}}}"));
+                    text.push_str(&self.default_if_running(value)?);
+                }
+            }
+            if text.len() > TEXT_BYTES_MAX {
+                return Err(Error::TextTooLong);
+            }
+            self.budget.add_bytes(text.len() - before)?;
+        }
+        parts.push(Part::Text(text.split_off(copied)));
+        Ok(parts)
+    }
+}

@@ -1,0 +1,176 @@
+//! Resolves template variables for one attempt.
+
+use berth_types::job_spec::template::{Element, Variable};
+use berth_types::job_spec::{Count, json};
+use berth_types::model::Run;
+use berth_types::reason::EndReason;
+use berth_types::time::date_math::DateExpression;
+use berth_types::time::window::Grid;
+
+use super::{LaunchContext, PIECE_WORK};
+use crate::State;
+use crate::runs::assignment::syntax::Syntax;
+use crate::runs::assignment::{DateFormatter, Error, TEXT_BYTES_MAX};
+
+/// The work of evaluating a date expression.
+const DATE_WORK: usize = 256;
+
+impl LaunchContext<'_> {
+    pub(super) fn value(&self, variable: &Variable) -> Result<String, Error> {
+        Ok(match variable {
+            Variable::Tenant
+            | Variable::JobName
+            | Variable::RunId
+            | Variable::RunLogicalDate
+            | Variable::RunDate
+            | Variable::WindowStart
+            | Variable::WindowEnd
+            | Variable::Window(_) => run_value(self.state, self.run, variable, self.format_date)?,
+            Variable::RunDir => self.run_dir()?,
+            Variable::Date(_) => {
+                self.budget.add_work(DATE_WORK)?;
+                run_value(self.state, self.run, variable, self.format_date)?
+            }
+            Variable::FailedTasks => self.failed_tasks()?,
+            Variable::TaskName => self.spec.name.clone(),
+            Variable::TaskIndex => self.index.to_string(),
+            Variable::InstanceIndex => self.run.cause.instance_index().unwrap_or(self.index).to_string(),
+            Variable::TaskCount => self.step.size.to_string(),
+            Variable::TaskValue => self.own_value()?,
+            Variable::TaskField(path) => {
+                let value = self.own_value()?;
+                self.budget.add_work(value.len() * path.split('.').count())?;
+                json::field(&value, path).ok_or_else(|| Error::NoField { path: path.clone() })?
+            }
+            Variable::Attempt => self.number.to_string(),
+            Variable::NodeName => self.node_name()?,
+            Variable::Param(name) => self.param(name)?,
+            Variable::ParamItems(_) | Variable::Output { element: Element::Each, .. } => {
+                self.lines(variable)?
+            }
+            Variable::Secret(_) | Variable::Connection { .. } => {
+                return Err(Error::MisplacedSecret { name: variable.stored_secret().unwrap_or_default() });
+            }
+            Variable::Output { task, key, element } => self.output_items(task, key, *element)?.join(" "),
+        })
+    }
+
+    /// Returns the values of a `[*]` variable. Any other variable has one value.
+    pub(super) fn items(&self, variable: &Variable) -> Result<Vec<String>, Error> {
+        match variable {
+            Variable::ParamItems(name) => self.param_items(name),
+            Variable::Output { task, key, element: Element::Each } => {
+                self.output_items(task, key, Element::Each)
+            }
+            single => Ok(vec![self.value(single)?]),
+        }
+    }
+
+    /// Names the tasks of the earlier lists that have failed by themselves, beyond their `allow_failure`.
+    fn failed_tasks(&self) -> Result<String, Error> {
+        self.budget.add_work(usize::from(self.run.steps))?;
+        let failed = self.run.step_handles().map(|step| self.state.step(step)).filter(|step| {
+            step.is_ended()
+                && !self.state.is_tolerated(step)
+                && !self.state.task_spec(step).is_exit()
+                && !matches!(
+                    step.first_failure,
+                    None | Some(EndReason::UpstreamFailed | EndReason::Cancelled(_))
+                )
+        });
+        let tasks = failed.map(|step| self.state.task_spec(step)).filter(|task| task.role < self.spec.role);
+        Ok(tasks.map(|task| task.name.as_str()).collect::<Vec<_>>().join(" "))
+    }
+
+    fn param_items(&self, name: &str) -> Result<Vec<String>, Error> {
+        let list = self.param(name)?;
+        let items = json::items(&list).ok_or_else(|| Error::NoParam { name: name.to_owned() })?;
+        self.budget.add_work(list.len() + items.len() * PIECE_WORK)?;
+        Ok(items)
+    }
+
+    /// Renders a `[*]` variable with a newline after each value.
+    fn lines(&self, variable: &Variable) -> Result<String, Error> {
+        let to_error = |problem| Error::Unsafe { variable: variable.to_string(), problem };
+        let line = |item| Ok(Syntax::Lines.escape("", item).map_err(to_error)? + "\n");
+        self.items(variable)?.into_iter().map(line).collect()
+    }
+
+    /// Resolves `task.value`: the element of the spec's `for_each` at this task's index.
+    fn own_value(&self) -> Result<String, Error> {
+        let missing = || Error::NoTaskValue { task: self.spec.name.clone() };
+        match &self.spec.count {
+            Count::Each(values) => {
+                let value = usize::try_from(self.index).ok().and_then(|index| values.get(index));
+                value.cloned().ok_or_else(missing)
+            }
+            Count::LengthOf { task, key } => {
+                let output = self.step_output(*task, key);
+                Ok(output.value_at(self.own_position(output)?)?.clone())
+            }
+            Count::Param(name) => {
+                self.param_items(name)?.into_iter().nth(self.index as usize).ok_or_else(missing)
+            }
+            Count::Single | Count::Fixed(_) => Err(missing()),
+        }
+    }
+
+    /// Returns the run's value for a parameter, or the parameter's default.
+    pub(super) fn param(&self, name: &str) -> Result<String, Error> {
+        if let Some(value) = self.run.params.as_ref().and_then(|params| params.get(name)) {
+            return Ok(value.clone());
+        }
+        let params = &self.state.spec(self.run.spec).params;
+        let default = params.iter().find(|param| param.name == name).and_then(|param| param.default.as_ref());
+        let missing = || Error::NoParam { name: name.to_owned() };
+        let mut len = 0;
+        default.ok_or_else(missing)?.render(|variable| {
+            let value = match variable {
+                // A default cannot reference another parameter, so the recursion terminates.
+                Variable::Param(_)
+                | Variable::ParamItems(_)
+                | Variable::Secret(_)
+                | Variable::Output { .. } => Err(missing()),
+                own if own.is_task_value()
+                    && matches!(&self.spec.count, Count::Param(list) if list == name) =>
+                {
+                    Err(missing())
+                }
+                plain => self.value(plain),
+            }?;
+            len += value.len();
+            self.budget.add_work(PIECE_WORK)?;
+            if len > TEXT_BYTES_MAX { Err(Error::TextTooLong) } else { Ok(value) }
+        })
+    }
+}
+
+/// Resolves a variable that has the same value for all tasks of a run.
+pub(in crate::runs) fn run_value(
+    state: &State,
+    run: &Run,
+    variable: &Variable,
+    format_date: DateFormatter,
+) -> Result<String, Error> {
+    let job = state.job(run.job);
+    let date = |expression: &DateExpression| {
+        format_date(run.timezone.as_ref().map_or("", |zone| zone), run.logical_date, expression)
+            .ok_or_else(|| Error::DateRange { expression: expression.to_string() })
+    };
+    let format_window = |text: &dyn Fn(Grid<'_>, u32) -> String| {
+        let window = run.target.as_ref().ok_or(Error::NoWindow)?.window;
+        Ok(text(state.grid(window.dataset), window.number))
+    };
+    match variable {
+        Variable::Tenant => Ok(state.tenant(job.tenant).name.clone()),
+        Variable::JobName => Ok(job.name.clone()),
+        Variable::RunId => Ok(run.id.to_string()),
+        Variable::RunLogicalDate => Ok(run.logical_date.rfc3339()),
+        Variable::RunDate => date(&DateExpression::default()),
+        Variable::Date(expression) => date(expression),
+        Variable::WindowStart => format_window(&|grid, number| grid.start(number).rfc3339()),
+        Variable::WindowEnd => format_window(&|grid, number| grid.start(number + 1).rfc3339()),
+        Variable::Window(format) => format_window(&|grid, number| grid.render(format, number)),
+        _ => Err(Error::NotPlaced { variable: variable.to_string() }),
+    }
+}

@@ -1,0 +1,143 @@
+//! Renders what an attempt runs for display. The state machine cannot decrypt secrets, so they stay references.
+
+use berth_types::assignment::Program;
+use berth_types::id::{AttemptHandle, ClassHandle, StepHandle};
+use berth_types::job_spec::template::{Piece, Template};
+use berth_types::job_spec::{ProgramSpec, PythonEntry};
+use berth_types::model::{Attempt, AttemptState, Task, TaskState};
+use berth_types::reason::EndReason;
+
+use super::context::LaunchContext;
+use super::{DateFormatter, Error};
+use crate::State;
+
+/// The templates of a task, rendered for one attempt.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Description {
+    pub command: Vec<String>,
+    /// The image, or the settings of a built-in task.
+    pub settings: Vec<(String, String)>,
+    /// The environment variables that the spec sets.
+    pub env: Vec<(String, String)>,
+    /// Whether the run was retried after the attempt, which can change its spec and outputs.
+    pub retried_since: bool,
+}
+
+/// Describes a live or finished attempt of the task at `index`.
+///
+/// # Errors
+/// Fails if a variable has no value, as it does when the attempt is launched.
+pub fn describe(
+    state: &State,
+    step: StepHandle,
+    index: u32,
+    attempt: AttemptHandle,
+    format_date: DateFormatter,
+) -> Result<Description, Error> {
+    if let Some(attempt) = state.tables().attempts().get(attempt) {
+        return LaunchContext::new(state, attempt, format_date).describe();
+    }
+    let (task, attempt) = expand_done_task(state, step, index).ok_or(Error::Deleted)?;
+    LaunchContext::of_task(state, &task, &attempt, format_date).describe()
+}
+
+/// Rebuilds as much of a compacted task's records as templates can refer to.
+fn expand_done_task(state: &State, handle: StepHandle, index: u32) -> Option<(Task, Attempt)> {
+    let step = state.step(handle);
+    let done = state.done_task(step, index)?;
+    let (started, ended) = done.time_range(state.run(step.run));
+    let task = Task::new(handle, index, TaskState::Ended(EndReason::Succeeded));
+    let attempt = Attempt {
+        task: step.task(index),
+        number: 1,
+        node: done.node,
+        class: ClassHandle(0),
+        stop_after_s: 0,
+        previous: None.into(),
+        placed: started,
+        started: Some(started),
+        state: AttemptState::Ended { reason: EndReason::Succeeded, at: ended },
+    };
+    Some((task, attempt))
+}
+
+impl LaunchContext<'_> {
+    fn describe(&self) -> Result<Description, Error> {
+        let (command, image) = match self.program()? {
+            Program::Exec { command, image } => (command, image),
+            Program::Docker { command, image } => (command, Some(image)),
+            Program::Python { python, args } => {
+                let entry = match python.entry {
+                    PythonEntry::Script(path) => vec![path],
+                    PythonEntry::Module(name) => vec!["-m".to_owned(), name],
+                    PythonEntry::Code(text) => vec!["-c".to_owned(), text],
+                };
+                ([vec!["python3".to_owned()], entry, args].concat(), None)
+            }
+            Program::Fake { .. } | Program::Transfer => (Vec::new(), None),
+        };
+        let mut settings = self.builtin_settings()?;
+        settings.extend(image.map(|image| ("image".to_owned(), image)));
+        Ok(Description {
+            command: [self.spec.container.entrypoint.clone(), command].concat(),
+            settings,
+            env: self
+                .spec
+                .env
+                .iter()
+                .map(|(name, value)| self.entry(name, value))
+                .collect::<Result<_, _>>()?,
+            retried_since: self
+                .run
+                .retries
+                .as_ref()
+                .zip(self.attempt)
+                .is_some_and(|(retries, attempt)| retries.at > attempt.placed),
+        })
+    }
+
+    fn builtin_settings(&self) -> Result<Vec<(String, String)>, Error> {
+        match &self.spec.program {
+            ProgramSpec::Transfer(transfer) => {
+                let options = transfer.options.iter().map(|(name, value)| self.entry(name, value));
+                [self.entry("from", &transfer.from), self.entry("to", &transfer.to)]
+                    .into_iter()
+                    .chain(options)
+                    .collect()
+            }
+            ProgramSpec::Wait(wait) => wait
+                .conditions
+                .iter()
+                .map(|condition| self.entry(condition.kind.as_str(), &condition.subject))
+                .collect(),
+            ProgramSpec::Remote(remote) => {
+                remote.settings.iter().map(|(name, value)| self.entry(name, value)).collect()
+            }
+            ProgramSpec::Sql(sql) => {
+                let statements = sql.statements.iter().map(|statement| self.entry("statement", statement));
+                std::iter::once(Ok(("connection".to_owned(), sql.connection.clone())))
+                    .chain(statements)
+                    .collect()
+            }
+            ProgramSpec::Python { python, .. } => {
+                let file = python.dependencies.iter().map(|path| ("dependencies", path));
+                let requirements = python.requirements.iter().map(|text| ("requirement", text));
+                let index = python.index.iter().map(|index| ("index", &index.url));
+                let settings = file.chain(requirements).chain(index);
+                Ok(settings.map(|(name, value)| (name.to_owned(), value.clone())).collect())
+            }
+            ProgramSpec::Exec { .. }
+            | ProgramSpec::Docker { .. }
+            | ProgramSpec::Fake(_)
+            | ProgramSpec::Control(_) => Ok(Vec::new()),
+        }
+    }
+
+    fn entry(&self, name: &str, template: &Template) -> Result<(String, String), Error> {
+        let render = |piece: &Piece| match piece {
+            Piece::Variable(variable) if variable.stored_secret().is_some() => Ok(format!("${{{variable}}}")),
+            piece => self.render(&Template::from(piece.clone())),
+        };
+        Ok((name.to_owned(), template.pieces().iter().map(render).collect::<Result<_, _>>()?))
+    }
+}

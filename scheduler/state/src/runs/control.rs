@@ -1,0 +1,212 @@
+//! Queries over control tasks: which ones the leader should start, and what the live ones wait for.
+
+pub(super) mod approval;
+mod awaited;
+pub(super) mod child;
+pub(super) mod lifecycle;
+
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+
+use berth_types::command::{ControlInput, ControlStart};
+use berth_types::encoding::stored::footprint;
+use berth_types::id::{StepHandle, TaskHandle, TenantHandle};
+use berth_types::job_spec::{Calendar, Count};
+use berth_types::model::{ControlAttempt, ControlSubject, Run, RunState, Step};
+use berth_types::reason::WaitReason;
+
+use super::assignment;
+use super::assignment::DateFormatter;
+use super::charges::check_finished_runs;
+use super::index::QueueKey;
+use crate::State;
+use crate::store::SharedResource;
+
+/// The cost after which a command takes no more tasks, in bytes. It keeps the command within one log entry.
+const COMMAND_COST_MAX: u64 = 256 << 10;
+/// The least that a task costs, which limits a command to 256 tasks.
+const TASK_COST: u64 = 1 << 10;
+/// This much rendering work costs as much as one byte.
+const WORK_PER_BYTE: u64 = 32;
+
+/// The control tasks for one command.
+#[derive(Debug, Default)]
+pub struct Starts {
+    pub starts: Vec<ControlStart>,
+    /// The number of queues that each tenant has. Examining them takes time even if none has a task that can start.
+    pub examined: Vec<(TenantHandle, u64)>,
+}
+
+/// Renders the ready control tasks of the tenants for which `is_served` holds, as many as fit in one command. Top-level
+/// tenants get equal shares, which their descendants divide.
+pub fn starts(
+    state: &State,
+    format_date: DateFormatter,
+    calendar: &mut dyn Calendar,
+    is_served: impl Fn(TenantHandle) -> bool,
+) -> Starts {
+    let first_from = |tenant: TenantHandle| {
+        let first = (tenant, String::new(), QueueKey { tenant, rank: 0, step: StepHandle(0) });
+        state.index.control_queue().range(first..).next().map(|(tenant, ..)| *tenant)
+    };
+    let tenants =
+        std::iter::successors(first_from(TenantHandle(0)), |tenant| first_from(TenantHandle(tenant.0 + 1)));
+    let mut tenants: Vec<TenantHandle> = tenants.filter(|tenant| is_served(*tenant)).collect();
+    if tenants.is_empty() {
+        return Starts::default();
+    }
+    // One task can exceed a share, so no tenant may always go first.
+    let first =
+        usize::try_from(state.hash() % tenants.len() as u128).expect("the remainder is less than a length");
+    tenants.rotate_left(first);
+    let top_of = |tenant| state.index.quotas.top(tenant);
+    let mut tree_sizes: BTreeMap<TenantHandle, u64> = BTreeMap::new();
+    // Serve one tenant of each tree before the second of any.
+    let turn =
+        |tenant| (*tree_sizes.entry(top_of(tenant)).and_modify(|size| *size += 1).or_insert(1), tenant);
+    let mut tenants: Vec<(u64, TenantHandle)> = tenants.into_iter().map(turn).collect();
+    tenants.sort_by_key(|(turn, _)| *turn);
+    let mut starts = Vec::new();
+    let mut examined = Vec::new();
+    let mut cost = 0;
+    for (_, tenant) in tenants {
+        let share = COMMAND_COST_MAX / tree_sizes.len() as u64 / tree_sizes[&top_of(tenant)];
+        let limit = COMMAND_COST_MAX.min(cost + share.max(1));
+        let (queues, steps) = startable_steps(state, tenant);
+        examined.push((tenant, queues as u64));
+        for (step, index) in steps.flat_map(|step| ready_indexes(state, step).map(move |index| (step, index)))
+        {
+            if cost >= limit {
+                break;
+            }
+            let (input, work) = assignment::control_input(state, step, index, format_date);
+            let input = input.unwrap_or_else(|error| ControlInput::Failed(error.end_reason()));
+            cost += TASK_COST + footprint(&input) + work as u64 / WORK_PER_BYTE;
+            let Some(input) = awaited::resolve(state, step, input, format_date, calendar) else { continue };
+            starts.push(ControlStart {
+                task: step.task(index),
+                retried: state.run(step.run).times_retried(),
+                input,
+            });
+        }
+    }
+    Starts { starts, examined }
+}
+
+/// Returns the number of a tenant's queues, and the steps in them that need not wait for memory. The steps that run the
+/// same job wait in one queue, so the cost does not depend on how many are waiting.
+fn startable_steps(state: &State, tenant: TenantHandle) -> (usize, impl Iterator<Item = &Step>) {
+    let queue = state.index.control_queue();
+    let first = QueueKey { tenant, rank: 0, step: StepHandle(0) };
+    let last = QueueKey { tenant, rank: u8::MAX, step: StepHandle(u64::MAX) };
+    let heads = std::iter::successors(queue.range((tenant, String::new(), first)..).next(), |(_, job, _)| {
+        queue.range((Excluded((tenant, job.clone(), last)), Unbounded)).next()
+    });
+    let mut heads: Vec<_> = heads.take_while(|(owner, ..)| *owner == tenant).collect();
+    heads.sort_by_key(|(.., key)| *key);
+    let queues = heads.len();
+    let steps = heads.into_iter().flat_map(move |(_, job, head)| {
+        queue
+            .range((tenant, job.clone(), *head)..=(tenant, job.clone(), last))
+            .map(|(.., key)| state.step(key.step))
+            .take_while(|step| state.control_start_wait_reason(step).is_none())
+    });
+    (queues, steps)
+}
+
+/// Returns the indexes of the tasks that may start now. Requeued tasks come first.
+fn ready_indexes(state: &State, step: &Step) -> impl Iterator<Item = u32> {
+    let requeued = state.index.ready_tasks_of(step).map(|task| state.task(task).index);
+    requeued.chain(step.opened..step.size).take(state.placeable(step) as usize)
+}
+
+impl State {
+    /// Returns the latest attempt of a control task.
+    pub fn control_attempt(&self, task: TaskHandle) -> Option<&ControlAttempt> {
+        self.tables.control_attempts().get(&task).map(|attempt| &**attempt)
+    }
+
+    pub fn live_control_attempt(&self, task: TaskHandle) -> Option<&ControlAttempt> {
+        self.control_attempt(task).filter(|attempt| attempt.ended.is_none())
+    }
+
+    /// Explains why a control task that is ready has not started. Returns `None` if it is about to.
+    pub fn control_start_wait_reason(&self, step: &Step) -> Option<WaitReason> {
+        child_hold(self, self.tenant_of_step(step), step).map(|what| WaitReason::Quota { what })
+    }
+
+    /// Explains what a live control task waits for. Returns `None` for any other task.
+    pub fn control_wait_reason(&self, handle: TaskHandle) -> Option<WaitReason> {
+        let attempt = self.live_control_attempt(handle)?;
+        match &attempt.subject {
+            ControlSubject::None => attempt.expires.map(|until| WaitReason::Delay { until }),
+            ControlSubject::Approval { .. } => {
+                let task = self.task(handle);
+                let step = self.step(task.step);
+                let (run, spec) = (self.run(step.run).id, self.task_spec(step));
+                let index = if spec.count == Count::Single {
+                    String::new()
+                } else {
+                    format!(" --index {}", task.index)
+                };
+                let (role, name) = (spec.approval()?.role, &spec.name);
+                Some(WaitReason::Approval {
+                    what: format!(
+                        "a user with the {role} role must approve or reject it: `berth run approve {run} {name}{index}`"
+                    ),
+                })
+            }
+            ControlSubject::Date { job, date } => {
+                Some(WaitReason::Window { what: awaited::describe(self, *job, *date) })
+            }
+            ControlSubject::Child { run, .. } => {
+                let child = self.run(self.run_with_id(*run)?);
+                let hold = matches!(child.state, RunState::Waiting(_))
+                    .then(|| self.run_wait_reason(child))
+                    .flatten();
+                let status =
+                    hold.map_or_else(|| "must finish".to_owned(), |hold| format!("has not started: {hold}"));
+                Some(WaitReason::ChildRun {
+                    what: format!("run {run} of job {} {status}", self.job(child.job).name),
+                })
+            }
+        }
+    }
+}
+
+/// Explains why a step cannot start another child run yet (`docs/adr/0109`).
+fn child_hold(state: &State, tenant: TenantHandle, step: &Step) -> Option<String> {
+    let name = &state.task_spec(step).child_job()?.name;
+    let job = state.job_named(tenant, name)?;
+    if let Err(rejection) = check_finished_runs(state, tenant) {
+        return Some(rejection.to_string());
+    }
+    // Waiting is safe only for a run that can finish without this task.
+    state.index.active_runs_of(job).next()?;
+    let chain = || with_waiting_ancestors(state, state.run(step.run));
+    let holds_semaphore = |run: &Run| {
+        let held = &state.spec(run.spec).semaphores;
+        !held.is_empty()
+            && state.spec(state.job(job).spec).all_semaphores().any(|(name, _)| held.contains_key(name))
+    };
+    if chain().any(|run| run.job == job || holds_semaphore(run)) {
+        return None;
+    }
+    // Children leave a quarter of the share for their outputs and descendants, grandchildren an eighth, and so on.
+    let share = state.share(tenant, SharedResource::Memory);
+    let reserve = chain().fold(share.limit() / 2, |reserve, _| reserve / 2);
+    (share.room <= reserve).then(|| {
+        format!("the tenant is low on state memory, so other runs of job `{name}` must finish first")
+    })
+}
+
+/// Returns a run, followed by the ancestors that cannot finish before it.
+fn with_waiting_ancestors<'a>(state: &'a State, run: &'a Run) -> impl Iterator<Item = &'a Run> {
+    std::iter::successors(Some(run), |run| {
+        Some(run_of_task(state, *state.index.parent_tasks().get(&run.id)?))
+    })
+}
+
+fn run_of_task(state: &State, task: TaskHandle) -> &Run {
+    state.run(state.step(state.task(task).step).run)
+}

@@ -1,0 +1,114 @@
+//! `wait_for_run`: which logical date a task waits for, and why it still does (`docs/adr/0137`).
+
+use berth_types::command::ControlInput;
+use berth_types::id::JobHandle;
+use berth_types::job_spec::{Calendar, Control};
+use berth_types::model::Step;
+use berth_types::reason::{EndReason, REASON_TEXT_MAX};
+use berth_types::time::date_math::DateExpression;
+use berth_types::time::{DayOrTime, Millis, Timestamp};
+
+use crate::hooks::ScheduledDates;
+use crate::runs::admission::past::is_regular;
+use crate::runs::assignment::DateFormatter;
+use crate::runs::outcomes::{DateStatus, date_sources, is_current, window_of};
+use crate::runs::templates::check_runnable;
+use crate::{State, hooks};
+
+const HOUR: u64 = 3_600_000;
+/// Every time zone's offset is a multiple of this.
+const OFFSET_STEP: usize = 900_000;
+
+/// Replaces the date that a `wait_for_run` task gives with a logical date of its job, and leaves other inputs as they are.
+/// Returns `None` if the job's schedule cannot be evaluated now.
+pub(super) fn resolve(
+    state: &State,
+    step: &Step,
+    input: ControlInput,
+    format_date: DateFormatter,
+    calendar: &mut dyn Calendar,
+) -> Option<ControlInput> {
+    let Some(Control::Await(awaited)) = state.task_spec(step).control() else { return Some(input) };
+    let fail = |cause: &str| {
+        let reason = EndReason::StartFailed(format!("cannot wait for job `{}`: {cause}", awaited.job).into());
+        Some(ControlInput::Failed(reason.truncate_text(REASON_TEXT_MAX)))
+    };
+    let given = match &input {
+        ControlInput::Date(date) => DayOrTime::Time(*date),
+        ControlInput::Message(text) => match DayOrTime::parse(text) {
+            Some(given) => given,
+            None => return fail(&format!("`{text:.40}` is not {}", DayOrTime::EXPECTED)),
+        },
+        ControlInput::Params(_) | ControlInput::Delay | ControlInput::Failed(_) => return Some(input),
+    };
+    let Some(job) = state.job_named(state.tenant_of_step(step), &awaited.job) else {
+        return fail("it does not exist; register it with `berth job apply`");
+    };
+    if let Err(rejection) = check_runnable(state, job) {
+        return fail(&rejection.to_string());
+    }
+    let run = state.run(step.run);
+    let (DayOrTime::Day(start) | DayOrTime::Time(start)) = given;
+    let date = match date_sources(state, job).first() {
+        None if !is_regular(&start) || (run.ad_hoc && awaited.date.is_none()) => {
+            return fail("it has no scheduled times, and this run has no date; set `date`, or use `--as-of`");
+        }
+        None => start,
+        Some(source) => {
+            let zone = &state.spec(state.job(*source).spec).schedule.as_ref()?.when.timezone;
+            let until = match given {
+                DayOrTime::Day(_) => end_of_day(start, zone, format_date),
+                DayOrTime::Time(_) => start + Millis(1),
+            };
+            match ScheduledDates::of(state, job, calendar)?.last_before(until) {
+                Some(date) => date,
+                None => return fail(&format!("no scheduled time was found before {}", until.rfc3339())),
+            }
+        }
+    };
+    if job == run.job && date == run.logical_date {
+        return fail("a run cannot wait for its own date");
+    }
+    if state.date_status(job, date) == DateStatus::Missing && Some(date) <= state.job(job).evicted_until {
+        return fail(&format!(
+            "{} is no longer in its history; check it, and mark this task",
+            date.rfc3339()
+        ));
+    }
+    Some(ControlInput::Date(date))
+}
+
+/// Returns when the day that starts at `start` in UTC is over in a time zone.
+fn end_of_day(start: Timestamp, zone: &str, format_date: DateFormatter) -> Timestamp {
+    let format = DateExpression::parse("run.date:%F").and_then(Result::ok).expect("the format is valid");
+    let day = format.render_utc(start);
+    // Offsets range from -12 to +14 hours.
+    let times =
+        Vec::from_iter((start.0 + 10 * HOUR..start.0 + 36 * HOUR).step_by(OFFSET_STEP).map(Timestamp));
+    let within = times.partition_point(|time| format_date(zone, *time, &format) <= day);
+    times.get(within).copied().unwrap_or(start + Millis(36 * HOUR))
+}
+
+/// Explains why a job has not succeeded for a date yet.
+pub(super) fn describe(state: &State, job: JobHandle, date: Timestamp) -> String {
+    let Some(record) = state.tables.jobs().get(job).filter(|job| !job.deleted) else {
+        return "the job that it waits for was deleted; cancel this run".to_owned();
+    };
+    let name = &record.name;
+    let time = date.rfc3339();
+    let blocker = window_of(state, job, date).and_then(|window| hooks::window_blocker(state, window));
+    let rerun = format!("`berth job run {name} --as-of {time}`");
+    let status = match state.date_status(job, date) {
+        DateStatus::Succeeded => match blocker {
+            Some(blocker) => format!("has succeeded, but {}", blocker.describe(state)),
+            None if is_current(state, job, date) => "has just succeeded".to_owned(),
+            None => format!("is stale; run {rerun}"),
+        },
+        DateStatus::Failed(run) if state.run_with_id(run).is_none() => format!("has failed; run {rerun}"),
+        DateStatus::Unfinished(run) => format!("is in progress as run {run}"),
+        DateStatus::Failed(run) => format!("has failed; run `berth run retry {run}`"),
+        DateStatus::Missing if date > state.time() => "is not due yet".to_owned(),
+        DateStatus::Missing => format!("has no run; start one with {rerun}"),
+    };
+    format!("job {name} for {time} {status}")
+}

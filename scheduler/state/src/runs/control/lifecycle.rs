@@ -1,0 +1,228 @@
+//! The lifecycle of control tasks, which wait for a user, a run or a timer instead of a process (`docs/adr/0102`).
+//!
+//! A control task goes through the same states as any other task, so steps, arrays and retries do not tell them apart.
+//! `StartControlTasks` takes the place of `Place`, and a [`ControlAttempt`] that of an attempt.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use berth_types::command::event::StateEvent;
+use berth_types::command::reply::Reply;
+use berth_types::command::{ControlInput, ControlStart};
+use berth_types::id::{JobHandle, StepHandle, TaskHandle};
+use berth_types::job_spec::{ApprovalTimeout, Control};
+use berth_types::model::{
+    ChildStop, ControlAttempt, ControlSubject, Outputs, Task, TaskState, Timer, Window, WorkItem,
+};
+use berth_types::reason::{EndReason, REASON_TEXT_MAX, SkipReason};
+use berth_types::time::{Millis, Timestamp};
+
+use super::approval::request_approval;
+use super::child::start_child;
+use super::{approval, run_of_task};
+use crate::runs::outcomes::{is_readable, window_of};
+use crate::runs::run::flow::halt_ready_task;
+use crate::runs::run::stop::stop_reason;
+use crate::runs::run::sweep_step;
+use crate::runs::tables;
+use crate::runs::task::placement::check_ready;
+use crate::runs::task::{apply_retry_policy, enter_attempt, set_task_state, store_outputs};
+use crate::store;
+use crate::store::{Change, Memory};
+
+/// Starts control tasks while the budget lasts. Top-level tenants take turns, and the leader proposes the rest again.
+pub(crate) fn start_control_tasks(cx: &mut Change<'_>, starts: Vec<ControlStart>) -> Reply {
+    let mut queues: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
+    for start in starts {
+        if let Some(step) = cx.state.step_of(start.task) {
+            let tenant = cx.state.tenant_of_step(cx.state.step(step));
+            queues.entry(cx.state.index.quotas.top(tenant)).or_default().push_back((step, start));
+        }
+    }
+    cx.take_turns(queues.into_values().collect(), |cx, queue| {
+        while cx.has_budget()
+            && let Some((step, start)) = queue.pop_front()
+        {
+            start_control_task(cx, step, start);
+            cx.spend_saturating(1);
+        }
+        !queue.is_empty()
+    });
+    Reply::Done
+}
+
+fn start_control_task(cx: &mut Change<'_>, handle: StepHandle, start: ControlStart) {
+    let task = start.task;
+    if halt_ready_task(cx, handle, task) {
+        return;
+    }
+    let step = cx.state.step(handle);
+    let run = cx.state.run(step.run);
+    let job_spec = Arc::clone(cx.state.spec(run.spec));
+    let spec = &job_spec.tasks[usize::from(step.position)];
+    let Some(control) = spec.control() else { return };
+    if run.times_retried() != start.retried
+        || check_ready(cx, task, step).is_err()
+        || cx.state.control_start_wait_reason(step).is_some()
+    {
+        return;
+    }
+    if let Err(rejection) = store::check_overdraft(cx.state, cx.state.tenant_of_step(step)) {
+        // Waiting could deadlock, and failing tasks one by one would add a record for each. If the budget runs out, the
+        // leader proposes the remaining tasks again.
+        sweep_step(cx, handle, &EndReason::StartFailed(rejection.to_string().into()));
+        return;
+    }
+    enter_attempt(cx, handle, task, Task::NO_ATTEMPT);
+    let started = match (control, start.input) {
+        (Control::Approval(_), ControlInput::Message(message)) => Ok(request_approval(cx, task, message)),
+        (Control::Job(job), ControlInput::Params(params)) => {
+            start_child(cx, task, job, params).map_err(|cause| {
+                EndReason::StartFailed(format!("cannot run job `{}`: {cause}", job.name).into())
+            })
+        }
+        (Control::Await(awaited), ControlInput::Date(date)) => {
+            let tenant = cx.state.job(run_of_task(cx.state, task).job).tenant;
+            let subject =
+                cx.state.job_named(tenant, &awaited.job).map(|job| ControlSubject::Date { job, date });
+            subject.ok_or_else(|| EndReason::StartFailed(format!("job `{}` was deleted", awaited.job).into()))
+        }
+        (Control::Delay(_), ControlInput::Delay) => Ok(ControlSubject::None),
+        (_, ControlInput::Failed(reason)) => Err(reason),
+        (
+            _,
+            ControlInput::Message(_) | ControlInput::Params(_) | ControlInput::Date(_) | ControlInput::Delay,
+        ) => Err(EndReason::StartFailed("the input is for another kind of task".into())),
+    };
+    let expires = spec.delay().or(spec.runtime.timeout).map(|duration| cx.now + duration);
+    let subject = started.clone().unwrap_or(ControlSubject::None);
+    store_control_attempt(cx, task, ControlAttempt { started: cx.now, expires, ended: None, subject });
+    expires.into_iter().for_each(|at| cx.arm(at, Timer::ControlTimeout(task)));
+    if let Err(reason) = started {
+        end_control_task(cx, task, reason);
+    } else if spec.child_job().is_some_and(|job| job.detached) {
+        end_control_task(cx, task, EndReason::Succeeded);
+    } else {
+        check_awaited_date(cx, task);
+    }
+}
+
+/// Ends a `wait_for_run` task whose date is done.
+pub(crate) fn check_awaited_date(cx: &mut Change<'_>, task: TaskHandle) {
+    if let Some(&ControlAttempt { subject: ControlSubject::Date { job, date }, .. }) =
+        cx.state.live_control_attempt(task)
+        && is_readable(cx.state, job, date)
+    {
+        end_control_task(cx, task, EndReason::Succeeded);
+    }
+}
+
+/// Wakes the first task that waits for a date that has succeeded. Each wakes the next as it ends, so the cost is bounded.
+pub(in crate::runs) fn wake_date_waiter(cx: &mut Change<'_>, job: JobHandle, date: Timestamp) {
+    let waiters = (job, date, TaskHandle(0))..=(job, date, TaskHandle(u64::MAX));
+    if let Some(&(.., task)) = cx.state.index.awaited_dates().range(waiters).next()
+        && is_readable(cx.state, job, date)
+    {
+        cx.enqueue_work(WorkItem::CheckAwaitedDate(task));
+    }
+}
+
+/// Wakes the tasks that wait for the logical dates of a time window, which another date's run may have rebuilt.
+pub(crate) fn wake_window_waiters(cx: &mut Change<'_>, window: Window) {
+    let job = cx.state.dataset(window.dataset).job;
+    let Some(job) = job.filter(|_| !cx.state.index.awaited_dates().is_empty()) else { return };
+    let grid = cx.state.grid(window.dataset);
+    let mut from = grid.range(window.number).end;
+    while let Some(&(other, date, _)) =
+        cx.state.index.awaited_dates().range((job, from, TaskHandle(0))..).next()
+        && other == job
+        && window_of(cx.state, job, date) == Some(window)
+    {
+        cx.spend_on_reads(1);
+        wake_date_waiter(cx, job, date);
+        from = date + Millis(1);
+    }
+}
+
+/// Adds or replaces the record of a task whose run is unfinished, and charges it to the run.
+pub(super) fn store_control_attempt(cx: &mut Change<'_>, task: TaskHandle, attempt: ControlAttempt) {
+    let step = cx.state.task(task).step;
+    let (run, tenant) = (cx.state.step(step).run, cx.state.tenant_of_step(cx.state.step(step)));
+    let added = attempt.memory();
+    let removed =
+        tables::control_attempts::insert(cx.state, task, Arc::new(attempt)).map_or(0, |old| old.memory());
+    cx.state.index.charge(tenant, added);
+    cx.state.index.refund(tenant, removed);
+    tables::runs::update(cx.state, run, |run| run.output_memory = run.output_memory + added - removed);
+    if cx.events.last() != Some(&StateEvent::StepUpdated(step)) {
+        cx.emit(StateEvent::StepUpdated(step));
+    }
+}
+
+/// Records the result of a live control task, and decides whether it is retried.
+pub(in crate::runs) fn end_control_task(cx: &mut Change<'_>, task: TaskHandle, reason: EndReason) {
+    let Some(attempt) = cx.state.live_control_attempt(task).cloned() else { return };
+    let reason = reason.truncate_text(REASON_TEXT_MAX);
+    attempt.expires.into_iter().for_each(|at| cx.disarm(at, Timer::ControlTimeout(task)));
+    // Starting another child run would undo the cancellation of this one.
+    let is_cancelled = attempt.stop().is_none()
+        && matches!(attempt.child().and_then(|run| cx.state.run_result(run)), Some(EndReason::Cancelled(_)));
+    let ended = Some((reason.clone(), cx.now));
+    store_control_attempt(cx, task, ControlAttempt { ended, ..attempt.clone() });
+    if let ControlSubject::Date { job, date } = attempt.subject {
+        wake_date_waiter(cx, job, date);
+    }
+    let is_final = reason.is_success()
+        || is_cancelled
+        || matches!(reason, EndReason::Rejected(_))
+        || stop_reason(cx, cx.state.step(cx.state.task(task).step)).is_some();
+    let next = if is_final { TaskState::Ended(reason) } else { apply_retry_policy(cx, task, reason) };
+    set_task_state(cx, task, next);
+}
+
+/// Ends a live control task with success, unless its outputs are missing or cannot be stored.
+pub(super) fn complete_control_task(cx: &mut Change<'_>, task: TaskHandle, outputs: Result<Outputs, String>) {
+    let stored = outputs.and_then(|outputs| {
+        if outputs == Outputs::default() { Ok(()) } else { store_outputs(cx, task, outputs) }
+    });
+    let failure = stored.err().map(|cause| EndReason::PostconditionFailed(cause.into()));
+    end_control_task(cx, task, failure.unwrap_or(EndReason::Succeeded));
+}
+
+/// Returns true if a control task is live, and is not being stopped at least as harshly as `how`.
+pub(in crate::runs) fn may_stop_control_task(cx: &Change<'_>, task: TaskHandle, how: ChildStop) -> bool {
+    let attempt = cx.state.live_control_attempt(task);
+    attempt.is_some_and(|attempt| attempt.stop().is_none_or(|(_, current)| *current < how))
+}
+
+/// Ends an approval, or asks a child run to stop. A task that is already stopping keeps its reason.
+pub(in crate::runs) fn stop_control_task(
+    cx: &mut Change<'_>,
+    task: TaskHandle,
+    reason: EndReason,
+    how: ChildStop,
+) {
+    let Some(mut attempt) = cx.state.live_control_attempt(task).cloned() else { return };
+    let ControlSubject::Child { stop, .. } = &mut attempt.subject else {
+        return end_control_task(cx, task, reason);
+    };
+    let (_, current) = stop.get_or_insert((reason, how));
+    *current = how.max(*current);
+    store_control_attempt(cx, task, attempt);
+    cx.enqueue_work(WorkItem::SyncChild(task));
+}
+
+pub(crate) fn time_out_control_task(cx: &mut Change<'_>, task: TaskHandle) {
+    let Some(step) = cx.state.step_of(task).map(|step| cx.state.step(step)) else { return };
+    let spec = cx.state.task_spec(step);
+    if spec.delay().is_some() {
+        return end_control_task(cx, task, EndReason::Succeeded);
+    }
+    match spec.approval().map(|approval| approval.on_timeout) {
+        Some(ApprovalTimeout::Approve) => complete_control_task(cx, task, Ok(approval::outputs("", ""))),
+        Some(ApprovalTimeout::Skip) => end_control_task(cx, task, EndReason::Skipped(SkipReason::Timeout)),
+        Some(ApprovalTimeout::Fail) | None => {
+            stop_control_task(cx, task, EndReason::TimedOut, ChildStop::Cancel)
+        }
+    }
+}

@@ -1,0 +1,391 @@
+//! Invariants of jobs, runs, steps, tasks and attempts.
+
+mod control;
+mod details;
+mod flow;
+mod shares;
+mod templates;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_types::id::{RunHandle, StepHandle};
+use berth_types::model::transition::Phased;
+use berth_types::model::{
+    AttemptState, PostponedWork, RunState, RunWait, Step, StepState, TaskState, Timer, WorkItem,
+};
+use berth_types::reason::{EndReason, SkipReason};
+
+use self::control::control_tasks_can_progress;
+use self::details::{compacted_tasks, detail_counters_match};
+use self::flow::{awaits_items, blocked_tasks_have_causes, only_allowed_failures_are_tolerated};
+use self::shares::{
+    only_borrowers_are_preempted, only_waiting_tasks_keep_capacity, usage_grows_only_within_limits,
+};
+use self::templates::{instances_match_their_version, outdated_instances_are_revisited, templates_never_run};
+use super::admission::{holds, queue_head};
+use super::results::decide;
+use crate::State;
+use crate::store::{Check, ensure};
+
+fn step_counters_match_tasks(state: &State) -> Check {
+    let mut counts: BTreeMap<StepHandle, [u32; 7]> = BTreeMap::new();
+    let mut causes: BTreeMap<StepHandle, [u32; 3]> = BTreeMap::new();
+    for (handle, task) in state.tables.tasks().iter() {
+        let step = state.tables.steps().get(task.step);
+        // Skip tasks from before the step was retried, which the step's counters no longer include.
+        if !step.is_some_and(|step| (step.task(0)..step.task(step.size)).contains(&handle)) {
+            continue;
+        }
+        let [blocked, ready, live, backoff, succeeded, skipped, failed] =
+            counts.entry(task.step).or_default();
+        *match &task.state {
+            TaskState::Ready => ready,
+            TaskState::Blocked(_) => blocked,
+            TaskState::Ended(EndReason::Skipped(_)) => skipped,
+            TaskState::Live => live,
+            TaskState::Backoff { .. } => backoff,
+            TaskState::Ended(reason) if reason.is_success() => succeeded,
+            TaskState::Ended(_) => failed,
+        } += 1;
+        match task.state {
+            TaskState::Ended(EndReason::UpstreamFailed) => causes.entry(task.step).or_default()[0] += 1,
+            TaskState::Ended(EndReason::Rejected(_)) => causes.entry(task.step).or_default()[1] += 1,
+            TaskState::Ended(EndReason::Skipped(SkipReason::NotApproved)) => {
+                causes.entry(task.step).or_default()[2] += 1
+            }
+            _ => {}
+        }
+    }
+    for (handle, step) in state.tables.steps().iter() {
+        // Skip runs that are being compacted, because their records are deleted incrementally.
+        if !has_details(state, step.run) {
+            continue;
+        }
+        let causes = causes.get(&handle).copied().unwrap_or_default();
+        ensure(
+            "a step counts why its tasks did not run",
+            [step.not_run, step.rejected, step.not_approved] == causes,
+            || format!("{handle:?} {step:?} has {causes:?}"),
+        )?;
+        let [blocked, ready, live, backoff, succeeded, skipped, failed] =
+            counts.get(&handle).copied().unwrap_or_default();
+        let done = compacted_tasks(state, step);
+        let (succeeded, unopened) = (succeeded + done, step.size - step.opened);
+        let waits = if step.is_ended() { 0 } else { ready + unopened };
+        let abandoned = if step.is_ended() { unopened } else { 0 };
+        let open = step.state != StepState::Open || step.ready() + step.blocked == waits + blocked;
+        let is_per_item = state.task_spec(step).flow.is_per_item();
+        let open = open && (!is_per_item || step.ready() == ready);
+        let same = (step.live, step.backoff, step.succeeded, step.failed + step.to_retry())
+            == (live, backoff, succeeded, failed + abandoned);
+        // A cancelled step counts its never-placed tasks as failed right away, even while some attempts are
+        // still running.
+        let cancelled = step.state == StepState::Open
+            && (step.live, step.backoff, step.succeeded, step.failed)
+                == (live, backoff, succeeded, failed + unopened)
+            && step.ready() == ready;
+        ensure(
+            "step counters match task states",
+            step.skipped == skipped && ((same && open) || cancelled),
+            || {
+                format!(
+                    "{handle:?} {step:?}: task counts are {ready} ready, {live} live, {backoff} in backoff, \
+            {succeeded} succeeded, {failed} failed"
+                )
+            },
+        )?;
+    }
+    Ok(())
+}
+
+fn has_details(state: &State, run: RunHandle) -> bool {
+    state.tables.runs().get(run).is_some_and(|record| state.index.run_ids().get(&record.id) == Some(&run))
+}
+
+fn only_latest_attempt_is_live(state: &State) -> Check {
+    for (handle, attempt) in state.tables.attempts().iter() {
+        let Some(task) = state.tables.tasks().get(attempt.task) else {
+            return ensure("every attempt belongs to a task", false, || format!("{handle:?}"));
+        };
+        let latest = task.latest == handle;
+        let should_live = latest && task.state == TaskState::Live;
+        ensure(
+            "an attempt is live if and only if it is the latest attempt of a live task",
+            attempt.is_live() == should_live,
+            || format!("{handle:?} {attempt:?} of {task:?}"),
+        )?;
+        ensure(
+            "a live attempt is on a known node",
+            !attempt.is_live() || state.tables.nodes().get(attempt.node).is_some(),
+            || format!("{handle:?} {attempt:?}"),
+        )?;
+    }
+    Ok(())
+}
+
+/// Checks that only finished runs have a compaction timer, because a run that is being retried still needs
+/// its steps and tasks.
+fn only_finished_runs_are_compacted(state: &State) -> Check {
+    for ((at, timer), ()) in state.tables.timers().iter() {
+        let Timer::CompactRun(handle) = timer else { continue };
+        let ended = state.tables.runs().get(*handle).and_then(|run| match run.state {
+            RunState::Ended { at, .. } => Some(at),
+            RunState::Waiting(_) | RunState::Active | RunState::Cancelling { .. } => None,
+        });
+        ensure("only finished runs are compacted", ended.is_some_and(|ended| ended <= *at), || {
+            format!("{handle:?} at {at:?}, ended {ended:?}")
+        })?;
+    }
+    Ok(())
+}
+
+fn timed_waits_have_timers(state: &State) -> Check {
+    let armed = |at, timer| state.tables.timers().get(&(at, timer)).is_some();
+    for (handle, task) in state.tables.tasks().iter() {
+        if let TaskState::Backoff { until } = task.state {
+            ensure("a task in backoff has a timer", armed(until, Timer::Retry(handle)), || {
+                format!("{handle:?}")
+            })?;
+        }
+    }
+    if let Some((next, run)) = state.next_to_compact() {
+        let armed = armed(next, Timer::ExpireDetails);
+        ensure("the next run to compact has a timer", armed, || format!("{run:?} {next:?}"))?;
+    }
+    for (handle, job) in state.tables.jobs().iter() {
+        if let Some(next) = job.due_at() {
+            ensure("a schedule has a timer", armed(next, Timer::Fire(handle)), || format!("{handle:?}"))?;
+        }
+    }
+    Ok(())
+}
+
+fn open_step_counts_match(state: &State) -> Check {
+    for (handle, run) in state.tables.runs().iter() {
+        if !has_details(state, handle) {
+            continue;
+        }
+        let open = run.step_handles().filter(|&step| !state.step(step).is_ended()).count();
+        let ended = matches!(run.state, RunState::Ended { .. });
+        ensure(
+            "a run is finished if and only if all its steps are",
+            usize::from(run.steps_open) == open && ended == (open == 0),
+            || format!("{handle:?} {run:?} has {open} open steps"),
+        )?;
+    }
+    Ok(())
+}
+
+/// Checks that no wakeup was lost: once all work items are processed, whatever a run is parked for still holds it.
+fn waiting_runs_are_held(state: &State) -> Check {
+    for (handle, run) in state.tables.runs().iter().filter(|_| state.tables.work_items().is_empty()) {
+        let RunState::Waiting(wait) = run.state else { continue };
+        let poll = Timer::Postponed(PostponedWork::Dispatch(run.job));
+        let is_polled = || state.tables.timers().iter().any(|((_, timer), ())| *timer == poll);
+        let is_held = match wait {
+            RunWait::Until(at) => state.tables.timers().get(&(at, Timer::Start(handle))).is_some(),
+            RunWait::Queued if is_polled() => true,
+            // Runs with semaphores also wait for the runs ahead of them, which may be held for another reason.
+            RunWait::Queued
+                if queue_head(state, run).is_some_and(|head| {
+                    [head, run].iter().any(|run| !state.spec(run.spec).semaphores.is_empty())
+                        && holds(state, head).any(|hold| hold.wait() == wait)
+                }) =>
+            {
+                true
+            }
+            _ => holds(state, run).any(|hold| hold.wait() == wait) || state.job(run.job).stopping.is_some(),
+        };
+        ensure("a waiting run is held", is_held, || format!("{handle:?} {run:?}"))?;
+    }
+    Ok(())
+}
+
+/// Checks that no step is stuck. Every open step of an active run must be queued, or have a task that is live
+/// or in backoff. Every waiting step must have an unfinished upstream step. A step is exempt if a pending
+/// timer will requeue its failed tasks or end it because its run was cancelled.
+fn steps_can_progress(state: &State) -> Check {
+    let in_progress = |step: &Step| step.live > 0 || step.backoff > 0 || awaits_items(state, step);
+    for (handle, step) in state.tables.steps().iter() {
+        let Some(run) = state.tables.runs().get(step.run) else { continue };
+        let sweeps =
+            || state.tables.timers().iter().any(|((_, timer), ())| *timer == Timer::Cancel(step.run));
+        let retries =
+            || state.tables.timers().iter().any(|((_, timer), ())| *timer == Timer::RetryStep(handle));
+        let opens =
+            || state.tables.work_items().get(&(state.job(run.job).tenant, WorkItem::Open(handle))).is_some();
+        // The `finally` steps of a cancelled run progress like the steps of an active run.
+        let run_state = if state.may_run(step) { &RunState::Active } else { &run.state };
+        let ok = match (step.state, run_state) {
+            _ if run
+                .current_setup()
+                .is_some_and(|at| at != step.position && !state.step(run.step(at)).is_ended()) =>
+            {
+                true
+            }
+            (StepState::Open, RunState::Active) if step.to_retry() > 0 => retries(),
+            (StepState::Open, RunState::Active) => in_progress(step) || step.ready() + step.blocked > 0,
+            (StepState::Open, RunState::Cancelling { .. }) => in_progress(step) || sweeps(),
+            (StepState::Waiting, RunState::Active) => {
+                let has_items =
+                    !state.task_spec(step).flow.after_each.is_empty() && decide(state, step).is_some();
+                (step.waits_for > 0 && !has_items)
+                    || step.awaits_condition
+                    || state.unfinished_sources(step).next().is_some()
+                    || opens()
+            }
+            (StepState::Waiting | StepState::Open, RunState::Waiting(_)) => true,
+            (StepState::Waiting, RunState::Cancelling { .. }) => {
+                sweeps() || (state.task_spec(step).is_exit() && (step.waits_for > 0 || opens()))
+            }
+            (StepState::Succeeded | StepState::Failed | StepState::Skipped, _) => true,
+            (StepState::Open | StepState::Waiting, RunState::Ended { .. }) => false,
+        };
+        ensure("every step can make progress", ok, || format!("{handle:?} {step:?} of {run:?}"))?;
+    }
+    Ok(())
+}
+
+/// Checks that a run is in the run index only if its `compacting` flag is unset. A member that loads a
+/// snapshot rebuilds the index from this flag, so the two must agree.
+fn compacting_runs_are_unindexed(state: &State) -> Check {
+    for (handle, run) in state.tables.runs().iter() {
+        let found = state.index.run_ids().get(&run.id) == Some(&handle);
+        ensure("a run being compacted is not indexed", found != run.compacting, || format!("{handle:?}"))?;
+    }
+    Ok(())
+}
+
+fn permits_are_acquired_within_limits(before: &State, after: &State) -> Check {
+    for ((tenant, name), semaphore) in after.tables.semaphores().iter() {
+        let earlier: BTreeSet<_> = before.semaphore_holders(*tenant, name).collect();
+        let has_new_holder = after.semaphore_holders(*tenant, name).any(|holder| !earlier.contains(&holder));
+        let held = after.held_permits(*tenant, name);
+        ensure(
+            "permits are acquired only while they are free",
+            !has_new_holder || held <= semaphore.permits.into(),
+            || format!("{name} {semaphore:?}: {held} held"),
+        )?;
+    }
+    Ok(())
+}
+
+/// Checks that a schedule's cursor never moves backward while the schedule's generation stays the same.
+pub(crate) fn cursors_are_monotonic(before: &State, after: &State) -> Check {
+    for (handle, was) in before.tables.jobs().iter() {
+        let cursors = was.cursor.zip(after.tables.jobs().get(handle).and_then(|job| job.cursor));
+        let Some((was, is)) = cursors else { continue };
+        let forward =
+            was.generation < is.generation || (was.generation == is.generation && was.last <= is.last);
+        ensure("schedule cursors are monotonic", forward, || format!("{handle:?} {was:?} {is:?}"))?;
+    }
+    Ok(())
+}
+
+/// Checks that each record changes state only in legal ways. One command may take a task or attempt through
+/// several transitions. A finished record is immutable unless its run is retried.
+pub(crate) fn transitions_are_legal(before: &State, after: &State) -> Check {
+    let times = |state: &State, run: RunHandle| {
+        state.tables.runs().get(run).and_then(|run| Some(run.retries.as_ref()?.count)).unwrap_or_default()
+    };
+    let is_retried = |run: RunHandle| times(before, run) < times(after, run);
+    for (handle, attempt) in before.tables.attempts().unshared(after.tables.attempts()) {
+        let Some(next) = after.tables.attempts().get(handle) else { continue };
+        let stays = matches!(attempt.state, AttemptState::Ended { .. });
+        let legal = if stays {
+            attempt == next
+        } else {
+            attempt.state == next.state
+                || attempt.state.can_transition_to(&next.state)
+                || next_is_ended(&next.state)
+        };
+        ensure("attempt transitions are legal", legal, || format!("{handle:?} {attempt:?} {next:?}"))?;
+    }
+    for (handle, run) in before.tables.runs().unshared(after.tables.runs()) {
+        let Some(next) = after.tables.runs().get(handle) else { continue };
+        let legal = match run.state {
+            RunState::Ended { .. } => run.state == next.state || is_retried(handle),
+            RunState::Waiting(_) | RunState::Active | RunState::Cancelling { .. } => {
+                // After a restore, one command that adopts recovered attempts can both finish a run and retry
+                // it.
+                run.state == next.state || run.state.can_transition_to(&next.state) || is_retried(handle)
+            }
+        };
+        ensure("run transitions are legal", legal, || format!("{handle:?} {run:?} {next:?}"))?;
+    }
+    for (handle, step) in before.tables.steps().unshared(after.tables.steps()) {
+        let Some(next) = after.tables.steps().get(handle) else { continue };
+        let legal = match step.state {
+            StepState::Waiting => true,
+            StepState::Open => next.state != StepState::Waiting,
+            StepState::Succeeded | StepState::Failed | StepState::Skipped => next.state == step.state,
+        };
+        // Compaction deletes a step's tasks before the step itself.
+        let is_compacting = after.tables.runs().get(step.run).is_some_and(|run| run.compacting);
+        let grows = step.opened <= next.opened || is_compacting;
+        ensure("step transitions are legal", (legal && grows) || is_retried(step.run), || {
+            format!("{handle:?} {step:?} {next:?}")
+        })?;
+    }
+    for (handle, task) in before.tables.tasks().unshared(after.tables.tasks()) {
+        let Some(next) = after.tables.tasks().get(handle) else { continue };
+        // The retry may have begun in an earlier command, with a timer still requeuing the failed tasks.
+        let retried = before.tables.steps().get(task.step).is_some_and(|step| {
+            let mut steps = (0..=step.position).map(|at| before.step(before.run(step.run).step(at)));
+            is_retried(step.run) || (next.uncounted == task.attempts && steps.any(|step| step.to_retry() > 0))
+        });
+        let stays = matches!(task.state, TaskState::Ended(_)) && !retried;
+        ensure("finished tasks are immutable", !stays || task == next, || {
+            format!("{handle:?} {task:?} {next:?}")
+        })?;
+    }
+    Ok(())
+}
+
+/// Checks that every usage or progress record belongs to an existing, finished attempt.
+fn usages_belong_to_attempts(state: &State) -> Check {
+    let is_finished = |handle| state.tables.attempts().get(handle).is_some_and(|attempt| !attempt.is_live());
+    for (handle, usage) in state.tables.usages().iter() {
+        ensure("usage belongs to a finished attempt", is_finished(*handle), || {
+            format!("{handle:?} {usage:?}")
+        })?;
+    }
+    for (handle, progress) in state.tables.progress().iter() {
+        ensure("progress belongs to a finished attempt", is_finished(*handle), || {
+            format!("{handle:?} {progress:?}")
+        })?;
+    }
+    Ok(())
+}
+
+fn next_is_ended(state: &AttemptState) -> bool {
+    matches!(state, AttemptState::Ended { .. })
+}
+
+/// Checks the invariants of this subsystem in a single state.
+pub(crate) fn check_runs(state: &State) -> Check {
+    step_counters_match_tasks(state)?;
+    detail_counters_match(state)?;
+    only_latest_attempt_is_live(state)?;
+    timed_waits_have_timers(state)?;
+    only_finished_runs_are_compacted(state)?;
+    open_step_counts_match(state)?;
+    steps_can_progress(state)?;
+    blocked_tasks_have_causes(state)?;
+    only_allowed_failures_are_tolerated(state)?;
+    control_tasks_can_progress(state)?;
+    waiting_runs_are_held(state)?;
+    templates_never_run(state)?;
+    instances_match_their_version(state)?;
+    outdated_instances_are_revisited(state)?;
+    only_waiting_tasks_keep_capacity(state)?;
+    usages_belong_to_attempts(state)?;
+    compacting_runs_are_unindexed(state)
+}
+
+/// Checks that a transition has respected limits, guarantees and semaphores.
+pub(crate) fn check_run_transition(before: &State, after: &State) -> Check {
+    usage_grows_only_within_limits(before, after)?;
+    only_borrowers_are_preempted(before, after)?;
+    permits_are_acquired_within_limits(before, after)
+}

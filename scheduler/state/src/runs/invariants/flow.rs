@@ -1,0 +1,77 @@
+//! Invariants of per-item dependencies and tolerated failures.
+
+use berth_types::model::{BlockedOn, RunState, Step, StepState, TaskState, Timer, WorkItem};
+
+use super::has_details;
+use crate::State;
+use crate::runs::results::{decide_item, item_upstream_steps};
+use crate::store::{Check, ensure};
+
+/// Returns true if an unfinished upstream array or a work item will have the step reconsidered.
+pub(super) fn awaits_items(state: &State, step: &Step) -> bool {
+    item_upstream_steps(state, step).any(|upstream| !upstream.is_ended()) || is_release_queued(state, step)
+}
+
+fn is_release_queued(state: &State, step: &Step) -> bool {
+    let handle = state.run(step.run).step(step.position);
+    state
+        .tables
+        .work_items()
+        .iter()
+        .any(|((_, item), ())| matches!(item, WorkItem::Release { step, .. } if *step == handle))
+}
+
+/// Checks that no wakeup was lost: unless work for its step is pending, a blocked task has a record, and waits for its
+/// condition or for an unfinished upstream task.
+pub(super) fn blocked_tasks_have_causes(state: &State) -> Check {
+    for (handle, step) in state.tables.steps().iter().filter(|(_, step)| step.blocked > 0) {
+        ensure("only open steps have blocked tasks", step.state == StepState::Open, || format!("{step:?}"))?;
+        let is_due = state.tables.timers().iter().any(|((at, timer), ())| {
+            matches!(timer, Timer::RetryStep(other) if (state.run(step.run).first_step..=handle).contains(other)) || (*timer == Timer::Timeout(step.run) && *at <= state.time())
+        });
+        if is_due || !state.may_run(step) || is_release_queued(state, step) {
+            continue;
+        }
+        // The end of an upstream step also wakes the items that a sweep has failed in bulk.
+        let is_swept = |index| {
+            item_upstream_steps(state, step).any(|upstream| {
+                !upstream.is_ended()
+                    && upstream.failed > 0
+                    && state.run(step.run).retries.is_some()
+                    && state.item_result(upstream, index).is_some()
+            })
+        };
+        let stuck = state.index.open_tasks_of(step).map(|task| state.task(task)).find(|task| {
+            task.state == TaskState::Blocked(BlockedOn::Upstream)
+                && decide_item(state, step, task.index).is_some()
+                && !is_swept(task.index)
+                && (state.task_spec(step).boundary().is_some()
+                    || state.last_admitted_item(step).is_none_or(|last| task.index <= last))
+        });
+        ensure("a blocked task waits for something", step.opened == step.size && stuck.is_none(), || {
+            format!("{stuck:?} of {step:?}")
+        })?;
+    }
+    Ok(())
+}
+
+pub(super) fn only_allowed_failures_are_tolerated(state: &State) -> Check {
+    for (_, step) in state.tables.steps().iter().filter(|(_, step)| has_details(state, step.run)) {
+        let run = state.run(step.run);
+        let holds = if step.tolerated {
+            // A retry can move the run to a version with another limit.
+            let allowed = state.task_spec(step).flow.allow_failure;
+            step.state == StepState::Failed
+                && (run.retries.is_some()
+                    || allowed.is_some_and(|allowed| allowed.covers(step.failed, step.size)))
+        } else {
+            step.state != StepState::Failed
+                || state.is_tolerated(step)
+                || !matches!(&run.state, RunState::Ended { reason, .. } if reason.is_success())
+        };
+        ensure("a run tolerates only the failures that its spec allows", holds, || {
+            format!("{step:?} of {run:?}")
+        })?;
+    }
+    Ok(())
+}

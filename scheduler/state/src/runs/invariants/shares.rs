@@ -1,0 +1,66 @@
+//! Invariants for limits and guarantees.
+
+use crate::State;
+use crate::cluster::Quota;
+use crate::store::{Check, ensure};
+
+/// Checks that usage never grows beyond a tenant's limit or a node's capacity. Either may be lowered below
+/// current usage, but usage must then not grow any further.
+pub(super) fn usage_grows_only_within_limits(before: &State, after: &State) -> Check {
+    let quotas = &after.index.quotas;
+    for (tenant, was) in before.index.quotas.accounts() {
+        let is = &quotas.account(tenant).own;
+        for (owner, account) in quotas.path(tenant) {
+            for (resource, _) in
+                is.used.iter().filter(|&(resource, amount)| amount > was.own.used.get(resource))
+            {
+                let limit = Quota::of(after, owner).limit(after.resource_name(resource));
+                let fits = limit.is_none_or(|(limit, _)| account.tree.used.get(resource) <= limit);
+                ensure("a tenant stays within its limit", fits, || format!("{account:?} {limit:?}"))?;
+            }
+            let limit = after.tenant(owner).policy.running_max.map_or(u64::MAX, u64::from);
+            let fits = is.running <= was.own.running || account.tree.running <= limit;
+            ensure("a tenant stays within its limit", fits, || format!("{account:?} {limit} tasks"))?;
+        }
+    }
+    for (handle, node) in after.tables.nodes().iter() {
+        let (was, is) = (before.index.used_on(handle), after.index.used_on(handle));
+        for (resource, amount) in is.iter().filter(|&(resource, amount)| amount > was.get(resource)) {
+            let capacity = node.capacity.get(resource);
+            ensure("a node is not overcommitted", amount <= capacity, || {
+                format!("{} {amount} {capacity}", node.name)
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks that preemption only takes resources that a tenant uses beyond its guarantee. That is, the tenant
+/// would have remained above its guarantee if the preempted attempts had kept running.
+pub(super) fn only_borrowers_are_preempted(before: &State, after: &State) -> Check {
+    let stopped = after.index.stopping().iter().filter(|attempt| !before.index.stopping().contains(*attempt));
+    let victims = stopped.filter(|attempt| after.tables.preemptions().get(attempt).is_some());
+    let steps: Vec<_> = victims.map(|attempt| after.step_of_attempt(*attempt)).collect();
+    for tenant in steps.iter().map(|step| after.tenant_of_step(step)) {
+        let left = after.quotas_after_stops().account(tenant).own.clone();
+        let lost = steps.iter().filter(|step| after.tenant_of_step(step) == tenant);
+        let borrowed = lost
+            .flat_map(|step| after.request_of(step).iter())
+            .any(|(resource, amount)| amount > left.unused(resource));
+        ensure("only tenants above their guarantee are preempted", borrowed, || {
+            format!("{tenant:?} {left:?}")
+        })?;
+    }
+    Ok(())
+}
+
+pub(super) fn only_waiting_tasks_keep_capacity(state: &State) -> Check {
+    state.tables.kept_capacity().iter().try_for_each(|(handle, nodes)| {
+        let step = state.tables.steps().get(*handle).filter(|step| !step.is_ended());
+        // A step has no size until it opens.
+        let waiting = step.map_or(0, |step| step.size.max(1) - step.live);
+        ensure("only waiting tasks keep capacity", (1..=waiting as usize).contains(&nodes.len()), || {
+            format!("{handle:?} {nodes:?} {step:?}")
+        })
+    })
+}

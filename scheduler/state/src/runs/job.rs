@@ -1,0 +1,373 @@
+//! Job definitions. `Submit` and `StopJob` are here; the submodules pause and delete jobs, validate upstream jobs and
+//! retain versions.
+
+pub mod after;
+pub(super) mod control;
+mod versions;
+
+use std::sync::Arc;
+
+use berth_types::command::Submit;
+use berth_types::command::event::StateEvent;
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::id::{JobHandle, RunHandle, SpecHandle, TenantHandle};
+use berth_types::job_spec;
+use berth_types::job_spec::{JobSpec, Schedule, Values};
+use berth_types::model::{Job, PastSchedule, RunCause, SpecRecord, Stopping, Timer};
+use berth_types::time::Timestamp;
+
+use self::after::check_after;
+use self::control::resolve_job;
+use self::versions::{current_version, record_source, record_version};
+use super::admission::admit::{fill_free_slots, wake_job};
+use super::charges::{check_queue_limit, check_room_for_run};
+use super::run::{RunRequest, cancel_run, check_run_capacity, dated_request, request_run};
+use super::specs::{intern_spec, new_classes, release_spec};
+use super::templates::check_not_instance;
+use super::templates::instances::sync_instances_later;
+use super::volumes::check_volumes;
+use super::{tables, templates};
+use crate::cluster::Quota;
+use crate::injected_bugs::crash_if_poison;
+use crate::store::{Change, SharedResource};
+use crate::{cluster, hooks, store};
+
+/// Maximum number of old schedules retained per job. A replaced schedule is retained until all of its due
+/// times have been run or skipped.
+const SUPERSEDED_MAX: usize = 64;
+/// Maximum number of past schedules retained per job, to tell downstream jobs which times were scheduled.
+const PAST_SCHEDULES_MAX: usize = 8;
+
+pub(crate) fn submit(cx: &mut Change<'_>, submit: Submit) -> Result<Reply, Rejection> {
+    if let Some(spec) = &submit.spec {
+        cx.state.check_tenancy(cx.state.resolve_tenant(&submit.tenant)?, spec)?;
+        if spec.service.is_some() && submit.start.is_some() {
+            return Err(hooks::not_runnable(&submit.job));
+        }
+        if spec.is_template() && submit.start.is_some() {
+            return Err(templates::not_runnable(&submit.job));
+        }
+        if submit.start.is_some() && submit.source.is_none() {
+            check_not_deployed(cx, spec)?;
+        }
+    }
+    register(cx, submit)
+}
+
+/// Rejects a spec that is only being tried if it would replace a deployed job.
+fn check_not_deployed(cx: &Change<'_>, spec: &JobSpec) -> Result<(), Rejection> {
+    let job = cx.state.tenant_named(&spec.tenant).and_then(|tenant| cx.state.job_named(tenant, &spec.name));
+    if job.is_some_and(|job| is_deployed(cx, job) && cx.state.spec_of(job) != *spec) {
+        return Err(Rejection::InUse(format!(
+            "cannot run this spec: it would replace job `{}`, which is deployed; to try it, give it another \
+                 name, and to replace the job, apply it",
+            spec.name
+        )));
+    }
+    Ok(())
+}
+
+/// Returns whether a job was applied from a directory, or has a trigger (`docs/adr/0143`).
+fn is_deployed(cx: &Change<'_>, handle: JobHandle) -> bool {
+    let job = cx.state.job(handle);
+    let spec = cx.state.spec(job.spec);
+    job.source.is_some() || spec.schedule.is_some() || spec.after.is_some() || spec.events.is_some()
+}
+
+/// Returns whether a submission leaves a stopped job stopped. Deploying a whole directory or starting one run says
+/// nothing about whether this job should fire again, whereas applying its own spec does.
+fn stays_stopped(cx: &Change<'_>, handle: JobHandle, spec: &JobSpec, submit: &Submit) -> bool {
+    let job = cx.state.job(handle);
+    let is_incidental = submit.source.is_some() || (submit.start.is_some() && is_deployed(cx, handle));
+    // A service cannot roll out a new version while it is stopped.
+    !job.enabled && is_incidental && (spec.service.is_none() || cx.state.spec_of(handle) == *spec)
+}
+
+/// Starts a stopped job again.
+fn enable_job(cx: &mut Change<'_>, job: JobHandle) -> Result<(), Rejection> {
+    check_not_instance(cx.state, job, "resume", "resume the template")?;
+    let spec = Arc::new(cx.state.spec_of(job));
+    hooks::check_not_poller(cx, &spec)?;
+    cx.atomically(|cx| {
+        update_job(cx, job, &spec, true);
+        hooks::sync_event_queue(cx, &spec)
+    })?;
+    hooks::job_resumed(cx, job);
+    sync_instances_later(cx, job);
+    Ok(())
+}
+
+/// Registers a client's job or an instance, with its event queue and poller.
+pub(super) fn register(cx: &mut Change<'_>, submit: Submit) -> Result<Reply, Rejection> {
+    let Some(spec) = submit.spec.clone() else { return register_and_start(cx, submit) };
+    hooks::check_not_poller(cx, &spec)?;
+    let register = |cx: &mut Change<'_>| {
+        let reply = register_and_start(cx, submit)?;
+        hooks::sync_event_queue(cx, &spec).map(|()| reply)
+    };
+    // Errors in the spec's `data` and `events` can only be detected after the job has been added, so be
+    // ready to roll back.
+    if spec.data.is_some() || spec.events.is_some() { cx.atomically(register) } else { register(cx) }
+}
+
+pub(crate) fn register_and_start(cx: &mut Change<'_>, mut submit: Submit) -> Result<Reply, Rejection> {
+    let tenant = cx.state.resolve_tenant(&submit.tenant)?;
+    if let Some(spec) = &submit.spec {
+        if spec.tenant != submit.tenant || spec.name != submit.job {
+            return Err(Rejection::Invalid(
+                "the tenant or job name in the spec does not match the request".into(),
+            ));
+        }
+        check_fits_limit(cx, tenant, spec)?;
+        check_room_for_spec(cx, tenant, spec)?;
+        check_after(cx, tenant, spec)?;
+        hooks::check_service_spec(cx.state, tenant, spec)?;
+        cluster::check_upload(cx.state, spec.template_tenant().unwrap_or(tenant), spec)?;
+        cx.state.check_calendar(tenant, spec)?;
+        check_volumes(cx, tenant, spec)?;
+        if (spec.schedule.is_some() || spec.after.is_some())
+            && !spec.is_template()
+            && let Some(error) = job_spec::params_error(&spec.params, &Values::new())
+        {
+            return Err(Rejection::Invalid(format!(
+                "{error}. This job's runs start automatically, so give the parameter a default instead"
+            )));
+        }
+    }
+    let existing = cx.state.job_named(tenant, &submit.job);
+    if existing.is_none() && submit.spec.is_none() {
+        return Err(Rejection::UnknownJob { tenant: submit.tenant, job: submit.job });
+    }
+    if submit.start.is_some() {
+        existing.map_or(Ok(()), |job| check_run_capacity(cx, job))?;
+        check_room_for_run(cx.state, tenant, submit.spec.as_deref())?;
+        let registered = || existing.map(|job| cx.state.spec(cx.state.job(job).spec));
+        let spec = submit
+            .spec
+            .as_ref()
+            .or_else(registered)
+            .expect("a request without a spec was checked to name an existing job");
+        if let Some(error) = job_spec::params_error(&spec.params, &submit.params) {
+            return Err(Rejection::Invalid(error));
+        }
+        check_queue_limit(cx, tenant, spec, &submit.params)?;
+    }
+    if existing.is_some_and(|job| cx.state.job(job).superseded.len() >= SUPERSEDED_MAX) {
+        let message = "replaced schedules that still have pending runs".into();
+        return Err(Rejection::Full { what: message, limit: SUPERSEDED_MAX as u64 });
+    }
+    let before = existing.map(|job| current_version(cx.state, job));
+    let pinned = submit.spec.is_some();
+    let (job, changed) = match (existing, submit.spec.take()) {
+        (None, Some(spec)) => (add_job(cx, tenant, &spec), true),
+        (Some(job), Some(spec)) => (job, update_job(cx, job, &spec, !stays_stopped(cx, job, &spec, &submit))),
+        (Some(job), None) => (job, false),
+        (None, None) => unreachable!("rejected above"),
+    };
+    if changed {
+        hooks::begin_rollout(cx, job, before.as_ref().map(|(_, version)| &*version.spec));
+    }
+    record_version(cx, job, before, std::mem::take(&mut submit.note));
+    if let Some(source) = submit.source.take() {
+        record_source(cx, job, source);
+    }
+    crash_if_poison(&submit.job);
+    if changed {
+        sync_instances_later(cx, job);
+    }
+    if changed || submit.facts.is_some() {
+        hooks::declare_data(cx, job, submit.facts.take().unwrap_or_default())?;
+    }
+    let run = submit.start.map(|key| {
+        let Submit { params, no_downstream, force: forced, .. } = submit;
+        let request = dated_request(cx, job, RunCause::Manual(key), submit.as_of);
+        let started_by = Some(cx.actor.clone());
+        request_run(cx, job, RunRequest { started_by, params, no_downstream, forced, pinned, ..request })
+    });
+    Ok(Reply::Submitted { job, version: cx.state.job(job).version, changed, run })
+}
+
+pub(crate) fn stop_job(cx: &mut Change<'_>, tenant: &str, job: &str) -> Result<Reply, Rejection> {
+    let job = resolve_job(cx, tenant, job)?;
+    check_not_instance(cx.state, job, "stop", "pause it and cancel its runs, or stop the template")?;
+    stop_with_poller(cx, job);
+    sync_instances_later(cx, job);
+    Ok(Reply::Done)
+}
+
+pub(super) fn stop_with_poller(cx: &mut Change<'_>, job: JobHandle) {
+    for job in [Some(job), hooks::poller_of(cx.state, job)].into_iter().flatten() {
+        disable_job(cx, job);
+    }
+}
+
+pub(crate) fn disable_job(cx: &mut Change<'_>, job: JobHandle) {
+    if cx.state.job(job).enabled {
+        let schedule = cx.state.spec(cx.state.job(job).spec).schedule.clone();
+        hooks::end_schedule(cx, job, schedule.as_ref());
+        tables::jobs::update(cx.state, job, |job| job.enabled = false);
+        cx.emit(StateEvent::JobStopped(job));
+    }
+    hooks::stop_backfills(cx, job);
+    let (by, until) = (cx.actor.clone(), RunHandle(cx.state.tables.header.next.run));
+    stop_runs(cx, job, Stopping { by, from: RunHandle(0), until });
+}
+
+pub(crate) fn continue_stopping(cx: &mut Change<'_>, job: JobHandle) {
+    let stopping = cx.state.tables.jobs().get(job).and_then(|job| job.stopping.clone());
+    if let Some(stopping) = stopping {
+        stop_runs(cx, job, Stopping::clone(&stopping));
+    }
+}
+
+/// Cancels the runs of a stopped job until the Raft log entry's work budget is exhausted. A timer handles
+/// the remaining runs.
+fn stop_runs(cx: &mut Change<'_>, handle: JobHandle, stopping: Stopping) {
+    let Stopping { by, mut from, until } = stopping;
+    let mut left = None;
+    while let Some(run) = cx.state.index.next_active_run(handle, from).filter(|run| *run < until) {
+        if !cx.try_spend() {
+            left = Some(Stopping { by, from: run, until });
+            cx.arm(cx.now, Timer::StopJob(handle));
+            break;
+        }
+        cancel_run(cx, run, &by);
+        from = RunHandle(run.0 + 1);
+    }
+    if cx.state.job(handle).stopping.as_deref() != left.as_ref() {
+        tables::jobs::update(cx.state, handle, |job| job.stopping = left.map(Arc::new));
+        fill_free_slots(cx, handle);
+    }
+}
+
+/// Rejects a new or changed spec that exceeds the tenant's share of memory or of request classes.
+fn check_room_for_spec(cx: &Change<'_>, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
+    let state = &*cx.state;
+    store::check_share(state, tenant, SharedResource::Classes, new_classes(state, tenant, spec))?;
+    let is_unchanged = || state.job_named(tenant, &spec.name).is_some_and(|job| state.spec_of(job) == *spec);
+    store::check_share(state, tenant, SharedResource::Memory, SpecRecord::memory_of(spec))
+        .or_else(|rejection| if is_unchanged() { Ok(()) } else { Err(rejection) })
+}
+
+/// Adds a job. The stored spec omits the tenant and job name, so that jobs can share it.
+fn add_job(cx: &mut Change<'_>, tenant: TenantHandle, spec: &Arc<JobSpec>) -> JobHandle {
+    let handle = JobHandle(cx.state.tables.header.next.job);
+    cx.state.tables.header.next.job += 1;
+    let record = Job {
+        tenant,
+        name: spec.name.clone(),
+        version: 1,
+        spec: intern_spec(cx.state, &Arc::new(spec.body())),
+        enabled: true,
+        generation: 0,
+        cursor: None,
+        updated: cx.now,
+        author: None,
+        source: None,
+        stopping: None,
+        superseded: Vec::new(),
+        pause: None,
+        deleted: false,
+        failing: None,
+        health_date: Timestamp(0),
+        template: None,
+        created: cx.now,
+        past_schedules: Vec::new(),
+        suspended_count: None,
+        evicted_until: None,
+    };
+    tables::jobs::insert(cx.state, handle, record);
+    cx.state.index.charge_job(&cx.state.tables, handle);
+    cx.state.index.add_dependencies(tenant, handle, spec);
+    hooks::begin_schedule(cx, handle, spec.schedule.as_ref(), cx.now);
+    cx.emit(StateEvent::JobApplied { job: handle, version: 1 });
+    handle
+}
+
+/// Creates a new version if the spec differs. Only a stopped job can remain not `enabled`. Returns true if anything
+/// changed.
+fn update_job(cx: &mut Change<'_>, handle: JobHandle, spec: &Arc<JobSpec>, enabled: bool) -> bool {
+    let job = cx.state.job(handle);
+    let before = job.spec;
+    let was_enabled = job.enabled;
+    let old_schedule = cx.state.spec(before).schedule.clone();
+    let spec = &Arc::new(spec.body());
+    let same_spec = cx.state.spec(before) == spec;
+    if same_spec && was_enabled == enabled {
+        return false;
+    }
+    let tenant = job.tenant;
+    let old = Arc::clone(cx.state.spec(before));
+    cx.state.index.remove_dependencies(tenant, handle, &old);
+    cx.state.index.add_dependencies(tenant, handle, spec);
+    if old.after != spec.after {
+        hooks::forget_join(cx, handle);
+    }
+    cx.state.index.refund_job(&cx.state.tables, handle);
+    let after = if same_spec { before } else { replace_spec(cx, before, spec) };
+    let now = cx.now;
+    let version = tables::jobs::update(cx.state, handle, |job| {
+        job.spec = after;
+        job.version += u64::from(!same_spec);
+        job.enabled = enabled;
+        job.updated = now;
+        job.version
+    });
+    replace_schedule(cx, handle, old_schedule.as_ref(), spec.schedule.as_ref(), was_enabled);
+    cx.state.index.charge_job(&cx.state.tables, handle);
+    wake_job(cx, handle);
+    cx.emit(StateEvent::JobApplied { job: handle, version });
+    true
+}
+
+/// Restarts a job's schedule if the job was stopped, or if its scheduled times have changed. A change of
+/// policies alone leaves the cursor where it is.
+fn replace_schedule(
+    cx: &mut Change<'_>,
+    handle: JobHandle,
+    old: Option<&Schedule>,
+    new: Option<&Schedule>,
+    was_enabled: bool,
+) {
+    let [old_when, new_when] = [old, new].map(|schedule| schedule.map(|schedule| &schedule.when));
+    let same_count = old.and_then(|old| old.count) == new.and_then(|new| new.count);
+    if was_enabled && same_count && old_when == new_when {
+        return;
+    }
+    hooks::end_schedule(cx, handle, old);
+    let until = cx.now;
+    tables::jobs::update(cx.state, handle, |job| {
+        job.suspended_count = job.suspended_count.filter(|_| same_count);
+        if old_when != new_when {
+            job.past_schedules.push(PastSchedule { when: old_when.cloned(), until });
+            job.past_schedules.drain(..job.past_schedules.len().saturating_sub(PAST_SCHEDULES_MAX));
+        }
+    });
+    // The schedule of a paused or stopped job begins when the job is resumed.
+    if cx.state.job(handle).enabled && cx.state.job(handle).pause.is_none() {
+        hooks::begin_schedule(cx, handle, new, cx.now);
+    }
+}
+
+fn replace_spec(cx: &mut Change<'_>, before: SpecHandle, spec: &Arc<JobSpec>) -> SpecHandle {
+    let after = intern_spec(cx.state, spec);
+    release_spec(cx.state, before);
+    after
+}
+
+/// Rejects a spec if a single task requests more than its tenant's limit.
+fn check_fits_limit(cx: &Change<'_>, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
+    let quota = Quota::of(cx.state, tenant);
+    for task in &spec.tasks {
+        if let Some(excess) = quota.never_fits(task) {
+            return Err(Rejection::NeverFits {
+                tenant: excess.tenant.to_owned(),
+                task: task.name.clone(),
+                resource: excess.resource.to_owned(),
+                requested: excess.requested,
+                limit: excess.limit,
+            });
+        }
+    }
+    hooks::check_services_fit(cx.state, tenant, spec)
+}

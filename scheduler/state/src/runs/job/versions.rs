@@ -1,0 +1,160 @@
+//! Retains the versions that a job had before its current one (ADR 114).
+
+use std::sync::Arc;
+
+use berth_types::id::JobHandle;
+use berth_types::job_spec::JobSpec;
+use berth_types::model::{Author, BlobHolder, Job, JobSource, JobVersion};
+
+use crate::runs::tables;
+use crate::store::{Change, SharedResource};
+use crate::{State, cluster};
+
+/// Maximum number of earlier versions retained per job.
+const EARLIER_VERSIONS_MAX: usize = 10;
+
+impl State {
+    /// Returns a job's retained versions with their numbers, oldest first. The last is the current one.
+    pub fn versions_of(&self, job: JobHandle) -> impl Iterator<Item = (u64, JobVersion)> {
+        let earlier = earlier_versions(self, job).map(|(number, version)| (number, version.clone()));
+        earlier.chain([current_version(self, job)])
+    }
+
+    /// Returns the spec of a retained version, including the tenant and job name.
+    pub fn spec_of_version(&self, handle: JobHandle, number: u64) -> Option<JobSpec> {
+        let (_, version) = self.versions_of(handle).find(|(retained, _)| *retained == number)?;
+        let job = self.job(handle);
+        let (tenant, name) = (self.tenant(job.tenant).name.clone(), job.name.clone());
+        Some(JobSpec { tenant, name, ..JobSpec::clone(&version.spec) })
+    }
+}
+
+pub(super) fn current_version(state: &State, job: JobHandle) -> (u64, JobVersion) {
+    let job = state.job(job);
+    let spec = Arc::clone(state.spec(job.spec));
+    (job.version, JobVersion { spec, applied: job.updated, author: job.author.clone() })
+}
+
+fn earlier_versions(state: &State, job: JobHandle) -> impl Iterator<Item = (u64, &JobVersion)> {
+    let versions = state.tables.job_versions().range((job, 0)..=(job, u64::MAX));
+    versions.map(|((_, number), version)| (*number, version))
+}
+
+/// If a submission created a version, records its author and retains `before`, the version that it replaced.
+pub(super) fn record_version(
+    cx: &mut Change<'_>,
+    job: JobHandle,
+    before: Option<(u64, JobVersion)>,
+    note: String,
+) {
+    if before.as_ref().is_some_and(|(number, _)| *number == cx.state.job(job).version) {
+        return;
+    }
+    let author = Arc::new(Author { user: cx.actor.clone(), note });
+    tables::jobs::update(cx.state, job, |job| job.author = Some(author));
+    // An instance's history is its template's, except that a restore needs the versions that nodes may report.
+    let has_history = cx.state.job(job).template.is_none() || cx.state.is_frozen();
+    if let Some((number, version)) = before.filter(|_| has_history) {
+        cluster::hold_upload(cx.state, BlobHolder::Version { job, version: number }, &version.spec);
+        tables::job_versions::insert(cx.state, (job, number), version);
+        trim_versions(cx, job);
+    }
+}
+
+pub(super) fn record_source(cx: &mut Change<'_>, job: JobHandle, source: Arc<JobSource>) {
+    if cx.state.job(job).source.as_ref() != Some(&source) {
+        tables::jobs::update(cx.state, job, |job| job.source = Some(source));
+    }
+}
+
+/// Deletes the history of a job that has been refunded.
+pub(super) fn delete_versions(cx: &mut Change<'_>, job: JobHandle) {
+    let numbers: Vec<u64> = earlier_versions(cx.state, job).map(|(number, _)| number).collect();
+    numbers.into_iter().for_each(|number| delete_version(cx, job, number));
+    tables::jobs::update(cx.state, job, |job| (job.source, job.author) = (None, None));
+}
+
+/// Deletes a job's oldest versions while it has too many, or while less than a quarter of its tenant's share
+/// is free.
+fn trim_versions(cx: &mut Change<'_>, job: JobHandle) {
+    // Until a restored cluster resumes, nodes may report attempts of any version.
+    if cx.state.is_frozen() {
+        return;
+    }
+    let Job { tenant, spec, .. } = *cx.state.job(job);
+    let mut count = earlier_versions(cx.state, job).count();
+    // A rollback does not evict its target, which a retry of the request has to find.
+    let evictable = earlier_versions(cx.state, job).filter(|(_, old)| old.spec != *cx.state.spec(spec));
+    let evictable: Vec<u64> = evictable.map(|(number, _)| number).collect();
+    for number in evictable {
+        let is_low = |resource| {
+            let share = cx.state.share(tenant, resource);
+            share.room < share.limit() / 4
+        };
+        // Blobs are freed only later, so their share cannot tell when to stop.
+        let limit = if is_low(SharedResource::Blobs) { 1 } else { EARLIER_VERSIONS_MAX };
+        if count <= limit && !is_low(SharedResource::Memory) {
+            break;
+        }
+        delete_version(cx, job, number);
+        count -= 1;
+    }
+}
+
+fn delete_version(cx: &mut Change<'_>, job: JobHandle, number: u64) {
+    if tables::job_versions::remove(cx.state, &(job, number)).is_some() {
+        cluster::release_blobs(cx.state, BlobHolder::Version { job, version: number });
+        cx.spend_saturating(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use berth_types::command::Command;
+    use berth_types::command::reply::Reply;
+    use berth_types::fixtures::{test_job, test_task};
+
+    use super::*;
+    use crate::testing::{Cluster, submit};
+
+    /// Registers one variant of a job whose spec has `tasks` tasks. Returns the retained version numbers.
+    fn register(cluster: &mut Cluster, variant: u8, tasks: usize) -> Vec<u64> {
+        let tasks = (0..tasks).map(|index| test_task(&format!("t{index}"), &[])).collect();
+        let spec = JobSpec { priority: variant, ..test_job("j", tasks) };
+        match cluster.execute(submit(spec.clone(), None)) {
+            Reply::Submitted { job, version, .. } => {
+                assert_eq!(cluster.state.spec_of_version(job, version), Some(spec));
+                cluster.state.versions_of(job).map(|(number, _)| number).collect()
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+
+    #[test]
+    fn history_is_bounded_and_refunded() {
+        let mut cluster = Cluster::new();
+        let unused = cluster.state.state_memory_used();
+        assert_eq!(register(&mut cluster, 1, 1), [1]);
+        assert_eq!(register(&mut cluster, 1, 1), [1]);
+        let one_version = cluster.state.state_memory_used();
+        for variant in 2..15 {
+            register(&mut cluster, variant, 1);
+        }
+        assert_eq!(register(&mut cluster, 15, 1), Vec::from_iter(5..=15));
+        assert!(cluster.state.state_memory_used() > one_version);
+        // A rollback to the oldest version evicts the second oldest.
+        assert_eq!(register(&mut cluster, 5, 1)[..2], [5, 7]);
+
+        cluster.execute(Command::DeleteJob { tenant: "default".into(), job: "j".into() });
+        assert_eq!(cluster.state.state_memory_used(), unused);
+        assert_eq!(register(&mut cluster, 1, 1), [1]);
+    }
+
+    #[test]
+    fn history_leaves_room_for_the_next_version() {
+        let mut cluster = Cluster::new();
+        cluster.execute(Command::SetStateMemory { bytes: 1 << 20 });
+        let retained: Vec<usize> = (1..30).map(|variant| register(&mut cluster, variant, 50).len()).collect();
+        assert!(retained[1..].iter().all(|count| (2..=EARLIER_VERSIONS_MAX).contains(count)), "{retained:?}");
+    }
+}

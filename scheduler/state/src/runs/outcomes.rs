@@ -1,0 +1,241 @@
+//! Queries over the outcome of each logical date of a job, and over dependencies between jobs.
+//!
+//! A run of any cause updates the outcome of its logical date, so "has this date succeeded?" has one answer for
+//! schedules, backfills and downstream jobs.
+
+pub(super) mod record;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use berth_types::id::{JobHandle, RunId};
+use berth_types::job_spec::{TaskRole, UpstreamJobs, Values};
+use berth_types::model::{OutcomeKind, Run, RunState, StepState, Window};
+use berth_types::time::Timestamp;
+
+use crate::{State, hooks, store};
+
+/// Maximum number of jobs to visit when following dependencies between jobs.
+const VISITED_JOBS_MAX: usize = 1_000;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DateStatus {
+    /// No run has started for the date or is waiting to, or its outcome is no longer retained.
+    Missing,
+    Unfinished(RunId),
+    /// The date's last run failed or was cancelled.
+    Failed(RunId),
+    Succeeded,
+}
+
+/// Where a new run gets its time zone, unless its job's own schedule or data names one.
+#[derive(Debug, Clone)]
+pub(crate) enum Timezone {
+    /// From the first of its job's [`State::scheduled_sources`].
+    OfSource,
+    /// From another run. `None` is UTC.
+    Inherited(Option<Arc<String>>),
+}
+
+impl State {
+    pub fn date_status(&self, job: JobHandle, date: Timestamp) -> DateStatus {
+        let Some(outcome) = self.tables.outcomes().get(&(job, date)) else { return DateStatus::Missing };
+        let OutcomeKind::Run(id) = outcome.kind else { return DateStatus::Missing };
+        if outcome.succeeded {
+            return DateStatus::Succeeded;
+        }
+        match self.run_with_id(id).map(|run| self.run(run)) {
+            Some(Run { state: RunState::Ended { .. }, started: None, retries: None, .. }) => {
+                DateStatus::Missing
+            }
+            Some(Run { state: RunState::Ended { .. }, .. }) | None => DateStatus::Failed(id),
+            Some(_) => DateStatus::Unfinished(id),
+        }
+    }
+
+    /// Returns true if a backfill has nothing to do for a date. If only the job's downstream jobs lack a run, the backfill
+    /// still requests one, which admission skips and which then triggers them.
+    pub fn is_backfilled(&self, job: JobHandle, date: Timestamp, no_downstream: bool) -> bool {
+        let lacks_run = |downstream: JobHandle| {
+            let record = self.job(downstream);
+            let after = self.spec(record.spec).after.as_ref();
+            after.is_some_and(UpstreamJobs::joins_by_date)
+                && Some(date) > record.evicted_until
+                && self.date_status(downstream, date) == DateStatus::Missing
+        };
+        let has_triggered =
+            self.tables.outcomes().get(&(job, date)).is_none_or(|outcome| !outcome.no_downstream);
+        is_current(self, job, date)
+            && (no_downstream || has_triggered || !self.downstream_of(job).any(lacks_run))
+    }
+
+    /// Returns the jobs that list `job` in their `after`.
+    pub fn downstream_of(&self, job: JobHandle) -> impl Iterator<Item = JobHandle> + '_ {
+        let job = self.job(job);
+        let first = (job.tenant, job.name.clone(), JobHandle(0));
+        let last = (job.tenant, job.name.clone(), JobHandle(u64::MAX));
+        self.index.downstream().range(first..=last).map(|(_, _, downstream)| *downstream)
+    }
+
+    /// Returns the jobs whose schedules determine a job's logical dates: the job itself if it has a schedule, and
+    /// otherwise its nearest upstream jobs that have one, in the order of `after`.
+    pub fn scheduled_sources(&self, job: JobHandle) -> Vec<JobHandle> {
+        ancestors(self, job).filter(|job| self.spec(self.job(*job).spec).schedule.is_some()).collect()
+    }
+}
+
+/// Returns true if the run was given other parameters than the job's automatic runs get. It may do different
+/// work, such as that of a single customer, so its result says nothing about its logical date.
+pub(crate) fn is_variant(state: &State, run: &Run) -> bool {
+    let spec = state.spec(run.spec);
+    // The children of one parent share a logical date.
+    let shares_date = spec.schedule.is_some() || spec.after.is_some() || run.cause.parent().is_some();
+    run.cause.is_explicit() && run.params.is_some() && shares_date
+}
+
+/// Returns true if a run was given exactly these parameters. One whose record has expired counts as having none.
+pub(crate) fn has_params(state: &State, id: RunId, params: Option<&Values>) -> bool {
+    let own = state.run_with_id(id).and_then(|run| state.run(run).params.as_deref());
+    own == params.filter(|params| !params.is_empty())
+}
+
+/// Returns true if a date has succeeded, or if its data is fresh because a run for another date produced it.
+pub(crate) fn is_done(state: &State, job: JobHandle, date: Timestamp) -> bool {
+    state.date_status(job, date) == DateStatus::Succeeded
+        || window_of(state, job, date).is_some_and(|window| hooks::window_blocker(state, window).is_none())
+}
+
+/// Returns true if a date is done, its data was written, and no upstream job has been rerun for it since.
+pub(super) fn is_current(state: &State, job: JobHandle, date: Timestamp) -> bool {
+    is_done(state, job, date)
+        && state.tables.outcomes().get(&(job, date)).is_none_or(|outcome| !outcome.stale)
+        && window_of(state, job, date).is_none_or(|window| hooks::is_materialized(state, window))
+}
+
+/// Returns true if a task that waits for a job's logical date may read its result.
+pub(super) fn is_readable(state: &State, job: JobHandle, date: Timestamp) -> bool {
+    state.tables.jobs().get(job).is_some_and(|job| !job.deleted)
+        && is_current(state, job, date)
+        && window_of(state, job, date).is_none_or(|window| hooks::window_blocker(state, window).is_none())
+}
+
+/// Returns a job's direct and indirect downstream jobs, up to a limit.
+pub(crate) fn descendants(state: &State, job: JobHandle) -> BTreeSet<JobHandle> {
+    let mut found = BTreeSet::new();
+    let mut pending = vec![job];
+    while let Some(job) = pending.pop().filter(|_| found.len() < VISITED_JOBS_MAX) {
+        pending.extend(state.downstream_of(job).filter(|downstream| found.insert(*downstream)));
+    }
+    found
+}
+
+/// Returns true if these tasks of a job have succeeded for a date, whatever became of the rest of their run.
+pub(crate) fn are_tasks_done(state: &State, job: JobHandle, date: Timestamp, tasks: &[String]) -> bool {
+    let Some(outcome) = state.tables.outcomes().get(&(job, date)) else { return false };
+    let OutcomeKind::Run(id) = outcome.kind else { return false };
+    let run = state.run_with_id(id).map(|run| state.run(run));
+    tasks.iter().all(|task| {
+        outcome.succeeded_tasks.as_ref().map_or(outcome.succeeded, |names| names.binary_search(task).is_ok())
+            || run.is_some_and(|run| has_task_succeeded(state, run, task))
+    })
+}
+
+/// Returns true if a task has succeeded and its postconditions hold. Part of an array may be tolerated failures.
+pub(crate) fn has_task_succeeded(state: &State, run: &Run, task: &str) -> bool {
+    [state.spec_record(run.spec).position_of(task), deciding_step(state, run, task)].into_iter().all(
+        |position| {
+            position.map(|position| state.step(run.step(position))).is_some_and(|step| {
+                step.state == StepState::Succeeded || (state.is_tolerated(step) && step.succeeded > 0)
+            })
+        },
+    )
+}
+
+/// Returns the position of the step whose success completes a task: the check of its postconditions if it has
+/// any.
+pub(crate) fn deciding_step(state: &State, run: &Run, task: &str) -> Option<u16> {
+    let record = state.spec_record(run.spec);
+    let position = record.position_of(task)?;
+    let has_check =
+        record.spec.tasks.get(usize::from(position) + 1).is_some_and(|next| next.flow.is_postcondition);
+    Some(position + u16::from(has_check))
+}
+
+/// Returns the tasks of `job` that a downstream job depends on. Empty if it depends on whole runs.
+pub(crate) fn required_tasks(state: &State, job: JobHandle, downstream: JobHandle) -> &[String] {
+    let after = state.spec(state.job(downstream).spec).after.as_ref();
+    after.map_or(&[], |after| after.tasks_of(&state.job(job).name))
+}
+
+/// Computes [`berth_types::model::Outcome::succeeded_tasks`] for a finished run, in sorted order.
+fn succeeded_tasks(state: &State, run: &Run, succeeded: bool) -> Option<Arc<Vec<String>>> {
+    let mut steps = run.step_handles().map(|step| state.step(step));
+    if succeeded
+        && steps
+            .all(|step| step.state == StepState::Succeeded || state.task_spec(step).role != TaskRole::Main)
+    {
+        return None;
+    }
+    let required = state.downstream_of(run.job).flat_map(|job| required_tasks(state, run.job, job));
+    let mut names: BTreeSet<&String> = required.filter(|task| has_task_succeeded(state, run, task)).collect();
+    if !store::has_memory(state, state.job(run.job).tenant) {
+        names.clear();
+    }
+    (succeeded || !names.is_empty()).then(|| Arc::new(names.into_iter().cloned().collect()))
+}
+
+/// Returns the time window that a job materializes for a logical date, or `None` if it declares no data.
+pub(super) fn window_of(state: &State, job: JobHandle, date: Timestamp) -> Option<Window> {
+    state.spec(state.job(job).spec).data.as_ref()?;
+    let dataset = state.dataset_of(job)?;
+    Some(Window { dataset, number: state.grid(dataset).before(date) })
+}
+
+/// Returns a job's [`State::scheduled_sources`] if it runs for exactly the times that they share, and otherwise none.
+pub(crate) fn date_sources(state: &State, job: JobHandle) -> Vec<JobHandle> {
+    let keeps_dates = ancestors(state, job)
+        .map(|job| state.spec(state.job(job).spec))
+        .all(|spec| spec.schedule.is_some() || spec.after.as_ref().is_some_and(UpstreamJobs::joins_by_date));
+    if keeps_dates { state.scheduled_sources(job) } else { Vec::new() }
+}
+
+/// Visits a job and its upstream jobs depth first, without going beyond those that have a schedule.
+fn ancestors(state: &State, job: JobHandle) -> impl Iterator<Item = JobHandle> {
+    let (mut visited, mut stack) = (BTreeSet::new(), vec![job]);
+    let ancestors = std::iter::from_fn(move || {
+        let handle = std::iter::from_fn(|| stack.pop()).find(|job| visited.insert(*job))?;
+        let job = state.job(handle);
+        let spec = state.spec(job.spec);
+        if let (None, Some(after)) = (&spec.schedule, &spec.after) {
+            stack.extend(after.jobs.iter().rev().filter_map(|name| state.job_named(job.tenant, name)));
+        }
+        Some(handle)
+    });
+    ancestors.take(VISITED_JOBS_MAX)
+}
+
+/// Returns the time zone of a new run of a job, or `None` for UTC. Adds the number of dependencies that it
+/// followed to `reads`.
+pub(super) fn timezone_of(
+    state: &State,
+    job: JobHandle,
+    fallback: Timezone,
+    reads: &mut usize,
+) -> Option<Arc<String>> {
+    let spec = state.spec(state.job(job).spec);
+    let of_data = spec.data.as_ref().map(|data| &data.timezone).filter(|zone| !zone.is_empty());
+    let zone = match (&spec.schedule, of_data, fallback) {
+        (Some(schedule), ..) => &schedule.when.timezone,
+        (None, Some(zone), _) => zone,
+        (None, None, Timezone::Inherited(zone)) => return zone,
+        (None, None, Timezone::OfSource) => {
+            let mut specs = ancestors(state, job).map(|job| state.spec(state.job(job).spec));
+            let schedule = specs.find_map(|spec| {
+                *reads += spec.after.as_ref().map_or(0, |after| after.jobs.len());
+                spec.schedule.as_ref()
+            });
+            &schedule?.when.timezone
+        }
+    };
+    (!zone.is_empty()).then(|| Arc::new(zone.clone()))
+}

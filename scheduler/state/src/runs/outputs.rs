@@ -1,0 +1,316 @@
+//! Reads the outputs of a step. Sizing an array and rendering a template both go through `StepOutput`, so
+//! they agree on which values exist and which task each belongs to.
+
+use std::collections::BTreeMap;
+use std::{iter, slice};
+
+use berth_types::blob::Digest;
+use berth_types::job_spec::{Count, StepResult, json};
+use berth_types::model::{OutputPage, Outputs, Step, StepState};
+
+use crate::State;
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    #[error("task `{task}` wrote no output `{key}`; to output an empty list, write `{key}=`")]
+    NotWritten { task: String, key: String },
+    #[error(
+        "output `{key}` is unavailable because task `{task}` did not succeed; pass it in `${{run.dir}}` instead"
+    )]
+    NotSucceeded { task: String, key: String },
+    #[error(
+        "task `{task}` wrote no output `{key}`, but wrote `{other}`; to output an empty list, write `{key}=`"
+    )]
+    OtherKeys { task: String, key: String, other: String },
+    #[error("output `{key}` of task `{task}` has no value at index {index} (length {length})")]
+    NoValue { task: String, key: String, index: usize, length: usize },
+    #[error("array `{task}` has no task with index {index} (size {size})")]
+    NoTask { task: String, index: u32, size: u32 },
+    #[error(
+        "output `{key}` of task `{task}` is too large for a variable or a condition; read it from `files` with \
+         `outputs`, or write a summary to another key"
+    )]
+    Large { task: String, key: String },
+    #[error(
+        "output `{key}` of task `{task}` is too large for a condition, an approval or a `job` task; have a task \
+         copy the value to its own output"
+    )]
+    NotLoaded { task: String, key: String, at: PageLine },
+    #[error(
+        "the only value of output `{key}` of task `{task}` is a JSON list; write one `{key}=` line per item, or \
+         put a space before the `[` if the list is one item"
+    )]
+    JsonList { task: String, key: String },
+}
+
+/// The location of a value in the blob store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PageLine {
+    pub page: Digest,
+    /// The zero-based line number.
+    pub line: usize,
+}
+
+/// Values of large lists that a server has read from the blob store.
+pub type LoadedValues = BTreeMap<PageLine, String>;
+
+/// Consecutive values that one task wrote. At most one of `inline` and `pages` has any.
+#[derive(Debug, Clone, Copy)]
+pub struct Segment<'a> {
+    pub inline: &'a [String],
+    pub pages: &'a [OutputPage],
+    /// All outputs of the task, which tell whether a value is a file.
+    pub outputs: &'a Outputs,
+}
+
+pub type Segments<'a> = Box<dyn Iterator<Item = Segment<'a>> + Send + 'a>;
+
+impl<'a> Segment<'a> {
+    fn of(outputs: &'a Outputs, key: &str) -> Option<Segment<'a>> {
+        match outputs.get(key) {
+            Some(inline) => Some(Segment { inline, pages: &[], outputs }),
+            None => Some(Segment { inline: &[], pages: outputs.large.get(key)?, outputs }),
+        }
+    }
+
+    pub(crate) fn count(self) -> usize {
+        self.inline.len() + self.pages.iter().map(|page| page.count as usize).sum::<usize>()
+    }
+
+    fn page_line(self, mut line: usize) -> Option<PageLine> {
+        for page in self.pages {
+            if line < page.count as usize {
+                return Some(PageLine { page: page.digest, line });
+            }
+            line -= page.count as usize;
+        }
+        None
+    }
+}
+
+/// The values of a [`StepOutput`] that a reference stands for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Selection {
+    All,
+    /// The values of the task with this index.
+    Task(u32),
+    Value(Position),
+    Nothing,
+}
+
+/// The location of one value in the outputs of a step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Position {
+    /// The index of the task that wrote the value.
+    pub(crate) task: u32,
+    /// The position among that task's values.
+    pub(crate) value: usize,
+}
+
+/// One output key of a step. Each of the step's tasks has its own list of values for it.
+#[derive(Clone, Copy)]
+pub(crate) struct StepOutput<'a> {
+    state: &'a State,
+    step: &'a Step,
+    key: &'a str,
+    loaded: Option<&'a LoadedValues>,
+}
+
+impl<'a> StepOutput<'a> {
+    pub(crate) fn new(state: &'a State, step: &'a Step, key: &'a str) -> StepOutput<'a> {
+        StepOutput { state, step, key, loaded: None }
+    }
+
+    pub(crate) fn with_loaded(self, loaded: Option<&'a LoadedValues>) -> StepOutput<'a> {
+        StepOutput { loaded, ..self }
+    }
+
+    /// Returns the number of tasks that a search of the output visits.
+    pub(crate) fn tasks(self) -> u32 {
+        self.step.succeeded
+    }
+
+    /// Returns the size of an array that has one task per value.
+    pub(crate) fn array_size(self) -> Result<usize, Error> {
+        self.check_key()?;
+        // Other schedulers fan out over JSON lists, so this is far more often an error than a single item.
+        if !self.is_array()
+            && let Ok(Segment { inline: [only], .. }) = self.of_task(0)
+            && only.starts_with('[')
+            && json::items(only).is_some()
+        {
+            return Err(Error::JsonList { task: self.name().to_owned(), key: self.key.to_owned() });
+        }
+        Ok(self.lists().map(|(_, segment)| segment.count()).sum())
+    }
+
+    /// A step may write no output at all, for example on a day with no files to process. However, it is an error if
+    /// the step wrote only other keys, because the key is then probably misspelled.
+    fn check_key(self) -> Result<(), Error> {
+        if self.lists().next().is_none()
+            && let Some(other) = self
+                .state
+                .outputs_of(self.step)
+                .flat_map(Outputs::keys)
+                .find(|key| *key != Outputs::LEFT_BEHIND_KEY)
+        {
+            let (task, key) = (self.name().to_owned(), self.key.to_owned());
+            return Err(Error::OtherKeys { task, key, other: other.clone() });
+        }
+        Ok(())
+    }
+
+    /// Returns the selected values in order.
+    pub(crate) fn segments(self, selection: Selection) -> Result<Segments<'a>, Error> {
+        let segment = match selection {
+            Selection::All => {
+                self.check_key()?;
+                // A task that is not an array must have written the key unless it was skipped. Otherwise a forgotten
+                // value would turn a path such as `/data/${...}` into its parent directory.
+                if !self.is_array()
+                    && (self.step.size > self.step.skipped || self.step.state == StepState::Failed)
+                {
+                    self.of_task(0)?;
+                }
+                return Ok(Box::new(self.lists().map(|(_, segment)| segment)));
+            }
+            Selection::Nothing => return Ok(Box::new(iter::empty())),
+            Selection::Task(index) => self.of_task(index)?,
+            Selection::Value(position) => {
+                let inline = slice::from_ref(self.value_at(position)?);
+                Segment { inline, pages: &[], ..self.of_task(position.task)? }
+            }
+        };
+        Ok(Box::new(iter::once(segment)))
+    }
+
+    /// Returns the values of a segment, unless they are in the blob store.
+    pub(crate) fn inline(self, segment: Segment<'a>) -> Result<&'a [String], Error> {
+        if segment.pages.is_empty() {
+            Ok(segment.inline)
+        } else {
+            Err(Error::Large { task: self.name().to_owned(), key: self.key.to_owned() })
+        }
+    }
+
+    /// Resolves `[index]`: the values of that task if the step is an array, and otherwise the value at that
+    /// position.
+    pub(crate) fn select(self, index: u32) -> Result<Selection, Error> {
+        if !self.is_array() {
+            return Ok(Selection::Value(Position { task: 0, value: index as usize }));
+        }
+        if index >= self.step.size {
+            return Err(Error::NoTask { task: self.name().to_owned(), index, size: self.step.size });
+        }
+        Ok(Selection::Task(index))
+    }
+
+    /// Selects the values that one task wrote. A skipped task has none.
+    pub(crate) fn item(self, index: u32) -> Selection {
+        if self.state.item_result(self.step, index) == Some(StepResult::Skipped) {
+            Selection::Nothing
+        } else {
+            Selection::Task(index)
+        }
+    }
+
+    /// Finds the value that has this index among the values of all tasks.
+    pub(crate) fn position(self, index: u32) -> Result<Position, Error> {
+        let (index, mut length) = (index as usize, 0);
+        for (task, segment) in self.lists() {
+            if index < length + segment.count() {
+                return Ok(Position { task, value: index - length });
+            }
+            length += segment.count();
+        }
+        Err(Error::NoValue { task: self.name().to_owned(), key: self.key.to_owned(), index, length })
+    }
+
+    pub(crate) fn value_at(self, Position { task, value }: Position) -> Result<&'a String, Error> {
+        let segment = self.of_task(task)?;
+        if let Some(at) = segment.page_line(value) {
+            let not_loaded = || Error::NotLoaded { task: self.task_name(task), key: self.key.to_owned(), at };
+            return self.loaded.and_then(|loaded| loaded.get(&at)).ok_or_else(not_loaded);
+        }
+        segment.inline.get(value).ok_or_else(|| Error::NoValue {
+            task: self.task_name(task),
+            key: self.key.to_owned(),
+            index: value,
+            length: segment.count(),
+        })
+    }
+
+    /// Returns the index and the values of each task that wrote the key.
+    pub(crate) fn lists(self) -> impl Iterator<Item = (u32, Segment<'a>)> {
+        let outputs = self.state.tables().outputs().range(self.step.task(0)..self.step.task(self.step.size));
+        outputs.filter_map(move |(task, outputs)| {
+            Some((u32::try_from(task.0 - self.step.first_task.0).ok()?, Segment::of(outputs, self.key)?))
+        })
+    }
+
+    pub(crate) fn of_task(self, index: u32) -> Result<Segment<'a>, Error> {
+        // A step that never opened has no task handles of its own.
+        let outputs =
+            self.state.tables().outputs().get(&self.step.task(index)).filter(|_| index < self.step.size);
+        let values = outputs.and_then(|outputs| Segment::of(outputs, self.key));
+        values.ok_or_else(|| {
+            let (task, key) = (self.task_name(index), self.key.to_owned());
+            if let Some(StepResult::Failed | StepResult::NotRun | StepResult::Rejected) =
+                self.state.item_result(self.step, index)
+            {
+                Error::NotSucceeded { task, key }
+            } else {
+                Error::NotWritten { task, key }
+            }
+        })
+    }
+
+    fn is_array(self) -> bool {
+        self.state.task_spec(self.step).count != Count::Single
+    }
+
+    fn name(self) -> &'a str {
+        &self.state.task_spec(self.step).name
+    }
+
+    fn task_name(self, index: u32) -> String {
+        if self.is_array() { format!("{}[{index}]", self.name()) } else { self.name().to_owned() }
+    }
+}
+
+/// Maximum length of a value that names a task, in bytes.
+const NAME_VALUE_BYTES_MAX: usize = 200;
+/// Maximum number of tasks whose outputs are searched for the value that names a task.
+const NAME_SOURCES_MAX: u32 = 1_000;
+
+impl State {
+    /// Returns the list item that a mapped task stands for, if it is suitable as a name and cheap to find.
+    pub fn task_value<'a>(&'a self, step: &'a Step, index: u32) -> Option<String> {
+        let value = match &self.task_spec(step).count {
+            Count::Single | Count::Fixed(_) => return None,
+            Count::Each(values) => values.get(index as usize)?,
+            Count::Param(name) => {
+                let run = self.run(step.run);
+                let list = self.spec(run.spec).param(name)?.constant_value(run.params.as_deref())?;
+                &json::items(&list)?.into_iter().nth(index as usize)?
+            }
+            Count::LengthOf { task, key } => {
+                let source = self.tables().steps().get(self.run(step.run).step(*task));
+                let output =
+                    StepOutput::new(self, source.filter(|source| source.size <= NAME_SOURCES_MAX)?, key);
+                output.value_at(output.position(index).ok()?).ok()?
+            }
+        };
+        (value.len() <= NAME_VALUE_BYTES_MAX && !value.contains(char::is_control)).then(|| value.clone())
+    }
+
+    /// Returns the positions of the unfinished steps whose outputs a waiting step reads. The step does not open
+    /// before they have finished, even if its trigger rule is satisfied, because their outputs can still change.
+    pub fn unfinished_sources<'a>(&'a self, step: &'a Step) -> impl Iterator<Item = u16> + 'a {
+        let run = self.run(step.run);
+        self.spec_record(run.spec)
+            .output_sources(step.position)
+            .take_while(|_| step.state == StepState::Waiting)
+            .filter(|source| !self.step(run.step(*source)).is_ended())
+    }
+}

@@ -1,0 +1,356 @@
+//! The `MarkTask` command: overrides the result of a finished task or item.
+//!
+//! Tasks that have run keep their results. Those downstream that never started are evaluated again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use berth_types::command::MarkTask;
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::id::{RunHandle, StepHandle};
+use berth_types::job_spec::{StepResult, TaskRole, TaskSpec};
+use berth_types::model::{Mark, Run, Step, StepState, TaskState};
+use berth_types::reason::{EndReason, SkipReason};
+
+use super::plan::{ItemScan, Plan, StepAction, reject};
+use super::versions::Versions;
+use super::{discard_result, plan, restart_run, retryable_run};
+use crate::runs::groups::{exits_of, group_result, has_failed_fast, limiting_exit};
+use crate::runs::outcomes::deciding_step;
+use crate::runs::results::{
+    decide_again, decide_item, has_upstream_items, is_failure_allowed, upstream_steps,
+};
+use crate::runs::run::step::end_run_if_done;
+use crate::runs::tables;
+use crate::store::Change;
+use crate::{State, hooks};
+
+/// The steps whose results a mark has changed, each with the item if there is only one.
+type Changes = BTreeMap<u16, Option<u32>>;
+
+pub(crate) fn mark_task(cx: &mut Change<'_>, request: &MarkTask) -> Result<Reply, Rejection> {
+    let handle = retryable_run(cx, request.run)?;
+    let run = cx.state.run(handle).clone();
+    let (position, item) = plan::find_task(cx.state, &run, &request.task)?;
+    let step = run.step(position);
+    check_markable(cx, &run, cx.state.step(step), item, request)?;
+    let message = format!("marked by {}: {}", cx.actor, request.note);
+    let reason =
+        if request.succeeded { EndReason::Succeeded } else { EndReason::PostconditionFailed(message.into()) };
+    let halted =
+        if request.succeeded { halted_steps(cx.state, cx.state.step(step)) } else { BTreeSet::new() };
+    let plan = cx.atomically(|cx| {
+        match item {
+            Some(index) => mark_item(cx, handle, step, index, reason),
+            None => mark_step(cx, step, reason, &request.note),
+        }
+        let actions = revise_downstream(cx, &run, position, item, &halted)?;
+        Plan::complete(cx.state, &run, &Versions::new(cx.state, &run, false)?, actions)
+    })?;
+    restart_run(cx, handle, &plan, false);
+    let exits = exits_of(cx.state, cx.state.step(step)).map(|exit| run.step(exit.position));
+    for changed in Vec::from_iter(std::iter::once(step).chain(exits)) {
+        hooks::trigger_task_dependents(cx, changed);
+    }
+    end_run_if_done(cx, step);
+    Ok(Reply::Done)
+}
+
+fn check_markable(
+    cx: &Change<'_>,
+    run: &Run,
+    step: &Step,
+    item: Option<u32>,
+    request: &MarkTask,
+) -> Result<(), Rejection> {
+    let name = &request.task;
+    if cx.state.task_spec(step).is_exit() {
+        let cause = format!("`{name}` is a group, whose result follows from its tasks; mark those instead");
+        return Err(reject(run, &cause));
+    }
+    let has_that_result = match item.map(|index| (index, cx.state.tables.tasks().get(step.task(index)))) {
+        None if !step.is_ended() => return Err(plan::still_running(run, name)),
+        None if request.succeeded => step.state == StepState::Succeeded,
+        None => step.state == StepState::Failed && !step.tolerated,
+        Some((index, _)) if index >= step.opened => {
+            return Err(reject(run, &format!("`{name}` has not started; name the whole task")));
+        }
+        Some((index, None)) => return Err(plan::compacted(run, &cx.state.task_spec(step).name, index)),
+        Some((_, Some(task))) => match &task.state {
+            TaskState::Ended(reason) if request.succeeded => reason.is_success(),
+            TaskState::Ended(reason) => reason.is_failure(),
+            _ => return Err(plan::still_running(run, name)),
+        },
+    };
+    if has_that_result {
+        let result = if request.succeeded { "succeeded" } else { "failed" };
+        return Err(Rejection::Invalid(format!("task `{name}` has already {result}")));
+    }
+    let follows_items = |step: &&Step| !cx.state.task_spec(step).flow.after_each.is_empty();
+    let mut followers = run.step_handles().map(|step| cx.state.step(step)).filter(follows_items);
+    let is_compacted = |index| {
+        followers
+            .find(|step| index < step.opened && cx.state.tables.tasks().get(step.task(index)).is_none())
+            .map(|step| (step, index))
+    };
+    // A retry could not repeat the item there.
+    if let Some((follower, index)) = item.filter(|_| !request.succeeded).and_then(is_compacted) {
+        return Err(plan::compacted(run, &cx.state.task_spec(follower).name, index));
+    }
+    // An attempt that was recovered after a restore shows that the approval was given.
+    if cx.is_adopting {
+        return Ok(());
+    }
+    let is_mixed = item.is_none() && step.mark.is_none() && (1..step.failed).contains(&step.not_run);
+    match missing_approval(cx.state, step, item) {
+        None if is_mixed && request.succeeded => Err(reject(
+            run,
+            &format!(
+                "`{name}` has items that never started, which would count as done; mark the failed ones, as in `{name}[0]`"
+            ),
+        )),
+        Some(approval) => Err(reject(
+            run,
+            &format!(
+                "the tasks after `{name}` would run without approval; retry `{approval}`, and approve it"
+            ),
+        )),
+        None => Ok(()),
+    }
+}
+
+fn mark_step(cx: &mut Change<'_>, handle: StepHandle, reason: EndReason, note: &str) {
+    let mark = Mark { by: cx.actor.clone(), note: note.to_owned(), at: cx.now };
+    tables::steps::update(cx.state, handle, |step| {
+        step.state = if reason.is_success() { StepState::Succeeded } else { StepState::Failed };
+        step.first_failure = Some(reason).filter(EndReason::is_failure);
+        step.mark = Some(Arc::new(mark));
+        step.tolerated = false;
+    });
+}
+
+fn mark_item(cx: &mut Change<'_>, run: RunHandle, handle: StepHandle, index: u32, reason: EndReason) {
+    let task = cx.state.step(handle).task(index);
+    discard_result(cx, run, task);
+    tables::tasks::update(cx.state, task, |task| task.state = TaskState::Ended(reason.clone()));
+    tables::steps::update(cx.state, handle, |step| step.add_result(&reason));
+    let step = cx.state.step(handle);
+    if step.is_ended() {
+        let state = step.final_state();
+        let tolerated = state == StepState::Failed && is_failure_allowed(cx.state, step);
+        tables::steps::update(cx.state, handle, |step| (step.state, step.tolerated) = (state, tolerated));
+    }
+}
+
+/// Returns the actions that discard the outdated results of tasks that never started. A step that still cannot start
+/// gets its new result at once, so that a mark which lets nothing start does not repeat setup and `finally` tasks.
+/// `halted` holds the steps in which `fail_fast` may have stopped items because of the marked task.
+fn revise_downstream(
+    cx: &mut Change<'_>,
+    run: &Run,
+    marked: u16,
+    item: Option<u32>,
+    halted: &BTreeSet<u16>,
+) -> Result<Vec<StepAction>, Rejection> {
+    let mut actions = vec![StepAction::Keep; run.steps.into()];
+    let mut changes = Changes::from([(marked, item)]);
+    let name = &cx.state.task_spec(cx.state.step(run.step(marked))).name;
+    changes.extend(
+        deciding_step(cx.state, run, name).filter(|check| *check != marked).map(|check| (check, None)),
+    );
+    let mut examined = 0;
+    for position in halted.first().map_or(marked + 1, |first| *first.min(&(marked + 1)))..run.steps {
+        let step = cx.state.step(run.step(position));
+        let task = cx.state.task_spec(step);
+        let is_discarded = |at: &u16| actions[usize::from(*at)] != StepAction::Keep;
+        let is_changed = |at: &u16| is_discarded(at) || changes.contains_key(at);
+        let has_new_inputs =
+            cx.state.spec_record(run.spec).output_sources(position).any(|at| is_changed(&at));
+        let is_halted = halted.contains(&position);
+        if !has_new_inputs && !is_halted && !task.after.iter().any(is_changed) {
+            continue;
+        }
+        let follows_rerun = task.after.iter().any(is_discarded);
+        actions[usize::from(position)] = if step.state == StepState::Waiting
+            || (follows_rerun && (never_started(step) || task.role == TaskRole::Finally))
+        {
+            StepAction::Reset
+        } else if task.is_exit() {
+            revise_exit(cx, run, position, &actions, &mut changes, &mut examined)?
+        } else if !never_started(step) {
+            let mut scan = ItemScan::new(cx.state, run, &mut examined);
+            revise_items(cx.state, &mut scan, step, &actions, &changes, is_halted)?
+        } else if let Some(reason) = decide_again(cx.state, step).and_then(|decision| decision.end_reason()) {
+            let before = step.result(task);
+            replace_end_reason(cx, run.step(position), reason);
+            let step = cx.state.step(run.step(position));
+            changes.extend((step.result(cx.state.task_spec(step)) != before).then_some((position, None)));
+            StepAction::Keep
+        } else if has_new_inputs
+            || !matches!(step.skip_reason, Some(SkipReason::Condition | SkipReason::NoItems))
+        {
+            StepAction::Reset
+        } else {
+            StepAction::Keep
+        };
+    }
+    Ok(actions)
+}
+
+/// Derives the result of a group again after some of its members have changed. Returns the action for what has to wait
+/// until they have run.
+fn revise_exit(
+    cx: &mut Change<'_>,
+    run: &Run,
+    position: u16,
+    actions: &[StepAction],
+    changes: &mut Changes,
+    examined: &mut usize,
+) -> Result<StepAction, Rejection> {
+    let handle = run.step(position);
+    let exit = cx.state.step(handle);
+    let task = cx.state.task_spec(exit);
+    let awaits_members = task.after.iter().any(|at| actions[usize::from(*at)] != StepAction::Keep);
+    if exit.has_one_result() {
+        if awaits_members || has_upstream_items(cx.state, exit) || decide_again(cx.state, exit).is_none() {
+            return Ok(StepAction::Reset);
+        }
+        replace_end_reason(cx, handle, group_result(cx.state, exit, None));
+        let exit = cx.state.step(handle);
+        let tolerated = exit.state == StepState::Failed && is_failure_allowed(cx.state, exit);
+        tables::steps::update(cx.state, handle, |exit| exit.tolerated = tolerated);
+        changes.insert(position, None);
+        return Ok(StepAction::Keep);
+    }
+    let mut indexes = plan::retried_items(task, actions);
+    indexes.extend(task.after.iter().filter_map(|at| *changes.get(at)?));
+    let changes_all = task.after.iter().any(|at| changes_all_items(task, *at, actions, changes));
+    if exit.is_ended() && (changes_all || exit.opened < exit.size) {
+        return Ok(StepAction::Reset);
+    }
+    let mut scan = ItemScan::new(cx.state, run, examined);
+    let finished = if changes_all {
+        scan.select(exit, 0..exit.opened, |_, _| true)?
+    } else {
+        scan.select(exit, indexes.into_iter(), |_, _| true)?
+    };
+    match finished.first().copied() {
+        Some(index)
+            if finished.len() == 1 && !awaits_members && decide_item(cx.state, exit, index).is_some() =>
+        {
+            mark_item(cx, exit.run, handle, index, group_result(cx.state, exit, Some(index)));
+            changes.insert(position, Some(index));
+            Ok(StepAction::Keep)
+        }
+        Some(_) => scan.repeat(exit, finished, true),
+        None => Ok(StepAction::Keep),
+    }
+}
+
+/// Changes the result of a finished step that has had no tasks.
+fn replace_end_reason(cx: &mut Change<'_>, handle: StepHandle, reason: EndReason) {
+    tables::steps::update(cx.state, handle, |step| {
+        *step = Step { times: step.times, ..step.reset(0) };
+        step.state = step.set_end_reason(reason);
+    });
+}
+
+/// Returns the action for an array whose tasks start one by one, which discards the items that never started.
+fn revise_items(
+    state: &State,
+    scan: &mut ItemScan<'_>,
+    step: &Step,
+    actions: &[StepAction],
+    changes: &Changes,
+    is_halted: bool,
+) -> Result<StepAction, Rejection> {
+    let task = state.task_spec(step);
+    if !task.flow.is_per_item() || step.has_one_result() || (step.is_ended() && step.opened < step.size) {
+        return Ok(StepAction::Keep);
+    }
+    let is_unstarted = |attempts, reason: &EndReason| match reason {
+        EndReason::UpstreamFailed
+        | EndReason::Skipped(SkipReason::Upstream | SkipReason::NotApproved | SkipReason::Condition) => true,
+        _ => attempts == 0 && is_caused_by_others(reason),
+    };
+    let mut indexes: BTreeSet<u32> = plan::retried_items(task, actions);
+    indexes.extend(task.flow.after_each.iter().filter_map(|at| *changes.get(at)?));
+    let indexes = if is_halted
+        || indexes.is_empty()
+        || task.after.iter().any(|at| changes_all_items(task, *at, actions, changes))
+    {
+        scan.select(step, 0..step.opened, is_unstarted)?
+    } else {
+        scan.select(step, indexes.into_iter(), is_unstarted)?
+    };
+    if indexes.is_empty() { Ok(StepAction::Keep) } else { scan.repeat(step, indexes, true) }
+}
+
+/// Returns true if what a mark does to the upstream step at `position` can affect every item of a task.
+fn changes_all_items(task: &TaskSpec, position: u16, actions: &[StepAction], changes: &Changes) -> bool {
+    match (changes.get(&position), &actions[usize::from(position)]) {
+        (None, StepAction::Keep) => false,
+        (Some(Some(_)), _) | (None, StepAction::Items(_)) => !task.flow.follows_items_of(position),
+        (Some(None), _) | (None, StepAction::Reopen | StepAction::Reset) => true,
+    }
+}
+
+/// Returns the positions of the steps in which a failure of this one has made `fail_fast` stop items.
+fn halted_steps(state: &State, step: &Step) -> BTreeSet<u16> {
+    let counted = limiting_exit(state, step).unwrap_or(step);
+    let affected = std::iter::once(step).chain(state.members_of(counted));
+    affected
+        .filter(|step| has_failed_fast(state, counted) && step.not_run > 0)
+        .map(|step| step.position)
+        .collect()
+}
+
+/// Returns true if a step has ended before any of its tasks got a record, and through no fault of its own.
+fn never_started(step: &Step) -> bool {
+    step.opened == 0
+        && step.mark.is_none()
+        && (step.state == StepState::Skipped || step.first_failure.as_ref().is_some_and(is_caused_by_others))
+        && step.is_ended()
+}
+
+fn is_caused_by_others(reason: &EndReason) -> bool {
+    matches!(
+        reason,
+        EndReason::UpstreamFailed | EndReason::Cancelled(_) | EndReason::TimedOut | EndReason::Skipped(_)
+    )
+}
+
+/// Returns the name of an approval that was not granted, and that a task which never started has been waiting for.
+fn missing_approval<'a>(state: &'a State, step: &'a Step, item: Option<u32>) -> Option<&'a str> {
+    let result = |step: &Step, item: Option<u32>| match item {
+        Some(index) => state.item_result(step, index),
+        None => step.result(state.task_spec(step)),
+    };
+    // The API checks who may mark an approval itself.
+    let mut pending =
+        Vec::from_iter(Some((step, item)).filter(|_| state.task_spec(step).approval().is_none()));
+    let mut seen = BTreeSet::new();
+    while let Some((step, item)) = pending.pop() {
+        let task = state.task_spec(step);
+        let result = result(step, item);
+        let has_unstarted_items =
+            item.is_none() && step.mark.is_none() && step.not_run + step.not_approved > 0;
+        // The failure of a group can stand for a rejection too.
+        let has_failed = result == Some(StepResult::Failed) && !task.is_exit();
+        let has_run = (has_failed || result == Some(StepResult::Succeeded)) && !has_unstarted_items;
+        if has_run || !seen.insert((step.position, item)) {
+            continue;
+        }
+        if task.approval().is_some()
+            || (step.rejected > 0 && !task.is_exit() && result == Some(StepResult::Rejected))
+        {
+            return Some(&task.name);
+        }
+        // A task that has skipped itself did start.
+        if step.skip_reason != Some(SkipReason::ExitCode) {
+            let item_in = |upstream: &Step| item.filter(|_| task.flow.follows_items_of(upstream.position));
+            pending.extend(upstream_steps(state, step).map(|upstream| (upstream, item_in(upstream))));
+        }
+    }
+    None
+}

@@ -1,0 +1,580 @@
+//! Plans a retry: chooses the results to discard, without modifying the state. What starts afterwards is not decided here,
+//! but by the evaluator of a first run (`docs/adr/0135`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_types::command::reply::Rejection;
+use berth_types::command::{RetryRun, split_item};
+use berth_types::id::SpecHandle;
+use berth_types::job_spec::{
+    AllowFailure, Count, JobSpec, Predicate, ProgramSpec, TaskRole, TaskSpec, TriggerDecision,
+};
+use berth_types::model::{BlockedOn, FileLocation, NodeState, Run, RunState, Step, StepState, TaskState};
+use berth_types::reason::EndReason;
+
+use super::setup;
+use super::versions::Versions;
+use crate::runs::groups::{exits_of, limiting_exit, own_group};
+use crate::runs::results::{checked_step, decide_again, item_upstream_steps, upstream_steps};
+use crate::{State, hooks};
+
+/// Maximum number of tasks listed in an error message.
+const LISTED_TASKS_MAX: usize = 10;
+/// Maximum number of tasks that one command requeues for [`StepAction::Items`], which cannot span log entries.
+const EXAMINED_ITEMS_MAX: usize = 10_000;
+/// Reading this many records counts as requeuing one task.
+const READS_PER_ITEM: usize = 16;
+
+/// The results of one step that a retry discards.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum StepAction {
+    /// None.
+    Keep,
+    /// Those of its failed tasks, and of its tasks whose item is retried in an upstream array. Only in a finished run.
+    Reopen,
+    /// Those of the tasks with these indexes.
+    Items(BTreeSet<u32>),
+    /// All of them, so that the step waits for its upstream steps again.
+    Reset,
+}
+
+/// The effect of a retry on the run directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum DirAction {
+    /// The directory must be preserved, because tasks that are not retried have used it.
+    Preserve,
+    /// The directory is reused, or recreated if it is missing.
+    Reuse,
+    /// The run gets a new directory.
+    Replace,
+}
+
+#[derive(Debug)]
+pub(super) struct Plan {
+    /// The action for each step, indexed by position in the spec.
+    pub(super) actions: Vec<StepAction>,
+    /// The positions of the setup steps to repeat first.
+    pub(super) setup: Vec<u16>,
+    pub(super) directory: DirAction,
+    pub(super) spec: SpecHandle,
+    /// The job version that the retry uses.
+    pub(super) version: u64,
+    /// True if downstream runs of other jobs are retried afterward.
+    pub(super) downstream: bool,
+    /// True if no earlier results are reused.
+    pub(super) from_start: bool,
+}
+
+impl Plan {
+    pub(super) fn new(state: &State, run: &Run, retry: &RetryRun) -> Result<Plan, Rejection> {
+        let versions = Versions::new(state, run, retry.current)?;
+        let mut requests = Requests::new();
+        for name in &retry.from {
+            let (position, item) = find_task(state, run, name)?;
+            let step = state.step(run.step(position));
+            let positions = match (own_group(state, step), item) {
+                (None, _) => vec![position],
+                (Some(group), None) => vec![group.entry],
+                (Some(group), Some(_)) => {
+                    let steps =
+                        std::iter::once(state.step(run.step(group.entry))).chain(state.members_of(step));
+                    steps.filter(|step| !step.has_one_result()).map(|step| step.position).collect()
+                }
+            };
+            for position in positions {
+                requests.entry(position).or_default().insert(item);
+            }
+        }
+        let actions = step_actions(state, run, &versions, &requests)?;
+        if actions.iter().all(|action| *action == StepAction::Keep) && run.state == RunState::Active {
+            return Err(Rejection::RunNotFinished(run.id));
+        }
+        let plan = Plan::complete(state, run, &versions, actions)?;
+        if plan.actions.iter().all(|action| *action == StepAction::Keep) {
+            return Err(Rejection::NothingFailed(run.id));
+        }
+        versions.check_kept_results(&plan.actions)?;
+        for position in requests.into_keys().filter(|position| !versions.has_new_gate(*position)) {
+            plan.check_would_start(state, run, position)?;
+        }
+        let from_start = plan.actions.iter().all(|action| *action == StepAction::Reset);
+        Ok(Plan { downstream: retry.downstream, from_start, ..plan })
+    }
+
+    /// Adds what follows from discarding some results: the setup steps, and the action for the run directory.
+    pub(super) fn complete(
+        state: &State,
+        run: &Run,
+        versions: &Versions<'_>,
+        mut actions: Vec<StepAction>,
+    ) -> Result<Plan, Rejection> {
+        let tasks = &versions.spec().tasks;
+        let setup = setup::plan(state, run, tasks, &mut actions)?;
+        let is_open = |at: &u16| state.step(run.step(*at)).state == StepState::Open;
+        if let Some(at) =
+            (0..run.steps).filter(is_open).find(|at| actions[usize::from(*at)] == StepAction::Reset)
+        {
+            return Err(still_running(run, &tasks[usize::from(at)].name));
+        }
+        let is_live = run.state == RunState::Active;
+        if let Some(at) = setup.first().filter(|_| is_live) {
+            let name = &tasks[usize::from(*at)].name;
+            return Err(reject(
+                run,
+                &format!("`{name}` has to be repeated first; wait until the run has finished"),
+            ));
+        }
+        // An earlier item would be admitted beside those that are in progress.
+        let repeated =
+            run.step_handles().zip(&actions).filter(|(_, action)| matches!(action, StepAction::Items(_)));
+        let limited =
+            repeated.map(|(step, _)| state.step(step)).filter(|step| state.group_limit(step).is_some());
+        if let Some(exit) =
+            limited.filter_map(|step| limiting_exit(state, step)).find(|exit| exit.state == StepState::Open)
+        {
+            let name = &state.task_spec(exit).name;
+            return Err(reject(
+                run,
+                &format!("group `{name}` could exceed its `max_parallel`; wait until it has finished"),
+            ));
+        }
+        let directory = if is_live || actions.iter().all(|action| *action == StepAction::Keep) {
+            DirAction::Reuse
+        } else {
+            dir_action(state, run, &actions)?
+        };
+        let (spec, version) = versions.target();
+        Ok(Plan { actions, setup, directory, spec, version, downstream: false, from_start: false })
+    }
+
+    /// Returns the number of steps that have yet to report to the step at `position`.
+    pub(super) fn waits_for(&self, state: &State, run: &Run, position: u16) -> u16 {
+        // Setup steps go first, and hold all others.
+        if self.setup.binary_search(&position).is_ok() {
+            return 0;
+        }
+        let tasks = &state.spec(self.spec).tasks;
+        let task = &tasks[usize::from(position)];
+        let reports = |at: &&u16| {
+            if self.setup.binary_search(at).is_ok() {
+                // Unlike other setup steps, a service outlasts the setup, so `on_failure` and `finally` wait for it.
+                tasks[usize::from(**at)].service.is_some() && task.role != TaskRole::Main
+            } else {
+                self.actions[usize::from(**at)] != StepAction::Keep
+                    || !state.step(run.step(**at)).is_settled_for(task)
+            }
+        };
+        u16::try_from(task.after.iter().filter(reports).count()).expect("a spec has at most 5,000 tasks")
+    }
+
+    /// Rejects a request for a step that the results upstream of it would keep from starting again.
+    fn check_would_start(&self, state: &State, run: &Run, position: u16) -> Result<(), Rejection> {
+        let step = state.step(run.step(position));
+        let task = state.task_spec(step);
+        if task.after.iter().any(|at| self.actions[usize::from(*at)] != StepAction::Keep)
+            || decide_again(state, step).is_none_or(|decision| decision == TriggerDecision::Start)
+        {
+            return Ok(());
+        }
+        let cause = |step: &&Step| {
+            upstream_steps(state, step)
+                .find(|upstream| upstream.is_ended() && upstream.state != StepState::Succeeded)
+        };
+        let origin =
+            std::iter::successors(cause(&step), |step| cause(step).filter(|_| step.size == 0)).last();
+        let remedy = origin.map_or("start a new run".to_owned(), |step| {
+            format!("use `--from {}`", state.task_spec(step).name)
+        });
+        let obstacle = match state.entry_of(step).filter(|entry| entry.state != StepState::Succeeded) {
+            Some(entry) => format!("its group `{}` did not", state.task_spec(entry).name),
+            None => format!("its rule `{}` is not met", task.trigger.as_str()),
+        };
+        Err(reject(run, &format!("task `{}` would not start, because {obstacle}; {remedy}", task.name)))
+    }
+}
+
+/// The steps that a user has asked to rerun. `None` stands for all items.
+type Requests = BTreeMap<u16, BTreeSet<Option<u32>>>;
+
+/// Resolves `load` or `load[3]` to a position and an index.
+pub(super) fn find_task(state: &State, run: &Run, text: &str) -> Result<(u16, Option<u32>), Rejection> {
+    let (name, index) = split_item(text);
+    let found = state.spec_record(run.spec).position_of(name).map(|at| (at, state.step(run.step(at))));
+    let Some((position, step)) = found.filter(|(_, step)| index.is_none_or(|index| index < step.size)) else {
+        return Err(Rejection::Invalid(format!("run {} has no task `{text}`", run.id)));
+    };
+    let task = state.task_spec(step);
+    let index = index.filter(|_| task.count != Count::Single);
+    if index.is_some() && (step.mark.is_some() || task.flow.setup || task.service.is_some()) {
+        return Err(reject(
+            run,
+            &format!("the items of `{name}` have no results of their own; name the whole task"),
+        ));
+    }
+    Ok((position, index))
+}
+
+pub(super) fn reject(run: &Run, cause: &str) -> Rejection {
+    Rejection::Invalid(format!("cannot change run {}: {cause}", run.id))
+}
+
+pub(super) fn still_running(run: &Run, task: &str) -> Rejection {
+    reject(run, &format!("task `{task}` has not finished; wait for it, or cancel the run"))
+}
+
+/// Chooses the results to discard: those that were requested, those of failed tasks, and all that follow from them.
+fn step_actions(
+    state: &State,
+    run: &Run,
+    versions: &Versions<'_>,
+    requests: &Requests,
+) -> Result<Vec<StepAction>, Rejection> {
+    let tasks = &versions.spec().tasks;
+    let selects_items = requests.values().flatten().any(Option::is_some);
+    let failures = if selects_items { BTreeSet::new() } else { failures_to_retry(state, run) };
+    // Tasks that are still running could fail while a reopened step is being scanned.
+    let is_itemized = selects_items || run.state == RunState::Active;
+    let services = hooks::run_services(state, run);
+    let failed_tasks = failures.iter().copied().filter(|at| {
+        tasks[usize::from(*at)].service.is_none() && state.step(run.step(*at)).state == StepState::Failed
+    });
+    let used = services.map(|services| services.used_by(failed_tasks)).unwrap_or_default();
+    let mut examined = 0;
+    let mut items = ItemScan::new(state, run, &mut examined);
+    let mut actions: Vec<StepAction> = Vec::with_capacity(tasks.len());
+    let mut requested: Vec<bool> = Vec::with_capacity(tasks.len());
+    // The reopened steps in which a retried item may have succeeded.
+    let mut repeating = BTreeSet::new();
+    for (position, task) in (0u16..).zip(tasks) {
+        let step = state.step(run.step(position));
+        let request = requests.get(&position);
+        let is_requested = request.is_some() || task.after.iter().any(|at| requested[usize::from(*at)]);
+        requested.push(is_requested);
+        if request.is_some() && step.state == StepState::Waiting {
+            return Err(still_running(run, &task.name));
+        }
+        let is_affected = task.after.iter().any(|at| actions[usize::from(*at)] != StepAction::Keep);
+        let has_failed =
+            failures.contains(&position) && (step.state == StepState::Failed || !step.is_ended());
+        let serves_retry =
+            step.was_ready && services.is_some_and(|services| services.contains(used, position));
+        let reruns_members = task.is_entry()
+            && state
+                .members_of(step)
+                .any(|member| failures.contains(&member.position) || requests.contains_key(&member.position));
+        let is_admitted =
+            !(has_failed || request.is_some() || reruns_members) || is_still_admitted(state, run, step);
+        let may_keep_items = !step.has_one_result()
+            && !task.flow.setup
+            && task.service.is_none()
+            && (step.succeeded > 0 || !versions.has_new_gate(position))
+            && is_admitted
+            && follows_retried_items(task, &actions);
+        let action = if request.is_some_and(|request| request.contains(&None))
+            || (versions.has_new_gate(position) && !has_results(state, step))
+            || (reruns_members && !is_admitted)
+        {
+            StepAction::Reset
+        } else if !is_affected
+            && request.is_none()
+            && (!has_failed || serves_retry || setup::is_pending(run, step))
+        {
+            // `setup::plan` repeats a failed setup step without its downstream steps.
+            StepAction::Keep
+        } else if !may_keep_items {
+            StepAction::Reset
+        } else if is_itemized {
+            let mut indexes = retried_items(task, &actions);
+            indexes.extend(request.into_iter().flatten().flatten());
+            if has_failed {
+                indexes.extend(items.select(step, 0..step.opened, |_, reason| reason.is_failure())?);
+            }
+            items.repeat(step, indexes, is_requested || !appends_rows(task))?
+        } else if is_affected {
+            // An item that was marked as failed has not been stopped here.
+            let has_passed =
+                item_upstream_steps(state, step).any(|upstream| upstream.failed > step.failed + step.skipped);
+            let repeats = has_passed
+                || !stops_retried_items(task, tasks, &actions)
+                || task.after.iter().any(|at| repeating.contains(at));
+            if repeats && !can_repeat_items(state, step, task) {
+                StepAction::Reset
+            } else {
+                repeating.extend(repeats.then_some(position));
+                StepAction::Reopen
+            }
+        } else {
+            StepAction::Reopen
+        };
+        if action == StepAction::Reset
+            && (is_affected || !is_admitted)
+            && !is_requested
+            && task.boundary().is_none()
+        {
+            check_may_repeat(run, step, task)?;
+        }
+        actions.push(action);
+    }
+    Ok(actions)
+}
+
+/// Returns true if a step has had tasks. An entry stands for the successful tasks of its group.
+pub(super) fn has_results(state: &State, step: &Step) -> bool {
+    step.size > 0
+        || (state.task_spec(step).is_entry() && state.members_of(step).any(|member| member.succeeded > 0))
+}
+
+/// Returns true unless a mark may have changed the decision that opened a step. Its tasks can then be retried without another.
+fn is_still_admitted(state: &State, run: &Run, step: &Step) -> bool {
+    let flow = &state.task_spec(step).flow;
+    let is_open_gate = state.task_spec(step).is_entry() && step.state == StepState::Succeeded;
+    let reads_results = !flow.is_per_item() && flow.condition.as_ref().is_some_and(Predicate::reads_results);
+    let is_marked_since =
+        |at| state.step(run.step(at)).mark.as_ref().is_some_and(|mark| Some(mark.at) > step.times.ready());
+    // A step without successes loses nothing by being decided again.
+    let may_differ = reads_results
+        && ((step.succeeded == 0 && !is_open_gate)
+            || state.spec_record(run.spec).output_sources(step.position).any(is_marked_since));
+    let is_met = || decide_again(state, step).is_none_or(|decision| decision == TriggerDecision::Start);
+    run.retries.is_none()
+        || !step.is_ended()
+        || (step.has_one_result() && !is_open_gate)
+        || (!may_differ && is_met())
+}
+
+/// Rejects rerunning a step that nobody has asked for, if that would duplicate its work.
+fn check_may_repeat(run: &Run, step: &Step, task: &TaskSpec) -> Result<(), Rejection> {
+    // The values of a fan-out can move to other indexes, so its earlier results cannot be reused.
+    let is_fan_out = matches!(task.count, Count::LengthOf { .. }) && task.role == TaskRole::Main;
+    if is_fan_out && step.succeeded > 0 {
+        Err(needs_confirmation(run, task, "process values again that it has already processed"))
+    } else if step.opened > 0 && appends_rows(task) {
+        Err(needs_confirmation(run, task, APPEND_AGAIN))
+    } else {
+        Ok(())
+    }
+}
+
+const APPEND_AGAIN: &str = "append its rows a second time";
+
+fn needs_confirmation(run: &Run, task: &TaskSpec, effect: &str) -> Rejection {
+    reject(run, &format!("task `{0}` would {effect}; to allow that, add `--from {0}`", task.name))
+}
+
+/// Returns the items that are retried in the arrays that a task follows.
+pub(super) fn retried_items(task: &TaskSpec, actions: &[StepAction]) -> BTreeSet<u32> {
+    let of = |at: &u16| {
+        if let StepAction::Items(indexes) = &actions[usize::from(*at)] { Some(indexes) } else { None }
+    };
+    task.flow.after_each.iter().filter_map(of).flatten().copied().collect()
+}
+
+/// Reads the records of single items, up to [`EXAMINED_ITEMS_MAX`].
+pub(super) struct ItemScan<'a> {
+    state: &'a State,
+    run: &'a Run,
+    /// The number of records that the command has read so far.
+    examined: &'a mut usize,
+}
+
+impl<'a> ItemScan<'a> {
+    pub(super) fn new(state: &'a State, run: &'a Run, examined: &'a mut usize) -> ItemScan<'a> {
+        ItemScan { state, run, examined }
+    }
+
+    fn charge(&mut self, items: usize) -> Result<(), Rejection> {
+        *self.examined += items;
+        if *self.examined <= EXAMINED_ITEMS_MAX {
+            return Ok(());
+        }
+        let remedy = "name single items, or use `berth run retry` once the run has finished";
+        Err(reject(self.run, &format!("this involves too many items; {remedy}")))
+    }
+
+    /// Returns those `indexes` whose tasks have ended, and for whose number of attempts and end reason `is_wanted` holds.
+    pub(super) fn select(
+        &mut self,
+        step: &Step,
+        indexes: impl ExactSizeIterator<Item = u32>,
+        is_wanted: impl Fn(u32, &EndReason) -> bool,
+    ) -> Result<BTreeSet<u32>, Rejection> {
+        self.charge(indexes.len() / READS_PER_ITEM)?;
+        let record =
+            |index: u32| self.state.tables.tasks().get(step.task(index)).filter(|_| index < step.opened);
+        let is_selected = |index: &u32| {
+            record(*index).is_some_and(
+                |task| matches!(&task.state, TaskState::Ended(reason) if is_wanted(task.attempts, reason)),
+            )
+        };
+        Ok(indexes.filter(is_selected).collect())
+    }
+
+    /// Returns the action that discards the results of these items. It omits those that still wait for their upstream tasks.
+    pub(super) fn repeat(
+        &mut self,
+        step: &Step,
+        indexes: BTreeSet<u32>,
+        may_repeat_success: bool,
+    ) -> Result<StepAction, Rejection> {
+        self.charge(indexes.len())?;
+        let spec = self.state.task_spec(step);
+        let name = &spec.name;
+        if step.finished() + step.live + step.backoff > step.opened {
+            return Err(reject(
+                self.run,
+                &format!("`{name}` was stopped early; retry the run without naming items"),
+            ));
+        }
+        let mut ended = BTreeSet::new();
+        for index in indexes.into_iter().filter(|index| *index < step.opened) {
+            match self.state.tables.tasks().get(step.task(index)).map(|task| &task.state) {
+                Some(TaskState::Ended(EndReason::Succeeded)) if !may_repeat_success => {
+                    return Err(needs_confirmation(self.run, spec, APPEND_AGAIN));
+                }
+                Some(TaskState::Ended(_)) => ended.extend([index]),
+                Some(TaskState::Blocked(BlockedOn::Upstream)) => {}
+                Some(_) => return Err(still_running(self.run, &format!("{name}[{index}]"))),
+                None => return Err(compacted(self.run, name, index)),
+            }
+        }
+        Ok(if ended.is_empty() { StepAction::Keep } else { StepAction::Items(ended) })
+    }
+}
+
+pub(super) fn compacted(run: &Run, task: &str, index: u32) -> Rejection {
+    reject(
+        run,
+        &format!("`{task}[{index}]` has succeeded and only a summary of it remains; name the whole task"),
+    )
+}
+
+fn appends_rows(task: &TaskSpec) -> bool {
+    let ProgramSpec::Transfer(transfer) = &task.program else { return false };
+    task.role == TaskRole::Main
+        && transfer.options.iter().any(|(name, value)| name == "rows" && value.to_string() == "append")
+}
+
+/// Returns the positions of the failed steps to retry. Retrying a tolerated failure reruns everything downstream of
+/// it, so that happens only if a failed step lacked its success, or if nothing else failed.
+fn failures_to_retry(state: &State, run: &Run) -> BTreeSet<u16> {
+    let has_failed = |step: &&Step| step.state == StepState::Failed || (!step.is_ended() && step.failed > 0);
+    let failed = || run.step_handles().map(|step| state.step(step)).filter(has_failed);
+    let is_tolerated = |step: &Step| {
+        let may_tolerate =
+            |step: &Step| !step.is_ended() && state.task_spec(step).flow.allow_failure.is_some();
+        state.is_tolerated(step) || may_tolerate(step) || exits_of(state, step).any(may_tolerate)
+    };
+    let mut positions = BTreeSet::new();
+    for step in failed().filter(|step| !is_tolerated(step)) {
+        positions.insert(step.position);
+        let task = state.task_spec(step);
+        let has_not_run = step.not_run > 0 || step.first_failure == Some(EndReason::UpstreamFailed);
+        if has_not_run && !task.trigger.forbids_failure() {
+            positions.extend(&task.after);
+            let checked = upstream_steps(state, step).filter_map(|upstream| checked_step(state, upstream));
+            positions.extend(checked.map(|checked| checked.position));
+        }
+    }
+    // An item that an upstream array has stopped can only be retried from there, and a group only through its members.
+    for step in failed().rev() {
+        if positions.contains(&step.position) {
+            if state.task_spec(step).is_exit() {
+                let blocking =
+                    upstream_steps(state, step).filter(|member| member.is_ended() && !member.tolerated);
+                positions.extend(blocking.map(|member| member.position));
+            }
+            let stops_items =
+                |upstream: &&Step| state.task_spec(upstream).flow.allow_failure != Some(AllowFailure::Always);
+            positions.extend(
+                item_upstream_steps(state, step).filter(stops_items).map(|upstream| upstream.position),
+            );
+        }
+    }
+    if positions.is_empty() { failed().map(|step| step.position).collect() } else { positions }
+}
+
+/// Returns true if only single items are retried upstream of an array. Its other items then keep their results.
+fn follows_retried_items(task: &TaskSpec, actions: &[StepAction]) -> bool {
+    task.after.iter().all(|&at| match actions[usize::from(at)] {
+        StepAction::Keep => true,
+        StepAction::Reopen | StepAction::Items(_) => task.flow.follows_items_of(at),
+        StepAction::Reset => false,
+    })
+}
+
+/// Returns true if an item that failed in a retried upstream array has failed in this one too.
+fn stops_retried_items(task: &TaskSpec, tasks: &[TaskSpec], actions: &[StepAction]) -> bool {
+    task.trigger.forbids_failure()
+        && task.after.iter().map(|&at| usize::from(at)).all(|at| {
+            actions[at] == StepAction::Keep || tasks[at].flow.allow_failure != Some(AllowFailure::Always)
+        })
+}
+
+/// Returns true if single items that have passed a step can pass it again.
+fn can_repeat_items(state: &State, step: &Step, task: &TaskSpec) -> bool {
+    // A retry finds items by their failed records. Those that were abandoned without one must not have continued here.
+    let was_stopped = |index: u32| {
+        index >= step.opened
+            || state.tables.tasks().get(step.task(index)).is_some_and(|task| {
+                task.attempts == 0
+                    && matches!(
+                        task.state,
+                        TaskState::Ended(
+                            EndReason::UpstreamFailed | EndReason::Cancelled(_) | EndReason::TimedOut
+                        )
+                    )
+            })
+    };
+    let mut failed = item_upstream_steps(state, step)
+        .filter(|upstream| upstream.state == StepState::Failed && !upstream.has_one_result());
+    failed.all(|upstream| was_stopped(upstream.opened)) && (step.succeeded == 0 || !appends_rows(task))
+}
+
+/// Chooses the action for the run directory. Fails if tasks whose results are reused depend on the directory
+/// and its node is unreachable.
+fn dir_action(state: &State, run: &Run, actions: &[StepAction]) -> Result<DirAction, Rejection> {
+    let uses = |step: &Step| state.class(state.step_class(step)).uses_run_dir;
+    let steps = || run.step_handles().map(|step| state.step(step)).zip(actions);
+    let is_reused = |(step, action): &(&Step, &StepAction)| {
+        **action != StepAction::Reset && step.succeeded > 0 && uses(step)
+    };
+    let needed = steps().any(|step| is_reused(&step));
+    let resumes = steps()
+        .any(|(step, action)| matches!(action, StepAction::Reopen | StepAction::Items(_)) && uses(step));
+    match run.files.as_ref().and_then(|files| unreachable_node(state, files)) {
+        Some(node) if needed => {
+            let needed: Vec<bool> = steps().map(|step| is_reused(&step)).collect();
+            Err(Rejection::FilesUnavailable { run: run.id, node, from: roots(state.spec(run.spec), &needed) })
+        }
+        Some(_) => Ok(DirAction::Replace),
+        None if needed => Ok(DirAction::Preserve),
+        None if resumes || run.files.is_none() => Ok(DirAction::Reuse),
+        None => Ok(DirAction::Replace),
+    }
+}
+
+/// Describes the node that holds the only copy of the files, if that node is lost or removed.
+fn unreachable_node(state: &State, files: &FileLocation) -> Option<String> {
+    let FileLocation::Node(handle) = files else { return None };
+    match state.tables().nodes().get(*handle) {
+        Some(node) if node.state == NodeState::Ready => None,
+        Some(node) => Some(format!("node `{}`, which is lost", node.name)),
+        None => Some("a node that was removed".to_owned()),
+    }
+}
+
+/// Formats `--from` arguments for the tasks in `needed` that are furthest upstream. Retrying from those tasks
+/// also retries all other tasks in `needed`.
+pub(super) fn roots(spec: &JobSpec, needed: &[bool]) -> String {
+    let mut retried: Vec<bool> = Vec::with_capacity(needed.len());
+    let mut names = Vec::new();
+    for (task, needed) in spec.tasks.iter().zip(needed) {
+        let is_downstream = task.after.iter().any(|before| retried[usize::from(*before)]);
+        if *needed && !is_downstream {
+            names.push(format!("--from {}", task.name));
+        }
+        retried.push(*needed || is_downstream);
+    }
+    names.truncate(LISTED_TASKS_MAX);
+    names.join(" ")
+}

@@ -1,0 +1,110 @@
+//! Setup tasks: a retry first recreates what the run's `finally` tasks have removed.
+//!
+//! The setup steps are repeated one at a time, while [`Run::allows`] holds all other steps. Their results do not
+//! propagate through the graph, so downstream steps that have succeeded are kept.
+//!
+//! Run-scoped services are setup steps too, which are complete as soon as they are ready.
+
+use std::sync::Arc;
+
+use berth_types::command::reply::Rejection;
+use berth_types::id::{RunHandle, StepHandle};
+use berth_types::job_spec::{Count, TaskRole, TaskSpec};
+use berth_types::model::{Run, RunState, Step, StepState, Timer};
+
+use super::plan::StepAction;
+use crate::State;
+use crate::runs::admission::admit::start_steps;
+use crate::runs::run::spend_on_steps;
+use crate::runs::run::stop::sweep_run;
+use crate::runs::tables;
+use crate::store::Change;
+
+/// Returns true if the run's latest retry had to repeat this step, and has not done so successfully.
+pub(super) fn is_pending(run: &Run, step: &Step) -> bool {
+    step.mark.is_none()
+        && run.retries.as_ref().is_some_and(|retries| retries.setup.binary_search(&step.position).is_ok())
+}
+
+/// Adds to a retry the setup steps upstream of what it retries, and the `finally` steps downstream of those. Returns the
+/// positions of the setup steps.
+pub(super) fn plan(
+    state: &State,
+    run: &Run,
+    tasks: &[TaskSpec],
+    actions: &mut [StepAction],
+) -> Result<Vec<u16>, Rejection> {
+    let mut is_needed = vec![false; tasks.len()];
+    for step in run.step_handles().rev().map(|step| state.step(step)) {
+        let at = usize::from(step.position);
+        let task = &tasks[at];
+        let runs_again = actions[at] != StepAction::Keep || is_pending(run, step);
+        if is_needed[at] || (task.role == TaskRole::Main && runs_again) {
+            task.after.iter().for_each(|upstream| is_needed[usize::from(*upstream)] = true);
+        }
+    }
+    let mut setup = Vec::new();
+    let mut is_affected = vec![false; tasks.len()];
+    let mut finally = run.step_handles().zip(tasks).filter(|(_, task)| task.role == TaskRole::Finally);
+    let has_cleaned_up = run.state != RunState::Active
+        || finally.any(|(step, _)| state.step(step).state != StepState::Waiting);
+    for (position, task) in (0u16..).zip(tasks) {
+        let (at, step) = (usize::from(position), state.step(run.step(position)));
+        let is_torn_down = (task.flow.setup && step.succeeded > 0 && step.mark.is_none() && has_cleaned_up)
+            || (task.service.is_some()
+                && step.state != StepState::Skipped
+                && (step.is_ended() || step.released));
+        is_affected[at] = task.after.iter().any(|upstream| is_affected[usize::from(*upstream)]);
+        let is_reset = |at: &u16| actions[usize::from(*at)] == StepAction::Reset;
+        let kept = std::iter::once(&position).chain(&task.flow.after_each).find(|at| !is_reset(at));
+        if let (&Count::LengthOf { task: source, .. }, Some(kept)) = (&task.count, kept)
+            && actions[at] != StepAction::Keep
+            && setup.binary_search(&source).is_ok()
+        {
+            return Err(Rejection::Invalid(format!(
+                "cannot retry run {}: the items of `{name}` come from a setup task and may change; to rerun all of them, add `--from {name}`",
+                run.id,
+                name = tasks[usize::from(*kept)].name
+            )));
+        }
+        if actions[at] == StepAction::Keep && ((is_needed[at] && is_torn_down) || is_pending(run, step)) {
+            setup.push(position);
+            is_affected[at] = true;
+        } else if is_affected[at] && task.role == TaskRole::Finally {
+            actions[at] = StepAction::Reset;
+        }
+    }
+    setup.iter().for_each(|at| actions[usize::from(*at)] = StepAction::Reset);
+    Ok(setup)
+}
+
+pub(in crate::runs) fn is_repeated_setup(cx: &Change<'_>, handle: StepHandle) -> bool {
+    let step = cx.state.step(handle);
+    is_pending(cx.state.run(step.run), step)
+}
+
+/// Moves on from the setup steps that have finished: to the next one, to the retried steps, or after a failure to the
+/// `on_failure` and `finally` steps.
+pub(in crate::runs) fn continue_setup(cx: &mut Change<'_>, handle: RunHandle) {
+    let before = cx.state.run(handle).current_setup();
+    while let Some(position) = cx.state.run(handle).current_setup()
+        && let step = cx.state.step(cx.state.run(handle).step(position))
+        && (step.is_ended() || step.was_ready)
+    {
+        let has_failed = step.state == StepState::Failed && !step.tolerated;
+        tables::runs::update(cx.state, handle, |run| {
+            let retries = Arc::make_mut(run.retries.as_mut().expect("only a retry repeats setup steps"));
+            retries.setup_failed = has_failed;
+            if !has_failed {
+                retries.setup.remove(0);
+            }
+        });
+        if has_failed {
+            sweep_run(cx, handle, Timer::Cancel(handle));
+        }
+    }
+    if cx.state.run(handle).current_setup() != before {
+        spend_on_steps(cx, handle);
+        start_steps(cx, handle);
+    }
+}

@@ -1,0 +1,150 @@
+//! The parameters of a run: those that it inherits from upstream runs, and those that size its arrays.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use berth_types::id::{JobHandle, RunHandle};
+use berth_types::job_spec;
+use berth_types::job_spec::{Count, EVENTS_PARAM, Values};
+use berth_types::model::{DownstreamRequest, OutcomeKind, Run, Step};
+use berth_types::reason::{EndReason, REASON_TEXT_MAX};
+use berth_types::time::Timestamp;
+
+use crate::State;
+use crate::store::Change;
+
+/// Copying or parsing this many bytes of a value costs about as much as reading one record.
+const BYTES_PER_READ: usize = 32;
+
+/// The values that a run inherits from its upstream runs.
+#[derive(Debug, Default)]
+pub(crate) struct JoinedParams {
+    pub(crate) values: Values,
+    /// Two upstream runs have different values for a parameter. `values` has that of the first job in `after`.
+    pub(crate) has_conflict: bool,
+}
+
+/// Returns the values that upstream runs were given for the parameters that the requested job also declares.
+/// Returns `None` if they were lost, because the upstream run was compacted while the request was queued.
+pub(crate) fn inherited_params(cx: &mut Change<'_>, request: &DownstreamRequest) -> Option<Values> {
+    let upstream = cx.state.tables.runs().get(request.upstream).filter(|run| !run.compacting);
+    if request.inherits_params && upstream.is_none() {
+        return None;
+    }
+    Some(joined_params(cx, request.job, request.upstream, request.logical_date).values)
+}
+
+/// Returns the parameters of the run of `job` that the run `upstream` triggers for a logical date.
+pub(crate) fn joined_params(
+    cx: &mut Change<'_>,
+    job: JobHandle,
+    upstream: RunHandle,
+    date: Timestamp,
+) -> JoinedParams {
+    let state = &*cx.state;
+    let record = state.job(job);
+    let spec = state.spec(record.spec);
+    let Some(after) = spec.after.as_ref().filter(|_| !spec.params.is_empty()) else {
+        return JoinedParams::default();
+    };
+    let upstream = state.tables.runs().get(upstream).filter(|run| !run.compacting);
+    let sources: Vec<&Values> = if after.joins_by_date() {
+        // The values must not depend on which upstream job finished last.
+        let jobs = after.jobs.iter().filter_map(|name| state.job_named(record.tenant, name));
+        let params_of = |job| match upstream {
+            Some(run) if run.job == job => run.params.as_deref(),
+            _ => params_of_date(state, job, date),
+        };
+        jobs.filter_map(params_of).collect()
+    } else {
+        upstream.and_then(|run| run.params.as_deref()).into_iter().collect()
+    };
+    let inherited = || sources.iter().rev().flat_map(|values| inheritable(state, values, job));
+    let values = to_values(inherited());
+    let has_conflict = inherited().any(|(name, value)| values[name] != *value);
+    cx.spend_on_reads(sources.len() * spec.params.len() + bytes_of(&values) / BYTES_PER_READ);
+    JoinedParams { values, has_conflict }
+}
+
+/// Computes [`berth_types::model::Outcome::params`] for a finished run.
+pub(in crate::runs) fn params_for_joins(cx: &mut Change<'_>, handle: RunHandle) -> Option<Arc<Values>> {
+    let (state, mut reads) = (&*cx.state, 0);
+    let run = state.run(handle);
+    let own = run.params.as_deref()?;
+    let joins = state.downstream_of(run.job).filter(|job| {
+        let spec = state.spec(state.job(*job).spec);
+        reads += spec.params.len();
+        spec.after.as_ref().is_some_and(|after| after.jobs.len() > 1 && after.joins_by_date())
+    });
+    let values = to_values(joins.flat_map(|job| inheritable(state, own, job)));
+    cx.spend_on_reads(reads + bytes_of(&values) / BYTES_PER_READ);
+    (!values.is_empty()).then(|| Arc::new(values))
+}
+
+/// Returns those of an upstream run's values that a run of `job` inherits.
+pub(crate) fn inheritable<'a>(
+    state: &'a State,
+    values: &'a Values,
+    job: JobHandle,
+) -> impl Iterator<Item = (&'a String, &'a String)> {
+    // Each trigger event belongs to exactly one run.
+    let params = state.spec(state.job(job).spec).params.iter().filter(|param| param.name != EVENTS_PARAM);
+    params.filter_map(|param| values.get_key_value(&param.name))
+}
+
+fn params_of_date(state: &State, job: JobHandle, date: Timestamp) -> Option<&Values> {
+    let outcome = state.tables.outcomes().get(&(job, date))?;
+    let OutcomeKind::Run(id) = outcome.kind else { return None };
+    state.run_with_id(id).map_or(&outcome.params, |run| &state.run(run).params).as_deref()
+}
+
+/// Fails a step if its run has inherited a value that its own job does not accept. There was no request to reject.
+pub(super) fn check_inherited_params(state: &State, step: &Step) -> Result<(), EndReason> {
+    let run = state.run(step.run);
+    let error =
+        inherited(run).and_then(|values| job_spec::params_error(&state.spec(run.spec).params, values));
+    error.map_or(Ok(()), |error| {
+        Err(start_failed(format!("cannot use the upstream run's parameters: {error}")))
+    })
+}
+
+/// Returns the size of a step whose `count` is the parameter `name`.
+pub(super) fn size_from_param(state: &State, step: &Step, name: &str) -> Result<u32, EndReason> {
+    let (run, limit) = (state.run(step.run), state.limits.array);
+    let param = state.spec(run.spec).param(name).ok_or_else(|| format!("parameter `{name}` has no value"));
+    let size = param.and_then(|param| param.array_size(run.params.as_deref())).map_err(start_failed)?;
+    if size > limit {
+        return Err(start_failed(format!(
+            "`{name}` asks for {size} tasks, but an array is limited to {limit}"
+        )));
+    }
+    Ok(size)
+}
+
+/// Returns the cost in reads of the parameters that are parsed when a step opens.
+pub(super) fn param_reads(state: &State, step: &Step) -> usize {
+    let run = state.run(step.run);
+    let options = state.spec(run.spec).params.iter().map(|param| param.options.len());
+    let checked =
+        inherited(run).map_or(0, |values| bytes_of(values) / BYTES_PER_READ + options.sum::<usize>());
+    let is_counted = matches!(state.task_spec(step).count, Count::Param(_));
+    checked + if is_counted { job_spec::PARAM_BYTES_MAX / BYTES_PER_READ } else { 0 }
+}
+
+/// Copies the last value of each name.
+fn to_values<'a>(entries: impl Iterator<Item = (&'a String, &'a String)>) -> Values {
+    let last: BTreeMap<&String, &String> = entries.collect();
+    last.into_iter().map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+fn inherited(run: &Run) -> Option<&Values> {
+    run.upstream.and(run.params.as_deref())
+}
+
+fn bytes_of(values: &Values) -> usize {
+    values.values().map(String::len).sum()
+}
+
+fn start_failed(message: String) -> EndReason {
+    EndReason::StartFailed(message.into()).truncate_text(REASON_TEXT_MAX)
+}

@@ -1,0 +1,206 @@
+//! The tables that only `runs` writes, with the indexes and charges that follow from their records.
+
+use std::sync::Arc;
+
+use berth_types::id::{
+    AttemptHandle, ClassHandle, JobHandle, NodeHandle, RunHandle, RunId, SpecHandle, StepHandle, TaskHandle,
+    TenantHandle,
+};
+use berth_types::model::{
+    Attempt, AttemptState, BlockedOn, ControlAttempt, ControlSubject, DoneTask, FileLocation, Job,
+    JobVersion, Outcome, Outputs, Preemption, Progress, PublishedPort, RequestClass, Reservation, Run,
+    RunState, RunSummary, RunWait, Semaphore, SpecRecord, Step, StepState, Task, TaskState, TenantDay, Usage,
+    Volume, Window,
+};
+use berth_types::time::Timestamp;
+use imbl::{OrdMap, OrdSet};
+
+use super::charges::SpecUsers;
+use super::conditions::Pending;
+use super::history::RunEnd;
+use super::index::{NodeAllocation, QueueKey};
+use super::semaphores::SemaphoreIndex;
+use crate::store::{ColdTable, HandleSet, HotTable, Memory, tables};
+
+tables! {
+    owner: runs;
+
+    3: classes: ColdTable<ClassHandle, RequestClass> {
+        index pub classes: OrdMap<RequestClass, ClassHandle> = |&handle, class| Some((class.clone(), handle));
+    },
+    /// Specs referenced by a job or run.
+    5: specs: HotTable<SpecHandle, SpecRecord> {
+        /// Specs by content hash. Hashes may collide.
+        index pub specs: OrdSet<(u128, SpecHandle)> = |&handle, spec| Some((spec.key, handle));
+    },
+    6: jobs: HotTable<JobHandle, Job> {
+        index pub jobs: OrdMap<(TenantHandle, String), JobHandle> =
+            |&handle, job| (!job.deleted).then(|| ((job.tenant, job.name.clone()), handle));
+        charge memory = |_, job| (!job.deleted).then(|| (job.tenant, job.memory()));
+    },
+    /// Whether each logical date ran or was skipped, by job and date.
+    7: outcomes: ColdTable<(JobHandle, Timestamp), Outcome> {
+        charge memory = |&(job, _), outcome, state| Some((state.job(job).tenant, outcome.memory()));
+    },
+    /// Runs that have not been compacted.
+    8: runs: HotTable<RunHandle, Run> {
+        /// Runs that have not been compacted.
+        index pub run_ids: OrdMap<RunId, RunHandle> =
+            |&handle, run| (!run.compacting).then_some((run.id, handle));
+        /// The same runs as in `run_ids`, ordered by job and creation time. Handle order is not creation order,
+        /// because a run that was recovered from the nodes after a restore has a higher handle than newer runs.
+        index pub runs_of_job: OrdSet<(JobHandle, Timestamp, RunHandle)> =
+            |&handle, run| (!run.compacting).then_some((run.job, run.created, handle));
+        /// Finished runs that have not been compacted, by whether they failed and by their end.
+        index pub(crate) finished_runs: OrdSet<(bool, Timestamp, RunHandle)> = |&handle, run|
+            RunEnd::of(run).filter(|_| !run.compacting).map(|end| (end.failed, end.at, handle));
+        /// Runs that are being compacted, by job.
+        index pub compacting_runs: OrdSet<(JobHandle, RunHandle)> =
+            |&handle, run| run.compacting.then_some((run.job, handle));
+        /// Unfinished runs, by job.
+        index pub active_runs: OrdSet<(JobHandle, RunHandle)> =
+            |&handle, run| is_unfinished(run).then_some((run.job, handle));
+        /// Unfinished runs that have been admitted, by job and logical date.
+        index pub(crate) running_runs: OrdSet<(JobHandle, Timestamp, RunHandle)> =
+            |&handle, run| is_in_progress(run).then_some((run.job, run.logical_date, handle));
+        /// Waiting runs whose interval the leader has yet to compute.
+        index pub(crate) runs_without_interval: OrdSet<RunHandle> =
+            |&handle, run| (run.state == RunState::Waiting(RunWait::Interval)).then_some(handle);
+        /// Active runs with a node-local run directory, by node.
+        index pub runs_on_node: OrdSet<(NodeHandle, RunHandle)> =
+            |&handle, run| home_of(run).filter(|_| is_unfinished(run)).map(|node| (node, handle));
+        /// Unfinished runs, by the window that they materialize.
+        index pub(crate) runs_of_window: OrdSet<(Window, RunHandle)> = |&handle, run|
+            run.target.as_ref().filter(|_| is_unfinished(run)).map(|target| (target.window, handle));
+        /// UIDs allocated to runs that have not been compacted.
+        index pub user_ids: OrdSet<u32> = |_, run| run.user;
+    },
+    /// Summaries of compacted runs.
+    9: summaries: ColdTable<RunId, RunSummary> {
+        /// Summaries of compacted runs, by job and run creation time.
+        index pub summaries_of_job: OrdSet<(JobHandle, Timestamp, RunId)> =
+            |&id, summary| Some((summary.job, summary.created, id));
+        /// Summaries of all compacted runs, by run creation time.
+        index pub summaries_by_age: OrdSet<(Timestamp, RunId)> = |&id, summary| Some((summary.created, id));
+        charge summaries =
+            |&id, summary, state| Some((state.owner_of_job(summary.job), (summary.created, id), 1));
+    },
+    10: steps: HotTable<StepHandle, Step> {
+        /// Steps in the `Open` state, keyed by the handle of their first task.
+        index pub open_steps: OrdMap<TaskHandle, StepHandle> = |&handle, step|
+            (step.state == StepState::Open && step.size > 0).then_some((step.first_task, handle));
+        /// The conditions that the leader has yet to evaluate.
+        index pub(crate) conditions: OrdSet<Pending> =
+            |&handle, step, state| step.awaits_condition.then(|| Pending::new(&state.tables, handle, None));
+    },
+    /// Tasks that have been placed at least once, or that become ready one by one.
+    11: tasks: HotTable<TaskHandle, Task> {
+        /// Unfinished tasks that have a record.
+        index pub open_tasks: HandleSet<TaskHandle> =
+            |&handle, task| (!matches!(task.state, TaskState::Ended(_))).then_some(handle);
+        /// Queued tasks that have a record.
+        index pub ready_tasks: HandleSet<TaskHandle> =
+            |&handle, task| matches!(task.state, TaskState::Ready).then_some(handle);
+        extend conditions = |_, task, state|
+            awaits_condition(task).then(|| Pending::new(&state.tables, task.step, Some(task.index)));
+    },
+    12: attempts: HotTable<AttemptHandle, Attempt> {
+        /// Live attempts that are being stopped.
+        index pub stopping: OrdSet<AttemptHandle> =
+            |&handle, attempt| matches!(attempt.state, AttemptState::Stopping(_)).then_some(handle);
+    },
+    /// Task outputs, for use by downstream tasks.
+    13: outputs: ColdTable<TaskHandle, Arc<Outputs>>,
+    /// Resource usage of finished attempts, if known.
+    17: usages: ColdTable<AttemptHandle, Usage>,
+    20: reservations: ColdTable<StepHandle, Reservation>,
+    /// Attempts that were preempted for another tenant.
+    21: preemptions: ColdTable<AttemptHandle, Preemption>,
+    /// Daily usage, keyed by days since the Unix epoch.
+    22: tenant_days: ColdTable<(u64, TenantHandle), TenantDay>,
+    /// Compact records for the array tasks of finished runs. These tasks are no longer in `tasks`.
+    50: done_tasks: HotTable<TaskHandle, DoneTask>,
+    /// Persistent tenant directories that outlive runs, by name.
+    60: volumes: ColdTable<(TenantHandle, String), Volume> {
+        charge volumes = |&(tenant, _), _| Some((tenant, 1));
+    },
+    /// Node ports that are published for running containers.
+    61: published: ColdTable<AttemptHandle, Arc<Vec<PublishedPort>>>,
+    /// The stopping attempts that are to be killed without a grace period.
+    67: killed: ColdTable<AttemptHandle, ()>,
+    /// The last progress report of each finished attempt.
+    64: progress: ColdTable<AttemptHandle, Arc<Progress>>,
+    /// The versions that each job had before its current one, by number.
+    83: job_versions: ColdTable<(JobHandle, u64), JobVersion> {
+        charge memory = |&(job, _), version, state| Some((state.job(job).tenant, version.memory()));
+    },
+    140: semaphores: ColdTable<(TenantHandle, String), Semaphore> {
+        charge memory = |&(tenant, _), semaphore| Some((tenant, semaphore.memory()));
+    },
+    /// The latest attempt of each control task that has started.
+    141: control_attempts: ColdTable<TaskHandle, Arc<ControlAttempt>> {
+        /// The live `wait_for_run` tasks, keyed by the job and the logical date that they wait for.
+        index pub awaited_dates: OrdSet<(JobHandle, Timestamp, TaskHandle)> =
+            |&task, attempt| awaited_date(attempt).map(|(job, date)| (job, date, task));
+        /// The live `job` task that waits for each child run.
+        index pub(crate) parent_tasks: OrdMap<RunId, TaskHandle> =
+            |&task, attempt| attempt.child().filter(|_| attempt.ended.is_none()).map(|child| (child, task));
+    },
+
+    joins {
+        /// Downstream jobs, keyed by upstream job name.
+        pub downstream: OrdSet<(TenantHandle, String, JobHandle)>,
+        /// The jobs whose tasks run or wait for another job, keyed by that job's name.
+        pub callers: OrdSet<(TenantHandle, String, JobHandle)>,
+        /// The jobs that are templates, and those that are instances, by tenant and name.
+        pub(crate) templates: OrdSet<(TenantHandle, String)>,
+        pub(crate) instances: OrdSet<(TenantHandle, String)>,
+        /// The jobs whose current spec names each business calendar.
+        pub(crate) calendar_users: OrdSet<(TenantHandle, String, JobHandle)>,
+        /// The number of tasks in stored specs that have each class.
+        pub(crate) class_users: OrdMap<ClassHandle, u64>,
+        pub(crate) spec_users: OrdMap<(TenantHandle, SpecHandle), SpecUsers>,
+        /// The number of a tenant's active specs that have a class.
+        pub(crate) active_classes: OrdMap<(TenantHandle, ClassHandle), u64>,
+        /// Runs in progress that have run-scoped services.
+        pub(crate) runs_with_services: OrdSet<RunHandle>,
+        /// Unfinished runs that have not been admitted, by job and logical date.
+        pub(crate) waiting_runs: OrdSet<(JobHandle, Timestamp, RunHandle)>,
+        /// The number of `waiting_runs` of each job that has any.
+        pub(crate) waiting_counts: OrdMap<JobHandle, usize>,
+        /// Runs that wait only for a concurrency limit, by job, whether a batch caused them, and logical date.
+        pub(crate) queued_runs: OrdSet<(JobHandle, bool, Timestamp, RunHandle)>,
+        /// Number of recorded outcomes, by job and whether their date precedes the job's retained history.
+        pub(crate) outcomes_of_job: OrdMap<(JobHandle, bool), usize>,
+        /// Steps with tasks awaiting placement, in each tenant's priority order.
+        pub queue: OrdSet<QueueKey>,
+        /// Like `queue`, for the steps whose control tasks the leader has yet to start. They are grouped by
+        /// the name of the job that they run, which is empty for approvals and delays.
+        pub(crate) control_queue: OrdSet<(TenantHandle, String, QueueKey)>,
+        pub(crate) semaphores: SemaphoreIndex,
+        /// Live attempts and their resources, by node. A node's attempts often change together, so grouping them
+        /// reduces copy-on-write overhead.
+        pub on_node: OrdMap<NodeHandle, Arc<NodeAllocation>>,
+    }
+}
+
+fn is_unfinished(run: &Run) -> bool {
+    !matches!(run.state, RunState::Ended { .. })
+}
+
+fn is_in_progress(run: &Run) -> bool {
+    matches!(run.state, RunState::Active | RunState::Cancelling { .. })
+}
+
+fn home_of(run: &Run) -> Option<NodeHandle> {
+    if let Some(FileLocation::Node(node)) = run.files { Some(node) } else { None }
+}
+
+fn awaits_condition(task: &Task) -> bool {
+    matches!(task.state, TaskState::Blocked(BlockedOn::Condition))
+}
+
+fn awaited_date(attempt: &ControlAttempt) -> Option<(JobHandle, Timestamp)> {
+    let ControlSubject::Date { job, date } = attempt.subject else { return None };
+    attempt.ended.is_none().then_some((job, date))
+}

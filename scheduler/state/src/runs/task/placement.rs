@@ -1,0 +1,351 @@
+//! The `Place` and `Reserve` commands: validates the planner's decisions, then creates attempts, reserves
+//! capacity or preempts attempts. Also enforces gang timeouts.
+
+use std::collections::BTreeMap;
+
+use berth_types::command::event::StateEvent;
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::command::{Placement, Reserve};
+use berth_types::id::{AttemptHandle, NodeHandle, StepHandle, TaskHandle, TenantHandle};
+use berth_types::job_spec::{CONTROL_ARRAY_MAX, Control, GANG_MAX};
+use berth_types::model::{
+    Attempt, AttemptState, FileLocation, Node, Preemption, PreemptionCause, RequestClass, ReservationKind,
+    Step, StepState, TaskState, Timer,
+};
+use berth_types::reason::EndReason;
+
+use super::{AttemptResult, attempt_ended, enter_attempt, may_stop, stop_attempt};
+use crate::cluster::Quota;
+use crate::runs::run::flow::halt_ready_task;
+use crate::runs::run::stop::stop_reason;
+use crate::runs::run::sweep_step;
+use crate::runs::semaphores::shortages;
+use crate::runs::volumes::claim_volumes;
+use crate::runs::{assignment, metering, tables};
+use crate::store::{Change, QuotaTree};
+use crate::{cluster, hooks};
+
+/// The work that one log entry spends on the launch specs of one top-level tenant, in the units of
+/// [`assignment::Trial::work`]. Its other placements are left to later passes.
+const LAUNCH_WORK_PER_TENANT: usize = 8 << 20;
+
+/// Applies placements in order. A rejected placement affects only the other members of its gang.
+pub(crate) fn place_all(cx: &mut Change<'_>, placements: &[Placement]) -> Reply {
+    let mut rejected = Vec::new();
+    let mut grants: BTreeMap<TenantHandle, u64> = BTreeMap::new();
+    let mut launch_work: BTreeMap<TenantHandle, usize> = BTreeMap::new();
+    let mut rest = placements;
+    let mut at = 0;
+    while let Some(first) = rest.first() {
+        let step = cx.state.step_of(first.task).map(|step| cx.state.step(step));
+        let size = step.map_or(1, |step| cx.state.placed_together(step));
+        let tasks = step.map(|step| step.task(0)..step.task(step.size));
+        let is_of_step = |other: &&Placement| tasks.as_ref().is_some_and(|tasks| tasks.contains(&other.task));
+        let count = (1..=size).zip(rest.iter().take_while(is_of_step)).last().map_or(1, |(count, _)| count);
+        let (together, later) = rest.split_at(count as usize);
+        let tenant = step.map(|step| cx.state.job(cx.state.run(step.run).job).tenant);
+        let spent = tenant.map(|tenant| launch_work.entry(cx.state.index.quotas.top(tenant)).or_default());
+        let placed = match tenant.zip(spent) {
+            Some((tenant, spent)) if *spent < LAUNCH_WORK_PER_TENANT => place_together(cx, together, size)
+                .map(|work| {
+                    *grants.entry(tenant).or_default() += u64::from(count);
+                    *spent += work;
+                }),
+            Some(_) | None => Err(Rejection::NotReady),
+        };
+        if let Err(rejection) = placed {
+            rejected.extend((at..at + count).map(|at| (at, rejection.clone())));
+        }
+        (rest, at) = (later, at + count);
+    }
+    // Update each tenant once, because the record is large and there may be thousands of placements.
+    for (tenant, tasks) in grants {
+        cluster::count_grants(cx, tenant, tasks);
+    }
+    Reply::Placed { rejected }
+}
+
+/// Applies a group of placements for one step atomically. `size` is the number of tasks that must be
+/// placed together. Returns the work that their launch specs took.
+fn place_together(cx: &mut Change<'_>, placements: &[Placement], size: u32) -> Result<usize, Rejection> {
+    match placements {
+        // A placement that fails at once can finish a whole run. The next pass places the remaining tasks.
+        _ if !cx.has_budget() => Err(Rejection::NotReady),
+        [only] if size <= 1 => place(cx, only),
+        [_, ..] if placements.len() == size as usize => {
+            cx.atomically(|cx| placements.iter().map(|placement| place(cx, placement)).sum())
+        }
+        _ => Err(Rejection::DoesNotFit("other tasks in its gang are not placed".to_owned())),
+    }
+}
+
+/// Creates an attempt for one placement. Returns the work that its launch spec took.
+fn place(cx: &mut Change<'_>, placement: &Placement) -> Result<usize, Rejection> {
+    let handle = placement.task;
+    let step_handle = cx.state.step_of(handle).ok_or(Rejection::NotReady)?;
+    if halt_ready_task(cx, step_handle, handle) {
+        return Err(Rejection::NotReady);
+    }
+    let step = cx.state.step(step_handle);
+    let run = cx.state.run(step.run);
+    check_ready(cx, handle, step)?;
+    cx.state.task_spec(step).executor().ok_or(Rejection::NotReady)?;
+    let (spec, position) = (cx.state.spec_record(run.spec), usize::from(step.position));
+    let class = cx.state.class(spec.classes[position]);
+    check_node(cx, placement, class, step)?;
+    if step.excluded_nodes().is_some_and(|nodes| nodes.contains(&placement.node)) {
+        return Err(Rejection::DoesNotFit("the task's binary or image is missing on the node".to_owned()));
+    }
+    if cx.state.violates_distinct(step, placement.node) {
+        return Err(Rejection::DoesNotFit("the node already runs another task of the array".to_owned()));
+    }
+    if cx.state.pinned_node(step.run).is_some_and(|pinned| pinned != placement.node) {
+        return Err(Rejection::DoesNotFit("the `per_node` instance belongs to another node".to_owned()));
+    }
+    let tenant = cx.state.job(run.job).tenant;
+    if let Some(shortage) =
+        shortages(cx.state, tenant, &spec.spec.tasks[position].placement.semaphores, 1).next()
+    {
+        return Err(Rejection::DoesNotFit(format!("semaphore `{}` has too few free permits", shortage.name)));
+    }
+    if let Some(excess) = Quota::of(cx.state, tenant).excess(class.claim(), 1) {
+        let (tenant, resource) = (excess.tenant.to_owned(), excess.resource.to_owned());
+        return Err(Rejection::OverLimit { tenant, resource });
+    }
+
+    let attempt = allocate_attempt_handle(cx);
+    let volumes = claim_volumes(cx, step_handle, attempt, placement.node);
+    create_attempt(cx, attempt, step_handle, handle, placement.node);
+    use_reservation(cx, step_handle, placement.node);
+    if let Err(cause) = volumes {
+        let reason = EndReason::StartFailed(cause.to_string().into());
+        attempt_ended(cx, attempt, AttemptResult { at: cx.now, ..AttemptResult::from_reason(reason) });
+        return Ok(0);
+    }
+    Ok(fail_if_unresolvable(cx, attempt))
+}
+
+pub(crate) fn allocate_attempt_handle(cx: &mut Change<'_>) -> AttemptHandle {
+    let next = &mut cx.state.tables.header.next.attempt;
+    AttemptHandle(std::mem::replace(next, *next + 1))
+}
+
+/// Creates an attempt for a ready task on a node.
+pub(crate) fn create_attempt(
+    cx: &mut Change<'_>,
+    attempt: AttemptHandle,
+    step: StepHandle,
+    task: TaskHandle,
+    node: NodeHandle,
+) {
+    let record = cx.state.step(step);
+    let (run_handle, run) = (record.run, cx.state.run(record.run));
+    let (class, tenant) = (cx.state.step_class(record), cx.state.job(run.job).tenant);
+    let is_service = cx.state.task_spec(record).service.is_some();
+    if run.files.is_none() && cx.state.class(class).uses_run_dir {
+        let files = files_on(node, cx.state.node(node));
+        tables::runs::update(cx.state, run_handle, |run| run.files = Some(files));
+    }
+    hooks::use_kept_capacity(cx, step, node);
+    let (number, previous) = enter_attempt(cx, step, task, attempt);
+    let record = Attempt {
+        task,
+        number,
+        node,
+        class,
+        stop_after_s: cx.state.tables.header.stop_after_s,
+        previous: previous.into(),
+        placed: cx.now,
+        started: None,
+        state: AttemptState::Starting,
+    };
+    cx.state.index.reserve(&cx.state.tables, attempt, &record, tenant);
+    tables::attempts::insert(cx.state, attempt, record);
+    if is_service {
+        hooks::open_service_attempt(cx, attempt);
+    }
+    cx.emit(StateEvent::AttemptPlaced { attempt, node });
+}
+
+/// Fails an attempt whose launch spec is too large or lacks a value. Returns the work that this took.
+fn fail_if_unresolvable(cx: &mut Change<'_>, attempt: AttemptHandle) -> usize {
+    let assignment::Trial { error, work } = assignment::try_launch(cx.state, attempt);
+    if let Some(cause) = error {
+        let result = AttemptResult { at: cx.now, ..AttemptResult::from_reason(cause.end_reason()) };
+        attempt_ended(cx, attempt, result);
+    }
+    work
+}
+
+pub(in crate::runs) fn check_ready(
+    cx: &Change<'_>,
+    handle: TaskHandle,
+    step: &Step,
+) -> Result<(), Rejection> {
+    let waits = match cx.state.tables.tasks().get(handle) {
+        Some(task) => task.state == TaskState::Ready,
+        None => step.blocked == 0 && step.opened < step.size && step.task(step.opened) == handle,
+    };
+    // Tasks that were never placed have no record, so only the step and run show whether they have ended.
+    let open = step.state == StepState::Open && cx.state.may_run(step) && stop_reason(cx, step).is_none();
+    if open && waits && cx.state.placeable(step) > 0 { Ok(()) } else { Err(Rejection::NotReady) }
+}
+
+fn check_node(
+    cx: &Change<'_>,
+    placement: &Placement,
+    class: &RequestClass,
+    step: &Step,
+) -> Result<(), Rejection> {
+    let unknown = || Rejection::UnknownNode(placement.node.to_string());
+    let node = cx.state.tables.nodes().get(placement.node).ok_or_else(unknown)?;
+    if node.epoch != placement.epoch {
+        return Err(Rejection::StaleEpoch);
+    }
+    if let Some(reason) = node.unschedulable_reason()
+        && !cx.state.may_restart_on(step, placement.node)
+    {
+        return Err(Rejection::NodeUnschedulable(reason.to_owned()));
+    }
+    if !cx.state.may_run_on(cx.state.tenant_of_step(step), node) {
+        return Err(Rejection::DoesNotFit("the node is bound to other tenants".to_owned()));
+    }
+    if !node.facts.executors.get(&class.executor).is_some_and(|executor| executor.ready) {
+        return Err(Rejection::DoesNotFit(format!(
+            "the node does not have the {} executor",
+            class.executor.as_str()
+        )));
+    }
+    if let Some(constraint) = class.unmet_by(node) {
+        return Err(Rejection::DoesNotFit(format!("the node does not satisfy `{constraint}`")));
+    }
+    if let Some(affinity) =
+        cx.state.affinities(step).iter().find(|affinity| !affinity.is_accessible_from(placement.node, node))
+    {
+        return Err(Rejection::DoesNotFit(format!("another node has the task's {}", affinity.describe())));
+    }
+    let used = cx.state.index.used_on(placement.node);
+    match used.first_over(&class.resources, &node.capacity) {
+        Some(resource) => {
+            Err(Rejection::DoesNotFit(format!("insufficient {}", cx.state.resource_name(resource))))
+        }
+        None => Ok(()),
+    }
+}
+
+fn files_on(handle: NodeHandle, node: &Node) -> FileLocation {
+    match &node.facts.shared {
+        Some(name) => FileLocation::Shared(name.clone()),
+        None => FileLocation::Node(handle),
+    }
+}
+
+/// Applies reservations and preemptions, skipping any that are outdated. The leader's next preemption
+/// pass reconsiders the skipped ones.
+pub(crate) fn reserve_all(cx: &mut Change<'_>, changes: Vec<Reserve>) -> Reply {
+    let mut quotas = cx.state.quotas_after_stops();
+    for Reserve { step, reservation, victims } in changes {
+        let Some((mut reservation, key)) = reservation.zip(cx.state.queue_key(step)) else {
+            tables::reservations::remove(cx.state, &step);
+            continue;
+        };
+        let Some(after) = quotas_without(cx, &quotas, &victims, key.tenant) else { continue };
+        quotas = after;
+        let record = cx.state.step(step);
+        let for_run = cx.state.run(record.run).id;
+        reservation.nodes.truncate(cx.state.placeable(record) as usize);
+        tables::reservations::insert(cx.state, step, reservation);
+        for (victim, cause) in victims {
+            preempt(cx, victim, Preemption { for_tenant: key.tenant, for_run, cause, at: cx.now });
+        }
+    }
+    Reply::Done
+}
+
+/// Returns the quota tree as it would be after preempting `victims`, or `None` if a victim can no longer
+/// be preempted because it is within its tenant's guarantee.
+fn quotas_without(
+    cx: &Change<'_>,
+    quotas: &QuotaTree,
+    victims: &[(AttemptHandle, PreemptionCause)],
+    preemptor: TenantHandle,
+) -> Option<QuotaTree> {
+    let mut quotas = quotas.clone();
+    for (victim, _) in victims.iter().filter(|(victim, _)| is_preemptible(cx, *victim)) {
+        let step = cx.state.step_of_attempt(*victim);
+        let (tenant, request) = (cx.state.tenant_of_step(step), cx.state.request_of(step));
+        request.iter().find(|(resource, _)| quotas.borrows(tenant, preemptor, *resource))?;
+        quotas.release(tenant, cx.state.claim_of(step));
+    }
+    Some(quotas)
+}
+
+fn is_preemptible(cx: &Change<'_>, attempt: AttemptHandle) -> bool {
+    cx.state.tables.attempts().get(attempt).is_some() && may_stop(cx, attempt)
+}
+
+fn preempt(cx: &mut Change<'_>, victim: AttemptHandle, preemption: Preemption) {
+    if is_preemptible(cx, victim) {
+        metering::count_preemption(cx.state, cx.state.tenant_of_step(cx.state.step_of_attempt(victim)));
+        tables::preemptions::insert(cx.state, victim, preemption);
+        stop_attempt(cx, victim, EndReason::Preempted);
+    }
+}
+
+/// Shrinks a step's reservation by one task, after a task of the step is placed.
+fn use_reservation(cx: &mut Change<'_>, step: StepHandle, node: NodeHandle) {
+    let Some(reservation) = cx.state.tables.reservations().get(&step) else { return };
+    if reservation.kind == ReservationKind::Waits || reservation.nodes.len() <= 1 {
+        tables::reservations::remove(cx.state, &step);
+    } else {
+        let used = reservation.nodes.iter().position(|reserved| *reserved == node).unwrap_or(0);
+        tables::reservations::update(cx.state, &step, |reservation| reservation.nodes.remove(used));
+    }
+}
+
+/// Returns `size`, or an error if it exceeds the limit for a gang or for control tasks.
+pub(in crate::runs) fn check_step_size(cx: &Change<'_>, step: &Step, size: u32) -> Result<u32, EndReason> {
+    if size > GANG_MAX && cx.state.task_spec(step).placement.gang.is_some() {
+        Err(EndReason::StartFailed(
+            format!("the step has {size} tasks, but a gang is limited to {GANG_MAX}").into(),
+        ))
+    } else if let Some(control) = cx
+        .state
+        .task_spec(step)
+        .control()
+        .filter(|control| size > CONTROL_ARRAY_MAX && !matches!(control, Control::Group(_)))
+    {
+        let kind = control.as_str();
+        Err(EndReason::StartFailed(
+            format!("the step has {size} tasks, but `{kind}` is limited to {CONTROL_ARRAY_MAX}").into(),
+        ))
+    } else {
+        Ok(size)
+    }
+}
+
+/// Arms the gang timeout for a step that starts waiting, if it is a gang.
+pub(in crate::runs) fn arm_gang_timeout(cx: &mut Change<'_>, step: StepHandle) {
+    if let Some(timeout) = cx.state.task_spec(cx.state.step(step)).placement.gang {
+        cx.arm(cx.now + timeout, gang_timer(cx, step));
+    }
+}
+
+pub(crate) fn check_gang_timeout(cx: &mut Change<'_>, handle: StepHandle, timer: Timer) {
+    if cx.state.queue_key(handle).is_none() || timer != gang_timer(cx, handle) {
+        return;
+    }
+    let reason = "cannot place all tasks of the gang within `gang_timeout`";
+    if !sweep_step(cx, handle, &EndReason::StartFailed(reason.into())) {
+        cx.arm(cx.now, timer);
+    }
+}
+
+fn gang_timer(cx: &Change<'_>, handle: StepHandle) -> Timer {
+    let step = cx.state.step(handle);
+    Timer::GangTimeout {
+        step: handle,
+        attempts: step.attempts,
+        retried: cx.state.run(step.run).times_retried(),
+    }
+}

@@ -1,0 +1,157 @@
+//! Job templates and their instances in child tenants (`docs/adr/0115`).
+//!
+//! An instance is an ordinary job with the name of its template. This module compares the two, and `apply` removes the
+//! difference. Why an instance is blocked is not stored: readers find out by reconciling it in a copy of the state.
+
+pub(super) mod instances;
+
+use std::ops::Bound;
+
+use berth_types::command::reply::Rejection;
+use berth_types::id::{JobHandle, TenantHandle};
+use berth_types::job_spec::JobSpec;
+use berth_types::model::TemplateLink;
+use imbl::OrdSet;
+
+use crate::{State, hooks};
+
+/// The next change that a tenant needs in order to match a template.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Action {
+    /// Creates or updates the instance.
+    Register {
+        template: JobHandle,
+    },
+    /// Pauses or resumes the instance, because its template was.
+    FollowPause {
+        instance: JobHandle,
+        template: JobHandle,
+    },
+    Stop(JobHandle),
+    Delete(JobHandle),
+}
+
+impl State {
+    pub fn is_template(&self, job: JobHandle) -> bool {
+        self.spec(self.job(job).spec).is_template()
+    }
+
+    /// Returns true if a job, even a deleted one, was derived from this template.
+    pub fn is_instance_of(&self, job: JobHandle, template: JobHandle) -> bool {
+        self.tables
+            .jobs()
+            .get(job)
+            .and_then(|job| job.template.as_ref())
+            .is_some_and(|link| link.job == template)
+    }
+
+    /// Returns the template with this name that applies to a child tenant.
+    pub fn template_for(&self, tenant: TenantHandle, name: &str) -> Option<JobHandle> {
+        let child = self.tenant(tenant);
+        let template = self.job_named(child.parent?, name)?;
+        let children = self.spec(self.job(template).spec).for_each_tenant()?;
+        (!children.except.contains(&child.name)).then_some(template)
+    }
+
+    /// Returns a tenant's job with this name, if it is an instance.
+    pub fn instance_named(&self, tenant: TenantHandle, name: &str) -> Option<(JobHandle, TemplateLink)> {
+        let job = self.job_named(tenant, name)?;
+        Some((job, **self.job(job).template.as_ref()?))
+    }
+
+    /// Returns true if a tenant's instance with this name has yet to be created, changed or deleted.
+    pub fn is_instance_outdated(&self, tenant: TenantHandle, name: &str) -> bool {
+        next_instance_action(self, tenant, name).is_some()
+    }
+
+    /// Rejects a client's spec if it would replace an instance, or turn a job into a template or a service, or back.
+    pub fn check_tenancy(&self, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
+        if spec.template_tenant().is_some() {
+            return Err(Rejection::Invalid("only a server can create an instance".into()));
+        }
+        let Some(job) = self.job_named(tenant, &spec.name) else { return Ok(()) };
+        check_not_instance(self, job, "change", "change the template, or choose another name")?;
+        hooks::check_same_kind(self, job, spec)?;
+        if self.is_template(job) == spec.is_template() {
+            return Ok(());
+        }
+        Err(Rejection::Invalid(format!(
+            "cannot add or remove `for_each_tenant` in the existing job `{}`; delete the job first, or choose another name",
+            spec.name
+        )))
+    }
+}
+
+fn next_instance_action(state: &State, tenant: TenantHandle, name: &str) -> Option<Action> {
+    let instance = state.instance_named(tenant, name);
+    let Some(template) = state.template_for(tenant, name) else {
+        let (instance, _) = instance?;
+        return Some(if state.job(instance).enabled {
+            Action::Stop(instance)
+        } else {
+            Action::Delete(instance)
+        });
+    };
+    let desired = state.job(template);
+    let Some((instance, link)) = instance else {
+        return desired.enabled.then_some(Action::Register { template });
+    };
+    let is_enabled = state.job(instance).enabled;
+    // Pausing and stopping come first, so that they also reach an instance whose update is blocked.
+    if link.paused != desired.pause.is_some() {
+        Some(Action::FollowPause { instance, template })
+    } else if is_enabled && (!desired.enabled || link.job != template) {
+        Some(Action::Stop(instance))
+    } else {
+        let is_current = is_enabled && link.version == desired.version;
+        (desired.enabled && !is_current).then_some(Action::Register { template })
+    }
+}
+
+/// Returns the first name after `after` among a tenant's instances and its parent's templates.
+pub(super) fn next_instance_name(state: &State, tenant: TenantHandle, after: &str) -> Option<String> {
+    let next = |jobs: &OrdSet<(TenantHandle, String)>, owner: TenantHandle| {
+        let rest = (Bound::Excluded((owner, after.to_owned())), Bound::Unbounded);
+        jobs.range(rest).next().filter(|(found, _)| *found == owner).map(|(_, name)| name.clone())
+    };
+
+    let template = state.tenant(tenant).parent.and_then(|parent| next(state.index.templates(), parent));
+    template.into_iter().chain(next(state.index.instances(), tenant)).min()
+}
+
+/// Rejects a request that only the template can make of an instance or its poller.
+pub(super) fn check_not_instance(
+    state: &State,
+    job: JobHandle,
+    verb: &str,
+    remedy: &str,
+) -> Result<(), Rejection> {
+    let job = state.job(hooks::owner_of_poller(state, job).unwrap_or(job));
+    let Some(parent) = state.spec(job.spec).template_tenant() else { return Ok(()) };
+    let (name, parent) = (&job.name, &state.tenant(parent).name);
+    Err(Rejection::Invalid(format!(
+        "cannot {verb} job `{name}`: it is an instance of the template `{parent}/{name}`; {remedy}"
+    )))
+}
+
+/// Rejects new runs of a template, of a service, and of an instance that its template has stopped.
+pub(crate) fn check_runnable(state: &State, handle: JobHandle) -> Result<(), Rejection> {
+    let job = state.job(handle);
+    if state.is_template(handle) {
+        return Err(not_runnable(&job.name));
+    }
+    if state.service(handle).is_some() {
+        return Err(hooks::not_runnable(&job.name));
+    }
+    if job.enabled {
+        return Ok(());
+    }
+    check_not_instance(state, handle, "run the stopped", "apply the template again")
+}
+
+pub(super) fn not_runnable(template: &str) -> Rejection {
+    Rejection::Invalid(format!(
+        "cannot run job `{template}`: it has `for_each_tenant`, so only its instances run; apply it, and use \
+         `CHILD/{template}` with the name of a child tenant"
+    ))
+}

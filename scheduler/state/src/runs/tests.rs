@@ -1,0 +1,16 @@
+//! Tests of the run lifecycle.
+
+mod admission;
+mod arrays;
+pub(crate) mod control;
+mod flow;
+pub(crate) mod job_control;
+mod jobs;
+mod params;
+mod queue;
+mod retries;
+mod semaphores;
+mod setup;
+mod stopping;
+pub(crate) mod templates;
+mod trigger_rules;

@@ -1,0 +1,426 @@
+//! Checks random histories of a graph of jobs against a reference model.
+//!
+//! The model knows only what users asked for, and which runs started and finished. It judges every start, and at
+//! the end requires that nothing waits without a reason.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use berth_types::command::{Fire, RepairRequest, WindowSelector};
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{Data, EVENTS_PARAM, Output, Uri};
+use berth_types::model::{Run, TenantScope};
+use berth_types::time::business::{BusinessCalendar, BusinessDays, Roll};
+use berth_types::time::window::Size;
+use proptest::prelude::*;
+
+use super::*;
+use crate::runs::tests::control::call;
+use crate::testing::parse_job;
+use crate::triggers::due;
+
+/// `both` runs after `part` and a task of `other`, `report` after four runs of `part`, and `ledger` after its own
+/// previous run. `files` declares data, and `ledger` follows the business calendar `bank`.
+const JOBS: [&str; 7] = ["part", "other", "both", "report", "ledger", "orders", "files"];
+/// The jobs whose runs each hold a permit of the semaphore `lock`.
+const LOCKED: [&str; 3] = ["other", "both", "orders"];
+/// The jobs that have these tasks instead of just `t`.
+const GROUPED: [&str; 2] = ["part", "ledger"];
+const GROUPED_TASKS: &str = "tasks:
+  - { name: t, fake: {} }
+  - name: group
+    after: [t]
+    if: tasks.t.outputs.enters == 'true'
+    count: 2
+    allow_failure: 1
+    tasks: [{ name: a, fake: {} }, { name: b, fake: {} }, { name: c, after: [a], fake: {} }]";
+const OVERLAPS: [Overlap; 5] =
+    [Overlap::Skip, Overlap::AllowAll, Overlap::BufferOne, Overlap::BufferAll, Overlap::CancelOther];
+
+#[derive(Debug, Clone)]
+enum Action {
+    /// Lets time pass. More than one minute is an outage.
+    Wait(u64),
+    Edit {
+        job: usize,
+        limit: Option<u32>,
+        overlap: usize,
+        catch_up: bool,
+    },
+    Pause {
+        job: usize,
+        paused: bool,
+    },
+    Start {
+        job: usize,
+        age: Option<u64>,
+        force: bool,
+    },
+    Retry(usize),
+    Cancel(usize),
+    Backfill {
+        job: usize,
+        age: u64,
+        max_parallel: u32,
+        rerun: bool,
+    },
+    Repair {
+        age: u64,
+    },
+    Control {
+        batch: u64,
+        action: usize,
+    },
+    Emit(u8),
+    /// Sets the permits of `lock`.
+    Resize(u32),
+    /// Runs a job as the child of another.
+    Call {
+        job: usize,
+        age: Option<u64>,
+    },
+    Finish {
+        run: usize,
+        succeeds: bool,
+        /// For each member of the group, the items that fail in it. `None` makes the group's condition false.
+        failures: Option<[[bool; 2]; 3]>,
+    },
+    /// Sets whether today is a holiday.
+    Holiday(bool),
+    /// Reloads the state from its tables, and applies the previous leader's last `Fire` again.
+    ChangeLeader,
+}
+
+fn action() -> impl Strategy<Value = Action> {
+    let job = || 0..JOBS.len();
+    let failures = prop::option::weighted(0.4, [[prop::bool::weighted(0.25); 2]; 3]);
+    prop_oneof![
+        4 => prop_oneof![4 => Just(1u64), 1 => 2u64..5].prop_map(Action::Wait),
+        2 => (job(), prop::option::of(1u32..3), 0..OVERLAPS.len(), any::<bool>())
+            .prop_map(|(job, limit, overlap, catch_up)| Action::Edit { job, limit, overlap, catch_up }),
+        2 => (job(), prop::bool::weighted(0.4)).prop_map(|(job, paused)| Action::Pause { job, paused }),
+        3 => (job(), prop::option::of(0u64..6), prop::bool::weighted(0.2))
+            .prop_map(|(job, age, force)| Action::Start { job, age, force }),
+        2 => any::<usize>().prop_map(Action::Retry),
+        1 => any::<usize>().prop_map(Action::Cancel),
+        2 => (0usize..5, 0u64..6, 1u32..4, prop::bool::weighted(0.2))
+            .prop_map(|(job, age, max_parallel, rerun)| Action::Backfill { job, age, max_parallel, rerun }),
+        1 => (1u64..6).prop_map(|age| Action::Repair { age }),
+        1 => (1u64..5, 0usize..3).prop_map(|(batch, action)| Action::Control { batch, action }),
+        2 => (0u8..12).prop_map(Action::Emit),
+        1 => (0u32..4).prop_map(Action::Resize),
+        2 => (job(), prop::option::of(0u64..6)).prop_map(|(job, age)| Action::Call { job, age }),
+        14 => (any::<usize>(), prop::bool::weighted(0.8), failures)
+            .prop_map(|(run, succeeds, failures)| Action::Finish { run, succeeds, failures }),
+        1 => any::<bool>().prop_map(Action::Holiday),
+        1 => Just(Action::ChangeLeader),
+    ]
+}
+
+fn spec(name: &str, overlap: Overlap) -> JobSpec {
+    let mut spec = match name {
+        "part" => scheduled(name, 1, overlap),
+        "other" => scheduled(name, 2, overlap),
+        "both" => after(job(name), &["part", "other.t"], JoinPolicy::SameRun),
+        "report" => report(overlap),
+        "ledger" => {
+            with_schedule(JobSpec { depends_on_past: true, ..scheduled(name, 1, overlap) }, |schedule| {
+                let rule =
+                    BusinessDays { calendar: Some("bank".into()), of_month: Vec::new(), roll: Roll::Skip };
+                schedule.when.business_days = Some(Arc::new(rule));
+            })
+        }
+        "orders" => on_events(name),
+        _ => {
+            let outputs =
+                vec![Output::new(Uri(Template::parse("/files/${window:%Y/%m/%d/%H/%M}/").unwrap()))];
+            let timezone = String::new();
+            let data = Data { size: Size::Minute, timezone, inputs: Vec::new(), outputs, rebuilds: false };
+            JobSpec { data: Some(data), ..scheduled(name, 1, overlap) }
+        }
+    };
+    if GROUPED.contains(&name) {
+        spec.tasks = parse_job(name, GROUPED_TASKS).tasks;
+    }
+    spec.semaphores.extend(LOCKED.contains(&name).then(|| ("lock".to_owned(), 1)));
+    spec
+}
+
+/// Returns the upstream runs that a run depends on. A logical date that is not a whole minute is ad hoc.
+fn dependencies(job: &str, date: Timestamp) -> Vec<(&'static str, Timestamp)> {
+    match job {
+        "both" if date.0.is_multiple_of(MINUTE) => vec![("part", date), ("other", date)],
+        "report" => {
+            let previous = date.0 / (4 * MINUTE) * 4 - 4;
+            (previous + 1..=date.0 / MINUTE).map(|minute| ("part", Timestamp(minute * MINUTE))).collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+#[derive(Default)]
+struct Model {
+    limits: BTreeMap<&'static str, u32>,
+    permits: u32,
+    paused: BTreeSet<&'static str>,
+    running: BTreeMap<RunHandle, &'static str>,
+    /// The run that succeeded for a job and date, until it is retried or another run starts for that date.
+    succeeded: BTreeMap<(&'static str, Timestamp), RunHandle>,
+    forced: BTreeSet<RunHandle>,
+    retried: BTreeSet<RunHandle>,
+    /// The runs that a user started or retried since their job was last paused.
+    requested_while_paused: BTreeSet<RunHandle>,
+    rerun_batches: BTreeSet<u64>,
+    emitted: BTreeSet<String>,
+    is_holiday: bool,
+    /// The minutes that passed while today was a holiday.
+    closed: BTreeSet<u64>,
+}
+
+/// Returns the previous logical date for which a run of `ledger` was requested, if `run` depends on it.
+fn previous_date(jobs: &Jobs, name: &str, run: &Run) -> Option<(&'static str, Timestamp)> {
+    let runs = jobs.runs("ledger").into_iter().map(|other| jobs.cluster.state.run(other));
+    let dates = runs.filter(|other| !other.ad_hoc).map(|other| other.logical_date);
+    let date = dates.filter(|date| *date < run.logical_date).max()?;
+    (name == "ledger" && !run.ad_hoc).then_some(("ledger", date))
+}
+
+fn set_holiday(jobs: &mut Jobs, is_holiday: bool) {
+    let holidays = Vec::from_iter(is_holiday.then(|| "1970-01-01".to_owned()));
+    let calendar = BusinessCalendar::parse(&[], &holidays).unwrap();
+    let command = Command::SetCalendar { tenant: "default".into(), name: "bank".into(), calendar };
+    assert_eq!(jobs.execute(command), Reply::Done);
+}
+
+struct Checker {
+    jobs: Jobs,
+    model: Model,
+    last_fires: Vec<Fire>,
+}
+
+impl Checker {
+    fn perform(&mut self, action: &Action) {
+        let minute = self.jobs.cluster.now.0 / MINUTE;
+        let runs: Vec<RunHandle> =
+            self.jobs.cluster.state.tables().runs().iter().map(|(run, _)| run).collect();
+        let pick = |runs: &[RunHandle], pick: usize| runs.get(pick % runs.len().max(1)).copied();
+        match *action {
+            Action::Wait(minutes) => {
+                self.jobs.cluster.sleep(Millis(minutes * MINUTE));
+                self.last_fires =
+                    due::fires(&self.jobs.cluster.state, &mut SimpleCalendar, self.jobs.cluster.now, 99);
+                self.jobs.cluster.fire_all();
+                if self.model.is_holiday {
+                    self.model.closed.extend(minute + 1..=minute + minutes);
+                } else if !self.model.paused.contains("ledger") {
+                    let key = (self.jobs.handle("ledger"), Timestamp((minute + minutes) * MINUTE));
+                    assert!(
+                        self.jobs.cluster.state.tables().outcomes().get(&key).is_some(),
+                        "{key:?} was missed"
+                    );
+                }
+            }
+            Action::Holiday(is_holiday) => {
+                self.model.is_holiday = is_holiday;
+                // Removing the holiday makes its times subject to the catch-up policy.
+                self.model.closed.retain(|_| is_holiday);
+                set_holiday(&mut self.jobs, is_holiday);
+            }
+            Action::Edit { job, limit, overlap, catch_up } => {
+                let mut spec = JobSpec { concurrency_limit: limit, ..spec(JOBS[job], OVERLAPS[overlap]) };
+                if let Some(schedule) = spec.schedule.as_mut().filter(|_| catch_up) {
+                    schedule.catch_up.missed = Missed::All;
+                }
+                self.model.limits.insert(JOBS[job], limit.unwrap_or(u32::MAX));
+                self.jobs.apply(spec);
+            }
+            Action::Pause { job, paused } => {
+                if !paused {
+                    self.model.paused.remove(JOBS[job]);
+                } else if self.model.paused.insert(JOBS[job]) {
+                    let of_job = self.jobs.runs(JOBS[job]);
+                    self.model.requested_while_paused.retain(|run| !of_job.contains(run));
+                }
+                self.jobs.pause(JOBS[job], paused);
+            }
+            Action::Start { job, age, force } => {
+                let run = self.jobs.start(JOBS[job], age.map(|age| minute - age), force);
+                self.model.forced.extend(force.then_some(run));
+                self.model.requested_while_paused.insert(run);
+            }
+            Action::Retry(run) => {
+                let Some(run) = pick(&runs, run) else { return };
+                if self.jobs.retry(run, &["t"]) == Reply::Done {
+                    self.model.succeeded.retain(|_, by| *by != run);
+                    self.model.retried.insert(run);
+                    self.model.requested_while_paused.insert(run);
+                }
+            }
+            Action::Cancel(run) => {
+                let Some(run) = pick(&runs, run) else { return };
+                self.jobs.execute(Command::CancelRun {
+                    run: self.jobs.cluster.state.run(run).id,
+                    skip_finally: false,
+                });
+            }
+            Action::Backfill { job, age, max_parallel, rerun } => {
+                let id = self.jobs.backfill(JOBS[job], minute - age - 3..=minute - age, max_parallel, rerun);
+                self.model.rerun_batches.extend(rerun.then_some(id));
+            }
+            Action::Repair { age } => {
+                let text =
+                    Timestamp((minute - age) * MINUTE).rfc3339()[.."1970-01-01T00:00".len()].to_owned();
+                let windows = WindowSelector { tenant: "default".into(), job: "files".into(), text };
+                let request =
+                    RepairRequest { windows, only_stale: false, max_parallel: 2, scope: TenantScope(None) };
+                assert!(matches!(self.jobs.execute(Command::Repair(request)), Reply::BatchStarted { .. }));
+            }
+            Action::Control { batch, action } => {
+                self.jobs.execute(Command::ControlBatch { id: batch, action: BatchAction::ALL[action] });
+            }
+            Action::Resize(permits) => {
+                self.model.permits = permits;
+                self.jobs.cluster.set_semaphore("lock", permits);
+            }
+            Action::Call { job, age } => {
+                let parent = format!("calls-{}", JOBS[job]);
+                self.jobs.apply(test_job(&parent, vec![call("t", JOBS[job])]));
+                self.jobs.start(&parent, age.map(|age| minute - age), false);
+            }
+            Action::Emit(id) => {
+                self.model.emitted.insert(id.to_string());
+                self.jobs.emit(&id.to_string());
+            }
+            Action::Finish { run, succeeds, failures } => {
+                let Some(run) = pick(&Vec::from_iter(self.model.running.keys().copied()), run) else {
+                    return;
+                };
+                let failures = failures.filter(|_| succeeds && GROUPED.contains(&self.model.running[&run]));
+                self.run_tasks(run, succeeds, failures);
+                let lost = (0..2).filter(|item| failures.iter().flatten().any(|member| member[*item]));
+                let succeeds = succeeds && lost.count() <= 1;
+                assert_eq!(self.jobs.cluster.result_of(run).map(|result| result == OK), Some(succeeds));
+                if succeeds {
+                    let date = self.jobs.cluster.state.run(run).logical_date;
+                    self.model.succeeded.insert((self.model.running[&run], date), run);
+                }
+            }
+            Action::ChangeLeader => {
+                self.jobs.cluster.restore();
+                self.jobs.execute(Command::Fire(self.last_fires.clone()));
+            }
+        }
+        self.jobs.cluster.start_control_tasks();
+        self.jobs.cluster.fire_all();
+        self.judge_starts();
+    }
+
+    fn run_tasks(&mut self, run: RunHandle, succeeds: bool, failures: Option<[[bool; 2]; 3]>) {
+        let Jobs { cluster, node } = &mut self.jobs;
+        let first = cluster.place(cluster.task(run, 0, 0), *node).unwrap();
+        cluster.end_with_output(
+            first,
+            if succeeds { OK } else { BAD },
+            &format!("enters={}", failures.is_some()),
+        );
+        cluster.resolve_conditions();
+        // The group's entry comes before its members.
+        for (position, member) in (2..).zip(failures.into_iter().flatten()) {
+            for (index, fails) in (0..).zip(member) {
+                if let Some(attempt) = cluster.place(cluster.task(run, position, index), *node) {
+                    cluster.end(attempt, if fails { BAD } else { OK });
+                }
+            }
+        }
+    }
+
+    fn judge_starts(&mut self) {
+        let (state, model) = (&self.jobs.cluster.state, &mut self.model);
+        model.running.retain(|run, _| state.run(*run).state == RunState::Active);
+        let succeeded = model.succeeded.clone();
+        for name in JOBS {
+            let active =
+                state.index().runs_of(self.jobs.handle(name)).map(|handle| (handle, state.run(handle)));
+            for (handle, run) in active.filter(|(_, run)| run.state == RunState::Active) {
+                if model.running.insert(handle, name).is_some() {
+                    continue;
+                }
+                let (is_forced, is_retry) = (model.forced.contains(&handle), model.retried.contains(&handle));
+                let running = model.running.values().filter(|job| **job == name).count();
+                let limit = model.limits.get(name).map_or(usize::MAX, |limit| *limit as usize);
+                assert!(running <= limit || (is_forced && !is_retry), "too many runs of {name}: {run:?}");
+                let holders = model.running.values().filter(|job| LOCKED.contains(job)).count();
+                assert!(!LOCKED.contains(&name) || holders <= model.permits as usize, "no permit: {run:?}");
+                let may_ignore_pause = model.requested_while_paused.contains(&handle);
+                assert!(!model.paused.contains(name) || may_ignore_pause, "{name} is paused: {run:?}");
+                let is_ready = dependencies(name, run.logical_date)
+                    .iter()
+                    .chain(&previous_date(&self.jobs, name, run))
+                    .all(|key| succeeded.contains_key(key));
+                assert!(is_ready || is_forced, "{name} started before its dependencies: {run:?}");
+                let is_closed = name == "ledger" && model.closed.contains(&(run.logical_date.0 / MINUTE));
+                assert!(!is_closed || !matches!(run.cause, RunCause::Schedule { .. }), "a holiday: {run:?}");
+                let was_asked = match run.cause {
+                    RunCause::Schedule { .. } | RunCause::After(_) => is_retry,
+                    RunCause::Backfill { id, .. } => is_retry || model.rerun_batches.contains(&id),
+                    _ => true,
+                };
+                let key = (name, run.logical_date);
+                assert!(was_asked || !succeeded.contains_key(&key), "{name} ran a date twice: {run:?}");
+                model.succeeded.remove(&key);
+            }
+        }
+    }
+
+    /// Resumes everything and lets all runs succeed. Only runs with unmet dependencies may be left.
+    fn finish(&mut self) {
+        self.perform(&Action::Resize(1));
+        (0..JOBS.len()).for_each(|job| self.perform(&Action::Pause { job, paused: false }));
+        let batches: Vec<u64> =
+            self.jobs.cluster.state.tables().batches().iter().map(|(id, _)| *id).collect();
+        batches.into_iter().for_each(|batch| self.perform(&Action::Control { batch, action: 1 }));
+        while !self.model.running.is_empty() {
+            self.perform(&Action::Finish { run: 0, succeeds: true, failures: None });
+        }
+        let state = &self.jobs.cluster.state;
+        for name in JOBS {
+            for run in state.index().active_runs_of(self.jobs.handle(name)).map(|run| state.run(run)) {
+                let needs = dependencies(name, run.logical_date);
+                let is_unfinished =
+                    |date| state.index().waiting_runs_of(run.job, date..=date).next().is_some();
+                let leaves_gap = |date: Timestamp| {
+                    !matches!(run.cause, RunCause::Schedule { .. })
+                        && date + Millis(MINUTE) < run.logical_date
+                };
+                if previous_date(&self.jobs, name, run).is_some_and(|key| {
+                    !self.model.succeeded.contains_key(&key) || is_unfinished(key.1) || leaves_gap(key.1)
+                }) {
+                    continue;
+                }
+                assert!(
+                    needs.iter().any(|key| !self.model.succeeded.contains_key(key)),
+                    "{name} is stuck: {run:?}"
+                );
+            }
+        }
+        let params = self.jobs.runs("orders").into_iter().filter_map(|run| state.run(run).params.as_ref());
+        let mut delivered: Vec<&str> = params.flat_map(|params| params[EVENTS_PARAM].lines()).collect();
+        delivered.sort_unstable();
+        assert_eq!(delivered, Vec::from_iter(&self.model.emitted), "each event reaches exactly one run");
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(ProptestConfig::default().cases / 8))]
+
+    #[test]
+    fn every_start_agrees_with_the_model(actions in prop::collection::vec(action(), 1..70)) {
+        let mut jobs = Jobs::new([]);
+        set_holiday(&mut jobs, false);
+        JOBS.into_iter().for_each(|name| jobs.apply(spec(name, Overlap::BufferAll)));
+        let mut checker = Checker { jobs, model: Model::default(), last_fires: Vec::new() };
+        checker.perform(&Action::Resize(2));
+        actions.iter().for_each(|action| checker.perform(action));
+        checker.finish();
+    }
+}

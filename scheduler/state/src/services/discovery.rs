@@ -1,0 +1,427 @@
+//! Service discovery: names, their virtual IP addresses, and the live attempts behind them (ADR 121).
+//!
+//! The lower half of the address range belongs to a tenant's services, and is allocated in blocks. The upper half
+//! belongs to each run with services, and is divided among its steps according to its spec. In both halves, a name
+//! such as `web` has the first address, followed by `web-0`, `web-1` and so on. A service has two more in between,
+//! for `web-leader` and `web-replicas` (ADR 125).
+
+mod ports;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use berth_types::assignment::{Discovery, InstanceName, VirtualIp};
+use berth_types::command::reply::Rejection;
+use berth_types::encoding::hash;
+use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunId, SpecHandle, TenantHandle};
+use berth_types::job_spec::{Count, JobSpec, Leader, Permission, REPLICAS_MAX, ServicePort, TaskSpec};
+use berth_types::model::{AttemptState, Leadership, Node, NodeState, Run, Step};
+
+use super::{has_same_task, leader_spec, tables, task_of_instance};
+use crate::store::SharedResource;
+use crate::{State, store};
+
+pub use self::ports::RoutedPort;
+
+/// The number of addresses in each half of the range.
+const HALF: u16 = 1 << 15;
+const BLOCK_SIZE: u16 = 16;
+/// Block 0 contains [`VirtualIp::PROXY`], and is never allocated.
+const BLOCKS: u16 = HALF / BLOCK_SIZE;
+/// Positions among a service's addresses. They do not depend on its spec, so that no update moves an address.
+const LEADER: u32 = 1;
+const REPLICAS: u32 = 2;
+const FIRST_INSTANCE: u32 = 3;
+
+/// A service, or a step of a run with services.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Route<'a> {
+    pub tenant: TenantHandle,
+    /// Set if only the tasks of this run see the names.
+    pub run: Option<RunId>,
+    pub name: &'a str,
+    /// `None` for a step that is not a service.
+    pub virtual_ip: Option<VirtualIp>,
+    pub ports: Vec<RoutedPort>,
+    /// The address of each index, whether or not it is running.
+    pub instance_ips: Vec<VirtualIp>,
+    pub targets: Vec<Target>,
+    pub leader: Option<LeaderRoute>,
+}
+
+/// The names that follow a service's lock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LeaderRoute {
+    pub leadership: Leadership,
+    pub leader_ip: VirtualIp,
+    pub replicas_ip: VirtualIp,
+}
+
+/// A live attempt behind a route.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Target {
+    pub attempt: AttemptHandle,
+    pub node: NodeHandle,
+    /// Set if the name of this index leads to the attempt. An instance keeps it until it is stopped or lost.
+    pub index: Option<u32>,
+    pub ready: bool,
+    /// Whether the attempt was ready earlier, and is not being stopped.
+    pub fallback: bool,
+}
+
+impl State {
+    /// Returns the routes of all services, and of the runs with services that have a live attempt.
+    pub fn routes(&self) -> impl Iterator<Item = Route<'_>> {
+        let services = self.tables.address_blocks().iter();
+        let services =
+            services.filter_map(|((tenant, name), blocks)| service_route(self, *tenant, name, blocks));
+        let runs = self.index.runs_with_services().iter().map(|run| self.run(*run));
+        let runs = runs.filter(|run| run.step_handles().any(|step| self.step(step).live > 0));
+        services.chain(runs.flat_map(|run| run_routes(self, run)))
+    }
+
+    /// Returns the nodes that accept a tenant, including lost ones, which may return.
+    pub fn nodes_admitting(&self, tenant: TenantHandle) -> impl Iterator<Item = &Node> {
+        let nodes = self.index.nodes().values().map(|node| self.node(*node));
+        nodes.filter(move |node| self.may_run_on(tenant, node))
+    }
+
+    /// Returns the nodes that listen on a port if a service of this tenant publishes it.
+    pub fn nodes_publishing(&self, tenant: TenantHandle, port: u16) -> impl Iterator<Item = &Node> {
+        let grant = Permission::port(Permission::PUBLISH_PORTS, port).constraint(&self.tenant(tenant).name);
+        self.nodes_admitting(tenant).filter(move |node| grant.matches(&node.name, &node.facts.attributes))
+    }
+}
+
+fn service_route<'a>(
+    state: &'a State,
+    tenant: TenantHandle,
+    name: &'a str,
+    blocks: &[u16],
+) -> Option<Route<'a>> {
+    let job = state.job_named(tenant, name)?;
+    let (mut count, mut attempts) = (state.service(job)?.replicas, Vec::new());
+    for (index, run, _) in state.instances_of(job) {
+        count = count.max(index + 1);
+        let step = state.step(state.run(run).first_step);
+        attempts.extend(indexed_attempts(state, step).map(|(_, attempt)| (index, attempt)));
+    }
+    let instance_ips = (0..count).map_while(|index| block_address(blocks, FIRST_INSTANCE + index)).collect();
+    let targets = route_targets(state, attempts);
+    let ports = ports::merge(state, &Vec::from_iter(declared_specs(state, job)), &targets);
+    Some(Route {
+        tenant,
+        run: None,
+        name,
+        virtual_ip: block_address(blocks, 0),
+        ports,
+        instance_ips,
+        targets,
+        leader: leader_route(state, job, blocks),
+    })
+}
+
+fn leader_route(state: &State, job: JobHandle, blocks: &[u16]) -> Option<LeaderRoute> {
+    leader_spec(state, job)?;
+    Some(LeaderRoute {
+        leadership: state.service(job)?.leadership,
+        leader_ip: block_address(blocks, LEADER)?,
+        replicas_ip: block_address(blocks, REPLICAS)?,
+    })
+}
+
+fn run_routes<'a>(state: &'a State, run: &'a Run) -> impl Iterator<Item = Route<'a>> {
+    let steps = run.step_handles().map(|step| state.step(step));
+    steps.zip(run_layout(state.spec(run.spec))).map(move |(step, (task, first))| {
+        let count = fixed_count(task).unwrap_or(step.size).min(REPLICAS_MAX);
+        Route {
+            tenant: state.job(run.job).tenant,
+            run: Some(run.id),
+            name: &task.name,
+            virtual_ip: task.service.as_ref().and(run_address(first)),
+            ports: ports_of(task).iter().map(RoutedPort::from).collect(),
+            instance_ips: (1..=count).map_while(|position| run_address(first + position)).collect(),
+            targets: route_targets(state, indexed_attempts(state, step).collect()),
+            leader: None,
+        }
+    })
+}
+
+/// Returns the live attempts of a step, with their task indexes.
+fn indexed_attempts<'a>(state: &'a State, step: &'a Step) -> impl Iterator<Item = (u32, AttemptHandle)> + 'a {
+    let tasks = state.index.open_tasks_of(step).filter_map(|task| state.tables.tasks().get(task));
+    tasks
+        .filter_map(|task| Some((task.index, task.latest_attempt()?)))
+        .filter(|(_, attempt)| state.attempt(*attempt).is_live())
+        .take(step.live as usize)
+}
+
+fn route_targets(state: &State, mut attempts: Vec<(u32, AttemptHandle)>) -> Vec<Target> {
+    let node = |attempt| state.node(state.attempt(attempt).node);
+    let is_stopping = |attempt| matches!(state.attempt(attempt).state, AttemptState::Stopping(_));
+    attempts.retain(|(_, attempt)| node(*attempt).owns_name());
+    attempts.sort_by_cached_key(|&(index, attempt)| {
+        (index, node(attempt).state != NodeState::Ready, is_stopping(attempt), attempt)
+    });
+    let mut previous = None;
+    let target = |(index, attempt): (u32, AttemptHandle)| {
+        let ready = state.is_ready(attempt);
+        let was_ready = state.tables.health().get(&attempt).is_some_and(|health| health.was_ready);
+        Target {
+            attempt,
+            node: state.attempt(attempt).node,
+            index: (previous.replace(index) != Some(index)).then_some(index),
+            ready,
+            fallback: was_ready && !ready && !is_stopping(attempt),
+        }
+    };
+    attempts.into_iter().map(target).collect()
+}
+
+/// Returns the versions whose ports and names a service holds: the stable one, the current one, and any other release that an
+/// instance still runs. Those with a ready instance are first. Each release has its latest settings.
+fn declared_specs(state: &State, job: JobHandle) -> impl Iterator<Item = &JobSpec> {
+    let mut running = BTreeMap::new();
+    for (_, run, _) in state.instances_of(job) {
+        let run = state.run(run);
+        *running.entry(run.spec).or_default() |=
+            task_of_instance(state, run).is_some_and(|task| state.is_ready(task.latest));
+    }
+    let stable = state.service(job).and_then(|service| service.stable).map(|stable| stable.spec);
+    let declared = std::iter::once(state.job(job).spec).chain(stable).map(|spec| (spec, false));
+    let mut versions: Vec<(SpecHandle, bool)> = declared.collect();
+    for (spec, is_ready) in running {
+        match versions
+            .iter_mut()
+            .find(|(other, _)| *other == spec || has_same_task(state.spec(*other), state.spec(spec)))
+        {
+            Some((_, is_serving)) => *is_serving |= is_ready,
+            None => versions.push((spec, is_ready)),
+        }
+    }
+    versions.sort_by_key(|(spec, is_serving)| (!is_serving, Some(*spec) != stable));
+    versions.into_iter().map(|(spec, _)| &**state.spec(spec))
+}
+
+/// Returns the part that a task has in service discovery, or `None` if it sees no services.
+pub(crate) fn discovery(state: &State, step: &Step, index: u32) -> Option<Discovery> {
+    let run = state.run(step.run);
+    let job = state.job(run.job);
+    if state.index.runs_with_services().contains(&step.run) {
+        let (task, first) = run_layout(state.spec(run.spec)).nth(usize::from(step.position))?;
+        let address = run_address(first + 1 + index).filter(|_| index < REPLICAS_MAX);
+        return Some(Discovery { run_scoped: true, name: instance_name(&task.name, index, address) });
+    }
+    address_blocks_of(state, job.tenant).next()?;
+    let name = run.cause.instance_index().and_then(|index| {
+        let blocks = state.tables.address_blocks().get(&(job.tenant, job.name.clone()))?;
+        instance_name(&job.name, index, block_address(blocks, FIRST_INSTANCE + index))
+    });
+    Some(Discovery { run_scoped: false, name })
+}
+
+fn address_blocks_of(state: &State, tenant: TenantHandle) -> impl Iterator<Item = (&str, &[u16])> {
+    let all = state.tables.address_blocks().range((tenant, String::new())..);
+    all.take_while(move |(key, _)| key.0 == tenant).map(|(key, blocks)| (key.1.as_str(), blocks.as_slice()))
+}
+
+/// Rejects a spec whose names or published ports are taken, or whose names would get no addresses.
+pub(crate) fn check_names(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
+    if spec.has_run_services() && names_of_run(spec) > u64::from(HALF) {
+        return Err(Rejection::Invalid(format!(
+            "cannot name the tasks of `{}`: a job with `services` has {HALF} addresses, and each array takes \
+                 up to {REPLICAS_MAX}; move some arrays to another job",
+            spec.name
+        )));
+    }
+    let Some(service) = &spec.service else { return Ok(()) };
+    let name = spec.name.as_str();
+    let mut others = address_blocks_of(state, tenant).map(|(other, _)| other);
+    if let Some(other) = others.find(|other| is_instance_of(name, other) || is_instance_of(other, name)) {
+        return Err(Rejection::Invalid(format!(
+            "cannot create service `{name}` beside service `{other}`: `{}` is also the name of an instance; \
+                 choose another name",
+            name.max(other)
+        )));
+    }
+    check_leader_names(state, tenant, spec)?;
+    check_published_ports(state, tenant, spec)?;
+    extended_blocks(state, tenant, name, service.replicas.max()).map(drop)
+}
+
+/// Rejects a new key for a lock that is held, because a second leader could acquire it at once.
+pub(crate) fn check_leader_lock(
+    state: &State,
+    tenant: TenantHandle,
+    spec: &JobSpec,
+) -> Result<(), Rejection> {
+    let name = &spec.name;
+    if let Some(job) = state.job_named(tenant, name)
+        && let Some((current, new)) = leader_spec(state, job).zip(spec.leader())
+        && current.lock != new.lock
+        && state.kv_entry(job, &current.lock).is_some_and(|entry| entry.session.is_some())
+    {
+        return Err(Rejection::Invalid(format!(
+            "cannot change `leader.lock` of `{name}` while an instance holds `{}`; run \
+                 `berth service stop {name}` first",
+            current.lock
+        )));
+    }
+    Ok(())
+}
+
+fn check_leader_names(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
+    let service_named =
+        |name: &str| state.job_named(tenant, name).filter(|job| state.service(*job).is_some());
+    let name = &spec.name;
+    if spec.leader().is_some()
+        && let Some(taken) = Leader::host_names(name).iter().find(|host| service_named(host).is_some())
+    {
+        return Err(Rejection::Invalid(format!(
+            "cannot give `{name}` a leader: service `{taken}` has a name that it needs; rename one of them"
+        )));
+    }
+    if let Some((base, _)) = name.rsplit_once('-')
+        && Leader::host_names(base).contains(name)
+        && let Some(job) = service_named(base)
+        && declared_specs(state, job).any(|other| other.leader().is_some())
+    {
+        return Err(Rejection::Invalid(format!(
+            "cannot create service `{name}`: that is also a name of service `{base}`; choose another name"
+        )));
+    }
+    Ok(())
+}
+
+/// Rejects a port that another service of the tenant publishes. Another tenant's service is in the way only if a node
+/// grants the port to both, so publishing a port without a grant keeps nobody from it (ADR 132).
+fn check_published_ports(state: &State, tenant: TenantHandle, spec: &JobSpec) -> Result<(), Rejection> {
+    let own = state.job_named(tenant, &spec.name);
+    let mut wanted: BTreeSet<u16> = spec.published_ports().map(|(_, port)| port).collect();
+    // A node that joined later may grant a port to two services. Neither is then kept from being updated.
+    for (_, port) in own.iter().flat_map(|job| state.spec(state.job(*job).spec).published_ports()) {
+        wanted.remove(&port);
+    }
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    let mut owners: BTreeMap<(u16, TenantHandle), &str> = BTreeMap::new();
+    for (handle, _) in state.tables.services().iter().filter(|(job, _)| Some(**job) != own) {
+        let job = state.job(*handle);
+        let ports = declared_specs(state, *handle).flat_map(JobSpec::published_ports).map(|(_, port)| port);
+        owners
+            .extend(ports.filter(|port| wanted.contains(port)).map(|port| ((port, job.tenant), &*job.name)));
+    }
+    for ((port, other), service) in owners {
+        let permission = Permission::port(Permission::PUBLISH_PORTS, port);
+        let serves_other = |node: &Node| {
+            state.may_run_on(other, node) && node.facts.grants(&permission, &state.tenant(other).name)
+        };
+        let owner = if other == tenant {
+            format!("service `{service}`")
+        } else if state.nodes_publishing(tenant, port).any(serves_other) {
+            "another tenant that is granted it too".to_owned()
+        } else {
+            continue;
+        };
+        return Err(Rejection::Invalid(format!(
+            "cannot publish port {port}: {owner} already publishes it; choose another port"
+        )));
+    }
+    Ok(())
+}
+
+/// Gives a service the addresses for this many instances. It keeps them until it is deleted.
+pub(super) fn reserve_addresses(state: &mut State, job: JobHandle, replicas: u32) -> Result<(), Rejection> {
+    let (tenant, name) = (state.job(job).tenant, state.job(job).name.clone());
+    let blocks = extended_blocks(state, tenant, &name, replicas)?;
+    tables::address_blocks::insert(state, (tenant, name), blocks);
+    Ok(())
+}
+
+pub(super) fn release_addresses(state: &mut State, job: JobHandle) {
+    let key = (state.job(job).tenant, state.job(job).name.clone());
+    tables::address_blocks::remove(state, &key);
+}
+
+/// Returns a service's blocks, followed by the free ones that it needs for this many instances. The search
+/// starts at a hash of the name, so that a service that is created again usually gets the same addresses.
+fn extended_blocks(
+    state: &State,
+    tenant: TenantHandle,
+    name: &str,
+    replicas: u32,
+) -> Result<Vec<u16>, Rejection> {
+    let mut blocks =
+        state.tables.address_blocks().get(&(tenant, name.to_owned())).cloned().unwrap_or_default();
+    let needed = (FIRST_INSTANCE as usize + replicas as usize).div_ceil(usize::from(BLOCK_SIZE));
+    let missing = needed.saturating_sub(blocks.len());
+    if missing > 0 {
+        let taken: BTreeSet<u16> =
+            address_blocks_of(state, tenant).flat_map(|(_, blocks)| blocks).copied().collect();
+        let start = u16::try_from(hash::checksum(name).below(BLOCKS.into())).unwrap_or_default().max(1);
+        blocks.extend((start..BLOCKS).chain(1..start).filter(|block| !taken.contains(block)).take(missing));
+    }
+    if blocks.len() < needed {
+        return Err(Rejection::Invalid(format!(
+            "cannot allocate virtual IP addresses for `{name}`: the tenant has {HALF}, and its services keep one \
+                 for each instance that they may have; delete a service, or use another tenant"
+        )));
+    }
+    store::check_share(state, tenant, SharedResource::Names, missing as u64 * u64::from(BLOCK_SIZE))?;
+    Ok(blocks)
+}
+
+/// Returns what a service with these blocks holds of [`SharedResource::Names`].
+pub(super) fn names_in(blocks: &[u16]) -> u64 {
+    blocks.len() as u64 * u64::from(BLOCK_SIZE)
+}
+
+/// Returns what an unfinished run of a spec with services holds of [`SharedResource::Names`].
+pub(crate) fn names_of_run(spec: &JobSpec) -> u64 {
+    spec.tasks.iter().map(|task| u64::from(address_count(task))).sum()
+}
+
+fn ports_of(task: &TaskSpec) -> &[ServicePort] {
+    task.service.as_ref().map_or(&[], |service| &service.ports)
+}
+
+fn is_instance_of(name: &str, service: &str) -> bool {
+    let index = name.strip_prefix(service).and_then(|rest| rest.strip_prefix('-')?.parse::<u32>().ok());
+    index.is_some_and(|index| name == InstanceName::format(service, index))
+}
+
+fn instance_name(name: &str, index: u32, address: Option<VirtualIp>) -> Option<InstanceName> {
+    Some(InstanceName { hostname: InstanceName::format(name, index), virtual_ip: address? })
+}
+
+fn block_address(blocks: &[u16], position: u32) -> Option<VirtualIp> {
+    let position = u16::try_from(position).ok()?;
+    let block = blocks.get(usize::from(position / BLOCK_SIZE))?;
+    Some(VirtualIp { host: block * BLOCK_SIZE + position % BLOCK_SIZE })
+}
+
+fn run_address(position: u32) -> Option<VirtualIp> {
+    Some(VirtualIp { host: HALF.checked_add(u16::try_from(position).ok()?)? })
+}
+
+/// Returns each step of a run with services, with the position of its first address.
+fn run_layout(spec: &JobSpec) -> impl Iterator<Item = (&TaskSpec, u32)> {
+    spec.tasks.iter().scan(0, |next, task| {
+        let first = *next;
+        *next += address_count(task);
+        Some((task, first))
+    })
+}
+
+fn address_count(task: &TaskSpec) -> u32 {
+    1 + fixed_count(task).unwrap_or(REPLICAS_MAX).min(REPLICAS_MAX)
+}
+
+fn fixed_count(task: &TaskSpec) -> Option<u32> {
+    match &task.count {
+        Count::Single => Some(1),
+        Count::Fixed(count) => Some(*count),
+        Count::Each(values) => u32::try_from(values.len()).ok(),
+        Count::LengthOf { .. } | Count::Param(_) => None,
+    }
+}

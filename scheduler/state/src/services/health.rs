@@ -1,0 +1,146 @@
+//! The attempts of service tasks, both instances and run-scoped: their health, restarts and retention.
+
+use berth_types::command::HealthReport;
+use berth_types::command::event::StateEvent;
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::id::{AttemptHandle, TaskHandle};
+use berth_types::job_spec::{HealthCheck, Restart};
+use berth_types::model::{AttemptHealth, HealthStatus, NodeState, TaskState, Timer};
+use berth_types::reason::EndReason;
+use berth_types::time::{Millis, Timestamp};
+
+use super::run_scoped::lifecycle::sync_services_later;
+use super::{BACKOFF_RESET, CRASH_LOOP, health_deadline, slot_of, tables};
+use crate::runs;
+use crate::store::Change;
+
+/// The number of attempts that a service task retains.
+const ATTEMPTS_MAX: usize = 10;
+/// The backoff of an instance that must not restart. It is renewed until the instance is replaced.
+const HOLD: Millis = Millis::from_secs(3_600);
+
+pub(crate) fn record_health(cx: &mut Change<'_>, report: HealthReport) -> Result<Reply, Rejection> {
+    let node = cx.state.tables.nodes().get(report.node);
+    if !node.is_some_and(|node| node.epoch == report.epoch && node.state == NodeState::Ready) {
+        return Err(Rejection::StaleEpoch);
+    }
+    for (attempt, status) in report.attempts {
+        if cx.state.tables.attempts().get(attempt).is_some_and(|attempt| attempt.node == report.node) {
+            set_health(cx, attempt, status);
+        }
+    }
+    Ok(Reply::Done)
+}
+
+/// Begins to track the health of a service task's new attempt, and deletes its oldest one if it has too many.
+pub(crate) fn open_service_attempt(cx: &mut Change<'_>, attempt: AttemptHandle) {
+    let task = cx.state.attempt(attempt).task;
+    let health = AttemptHealth { status: HealthStatus::default(), since: cx.now, was_ready: false };
+    tables::health::insert(cx.state, attempt, health);
+    arm_health_deadline(cx, attempt);
+
+    let attempts = cx.state.tables.attempts();
+    let oldest =
+        std::iter::successors(Some(attempt), |later| attempts.get(*later)?.previous.get()).nth(ATTEMPTS_MAX);
+    // The attempts from before a retry of the run belong to another task record.
+    if let Some(oldest) =
+        oldest.filter(|oldest| attempts.get(*oldest).is_some_and(|oldest| oldest.task == task))
+    {
+        runs::discard_attempt(cx, oldest);
+    }
+}
+
+/// Deletes the health of an attempt that is ending, if it belongs to a service task.
+pub(crate) fn close_service_attempt(cx: &mut Change<'_>, attempt: AttemptHandle) {
+    if cx.state.tables.health().get(&attempt).is_some() {
+        end_health_period(cx, attempt);
+        tables::health::remove(cx.state, &attempt);
+    }
+}
+
+/// Marks an attempt that has started as ready, if it belongs to a service task without a health check.
+pub(crate) fn mark_ready_if_unchecked(cx: &mut Change<'_>, attempt: AttemptHandle) {
+    let Some(health) = cx.state.tables.health().get(&attempt) else { return };
+    let service = cx.state.task_spec(cx.state.step_of_attempt(attempt)).service.as_ref();
+    if service.is_some_and(|service| service.health.check == HealthCheck::Running) {
+        set_health(cx, attempt, HealthStatus { ready: true, ..health.status.clone() });
+    }
+}
+
+/// Records what an agent has observed. Does nothing unless the attempt is a live one of a service task.
+fn set_health(cx: &mut Change<'_>, attempt: AttemptHandle, mut status: HealthStatus) {
+    status.message.truncate(status.message.floor_char_boundary(HealthStatus::MESSAGE_MAX));
+    let Some(before) = cx.state.tables.health().get(&attempt).filter(|health| health.status != status) else {
+        return;
+    };
+    let since = if before.status.ready == status.ready { before.since } else { cx.now };
+    let health = AttemptHealth { since, was_ready: before.was_ready || status.ready, status };
+    end_health_period(cx, attempt);
+    tables::health::insert(cx.state, attempt, health);
+    arm_health_deadline(cx, attempt);
+    sync_services_later(cx, cx.state.step_of_attempt(attempt).run);
+    cx.emit(StateEvent::HealthChanged { attempt, node: cx.state.attempt(attempt).node });
+}
+
+/// Disarms the deadline of an unready attempt, or forgets the crashes before one that has been ready for long.
+fn end_health_period(cx: &mut Change<'_>, attempt: AttemptHandle) {
+    if let Some(at) = health_deadline(cx.state, attempt) {
+        cx.disarm(at, Timer::Health(attempt));
+    } else if cx
+        .state
+        .tables
+        .health()
+        .get(&attempt)
+        .is_some_and(|health| health.since + BACKOFF_RESET <= cx.now)
+    {
+        let task = cx.state.attempt(attempt).task;
+        runs::forget_crashes(cx, task);
+    }
+}
+
+/// Arms the deadline of a run-scoped service's attempt. An instance is replaced within the budget instead.
+fn arm_health_deadline(cx: &mut Change<'_>, attempt: AttemptHandle) {
+    if let Some(at) =
+        health_deadline(cx.state, attempt).filter(|_| is_run_scoped(cx, cx.state.attempt(attempt).task))
+    {
+        cx.arm(at, Timer::Health(attempt));
+    }
+}
+
+/// Stops an attempt that has been unready for too long, which counts as a crash.
+pub(crate) fn check_health_deadline(cx: &mut Change<'_>, attempt: AttemptHandle) {
+    match health_deadline(cx.state, attempt) {
+        Some(at) if at > cx.now => cx.arm(at, Timer::Health(attempt)),
+        Some(_) if runs::may_stop(cx, attempt) => runs::stop_attempt(cx, attempt, EndReason::TimedOut),
+        Some(_) | None => {}
+    }
+}
+
+/// Returns the next state of a service task that has exited. Only a run-scoped service ever gives up.
+pub(crate) fn apply_restart_policy(
+    cx: &Change<'_>,
+    handle: TaskHandle,
+    policy: Restart,
+    reason: EndReason,
+) -> TaskState {
+    let task = cx.state.task(handle);
+    let crashes = task.attempts - task.uncounted;
+    if crashes < CRASH_LOOP || !is_run_scoped(cx, handle) {
+        TaskState::Backoff { until: cx.now + policy.backoff(crashes) }
+    } else if reason.is_success() {
+        TaskState::Ended(EndReason::PostconditionFailed("the service keeps exiting with code 0".into()))
+    } else {
+        TaskState::Ended(reason)
+    }
+}
+
+/// Returns the end of a task's next backoff, if a restart would run a backup's spec on a newer version's volume.
+pub(crate) fn restart_hold(cx: &Change<'_>, task: TaskHandle) -> Option<Timestamp> {
+    let step = cx.state.step(cx.state.task(task).step);
+    let instance = cx.state.tables.service_instances().get(&(slot_of(cx.state.run(step.run))?, step.run))?;
+    (instance.unknown_spec && cx.state.task_spec(step).writes_volume()).then(|| cx.now + HOLD)
+}
+
+fn is_run_scoped(cx: &Change<'_>, task: TaskHandle) -> bool {
+    cx.state.run(cx.state.step(cx.state.task(task).step).run).cause.instance_index().is_none()
+}

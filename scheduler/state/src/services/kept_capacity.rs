@@ -1,0 +1,53 @@
+//! Capacity that a service keeps from the end of one attempt until the next is placed (`docs/adr/0119`).
+
+use berth_types::id::{NodeHandle, StepHandle};
+
+use super::{successor, tables};
+use crate::store::Change;
+
+/// Keeps capacity for one task of a step, if it is free now. A task that needs more waits in the queue, so
+/// kept capacity is no way around fair sharing.
+pub(crate) fn keep_capacity(cx: &mut Change<'_>, handle: StepHandle, node: NodeHandle) {
+    let (step, Some(record)) = (cx.state.step(handle), cx.state.tables.nodes().get(node)) else {
+        return;
+    };
+    let (mut used, mut reads) = (cx.state.index.used_on(node).clone(), 0);
+    for keeper in cx.state.keepers_on(node) {
+        used.add(cx.state.request_of(keeper));
+        reads += 1;
+    }
+    let fits = used.first_over(cx.state.request_of(step), &record.capacity).is_none();
+    // Nothing competes for a cordoned node, and only kept capacity leads back to it.
+    let is_cordoned = record.drain.is_some() && !record.is_draining();
+    if !step.is_ended() && (is_cordoned || (fits && record.unschedulable_reason().is_none())) {
+        tables::kept_capacity::insert(cx.state, handle, [cx.state.kept_nodes(handle), &[node]].concat());
+    }
+    cx.spend_on_reads(reads);
+}
+
+/// Gives up the capacity of one task, after a task of the step was placed on `node`.
+pub(crate) fn use_kept_capacity(cx: &mut Change<'_>, step: StepHandle, node: NodeHandle) {
+    let mut nodes = cx.state.kept_nodes(step).to_vec();
+    if nodes.is_empty() {
+        return;
+    }
+    nodes.remove(nodes.iter().position(|kept| *kept == node).unwrap_or(0));
+    if nodes.is_empty() {
+        tables::kept_capacity::remove(cx.state, &step);
+    } else {
+        tables::kept_capacity::insert(cx.state, step, nodes);
+    }
+}
+
+/// Passes the capacity of a finished step to the instance that replaces it, if that has none yet.
+pub(crate) fn hand_over_capacity(cx: &mut Change<'_>, step: StepHandle) {
+    for node in tables::kept_capacity::remove(cx.state, &step).unwrap_or_default() {
+        let next = successor(cx.state, cx.state.step(step).run).map(|run| cx.state.run(run).step(0));
+        if let Some(next) = next
+            && cx.state.step(next).live == 0
+            && cx.state.kept_nodes(next).is_empty()
+        {
+            keep_capacity(cx, next, node);
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Queries for placing services (`docs/adr/0119`).
+
+use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, StepHandle};
+use berth_types::model::Step;
+
+use crate::State;
+
+/// Returns true if a service's current spec could run on a node if the node were empty and schedulable.
+pub(super) fn is_eligible_node(state: &State, job: JobHandle, node: NodeHandle) -> bool {
+    let (job, Some(node)) = (state.job(job), state.tables.nodes().get(node)) else { return false };
+    let class = state.class(state.spec_record(job.spec).classes[0]);
+    state.may_run_on(job.tenant, node)
+        && node.facts.executors.contains_key(&class.executor)
+        && class.unmet_by(node).is_none()
+        && class.resources.fits_into(&node.capacity)
+}
+
+impl State {
+    /// Returns true if a live attempt belongs to an instance or to a run-scoped service.
+    pub fn is_service_attempt(&self, attempt: AttemptHandle) -> bool {
+        self.tables.health().get(&attempt).is_some()
+    }
+
+    /// Returns true if a live attempt belongs to a `per_node` service.
+    pub fn is_per_node(&self, attempt: AttemptHandle) -> bool {
+        self.is_service_attempt(attempt) && self.pinned_node(self.step_of_attempt(attempt).run).is_some()
+    }
+
+    /// Returns true if `distinct` keeps a step's tasks off a node. An instance conflicts with the other indexes of its
+    /// service, but not with the run that it replaces.
+    pub fn violates_distinct(&self, step: &Step, node: NodeHandle) -> bool {
+        let run = self.run(step.run);
+        let conflicts = |other: &Step| match run.cause.instance_index() {
+            Some(index) => {
+                let other = self.run(other.run);
+                other.job == run.job && other.cause.instance_index() != Some(index)
+            }
+            None => (other.run, other.position) == (step.run, step.position),
+        };
+        self.task_spec(step).one_per_node
+            && self.index.attempts_on(node).any(|attempt| conflicts(self.step_of_attempt(attempt)))
+    }
+
+    /// Returns the nodes on which a step keeps capacity, one per task.
+    pub fn kept_nodes(&self, step: StepHandle) -> &[NodeHandle] {
+        self.tables.kept_capacity().get(&step).map(Vec::as_slice).unwrap_or_default()
+    }
+
+    /// Returns true if a task of a step may restart in place on a node, even if that is cordoned.
+    pub fn may_restart_on(&self, step: &Step, node: NodeHandle) -> bool {
+        self.kept_nodes(self.run(step.run).step(step.position)).contains(&node)
+            && self.tables.nodes().get(node).is_some_and(|node| node.accepts_restarts())
+    }
+
+    /// Returns the steps that keep capacity on a node, once per task.
+    pub fn keepers_on(&self, node: NodeHandle) -> impl Iterator<Item = &Step> {
+        let keepers = self.index.keepers().range((node, StepHandle(0))..=(node, StepHandle(u64::MAX)));
+        keepers.flat_map(move |&(_, step)| {
+            self.kept_nodes(step).iter().filter(move |kept| **kept == node).map(move |_| self.step(step))
+        })
+    }
+
+    /// Returns the stopping attempts whose capacity is certain to become available to other tasks. A service may keep
+    /// its capacity, unless it is preempted.
+    pub fn releasing_attempts(&self) -> impl Iterator<Item = AttemptHandle> {
+        let stopping = self.index.stopping().iter().copied();
+        stopping.filter(|attempt| {
+            !self.is_service_attempt(*attempt) || self.tables.preemptions().get(attempt).is_some()
+        })
+    }
+}

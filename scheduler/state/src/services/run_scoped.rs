@@ -1,0 +1,138 @@
+//! Queries about run-scoped services, and the three guards against services that hold the capacity which their own
+//! users need (`docs/adr/0117`):
+//!
+//! 1. A job is rejected if a task and its services cannot fit its tenant's limits together.
+//! 2. A run is not admitted while the services of its tenant's other runs leave too little room.
+//! 3. Services that stall their run anyway fail after [`State::stall_timeout`].
+
+pub(super) mod lifecycle;
+#[cfg(test)]
+mod tests;
+
+use berth_types::command::reply::Rejection;
+use berth_types::id::{RunId, TenantHandle};
+use berth_types::job_spec::{Footprint, JobSpec, RunServices, ServiceSet};
+use berth_types::model::{Run, RunCause, Step, StepState};
+use berth_types::reason::EndReason;
+use berth_types::time::Millis;
+
+use crate::State;
+use crate::cluster::Quota;
+
+/// The stall timeout of a job without `queue_timeout`.
+const STALL_TIMEOUT: Millis = Millis::from_secs(3_600);
+/// The number of a job's tasks that the first guard examines. This bounds its cost; the third covers the rest.
+const CHECKED_USERS_MAX: usize = 128;
+
+/// Returns the services of a run, if its job has any.
+pub(crate) fn run_services<'a>(state: &'a State, run: &Run) -> Option<&'a RunServices> {
+    state.spec_record(run.spec).services.as_deref()
+}
+
+impl State {
+    /// Returns the services of a run that hold resources.
+    pub fn live_services<'a>(&'a self, run: &'a Run) -> impl Iterator<Item = &'a Step> {
+        let positions = run_services(self, run).into_iter().flat_map(RunServices::positions);
+        positions.map(|at| self.step(run.step(*at))).filter(|step| step.live > 0)
+    }
+
+    /// Returns how long a run's services may hold resources while none of its tasks can be placed.
+    pub fn stall_timeout(&self, run: &Run) -> Millis {
+        self.spec(run.spec).queue_timeout.unwrap_or(STALL_TIMEOUT)
+    }
+}
+
+/// Returns why a step must stop because a service has failed: the step itself, or one that it requires.
+pub(crate) fn service_failure(state: &State, run: &Run, step: &Step) -> Option<EndReason> {
+    let services = run_services(state, run)?;
+    let mut required =
+        services.members(services.required_by(step.position)).map(|at| state.step(run.step(at)));
+    // The failure of a service that was never ready spreads through the trigger rules instead.
+    if required.any(|service| service.was_ready && service.first_failure.is_some()) {
+        return Some(EndReason::UpstreamFailed);
+    }
+    let has_failed = step.state == StepState::Open && step.first_failure.is_some();
+    (has_failed && state.task_spec(step).service.is_some())
+        .then(|| EndReason::Cancelled("the service's failure".into()))
+}
+
+/// Rejects a job with a task that can never run beside the services that it uses.
+pub(crate) fn check_services_fit(
+    state: &State,
+    tenant: TenantHandle,
+    spec: &JobSpec,
+) -> Result<(), Rejection> {
+    let Some(services) = RunServices::of(spec) else { return Ok(()) };
+    let tasks = (0u16..).zip(&spec.tasks).map(|(at, task)| (task, services.used_by([at])));
+    for (task, used) in tasks.filter(|(_, used)| *used != ServiceSet::default()).take(CHECKED_USERS_MAX) {
+        let mut needed = Footprint::of(task);
+        services.members(used).for_each(|at| needed.include(&Footprint::of(&spec.tasks[usize::from(at)])));
+        if let Some(excess) = Quota::of(state, tenant).cannot_hold(&needed) {
+            return Err(Rejection::Invalid(format!(
+                "task `{}` and the services that it uses need {} {} together, but tenant `{}` is limited to {}; \
+                     lower their requests or raise the limit",
+                task.name,
+                excess.display(excess.requested),
+                excess.resource,
+                excess.tenant,
+                excess.display(excess.limit),
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Returns a run that must release its services before `run` starts. Runs cannot block each other as long as all of
+/// their services leave room for any one of their tasks. Adds the number of records visited to `reads`.
+pub(crate) fn service_rival(state: &State, run: &Run, reads: &mut usize) -> Option<RunId> {
+    run_services(state, run)?;
+    // The services in a child run's way may be its parent's, which wait for it.
+    if run.is_forced_start() || matches!(run.cause, RunCause::Parent { .. }) {
+        return None;
+    }
+    let tenant = state.job(run.job).tenant;
+    let jobs =
+        state.index.jobs().range((tenant, String::new())..).take_while(|((owner, _), _)| *owner == tenant);
+    let mut runs = vec![run];
+    for (_, job) in jobs {
+        *reads += 1;
+        let record = state.spec_record(state.job(*job).spec);
+        if record.services.is_some() || record.spec.service.is_some() {
+            runs.extend(state.index.running_runs_of(*job).map(|other| state.run(other)));
+        }
+    }
+    let (mut needed, mut largest_user, mut rival) = (Footprint::default(), Footprint::default(), None);
+    for other in runs {
+        let services = run_services(state, other);
+        // An instance of a `kind: Service` has one step. It takes room, but there is no point in waiting for it.
+        let steps =
+            services.map_or(&[0][..], RunServices::positions).iter().map(|at| state.step(other.step(*at)));
+        *reads += steps.len();
+        for task in steps
+            .filter(|step| !step.is_ended())
+            .map(|step| state.task_spec(step))
+            .filter(|task| task.service.is_some())
+        {
+            *reads += 4 * task.resources.len();
+            needed.include(&Footprint::of(task));
+            if let Some(services) = services {
+                largest_user.cover(&services.largest_user);
+                rival = rival.or((other.id != run.id).then_some(other.id));
+            }
+        }
+    }
+    needed.include(&largest_user);
+    *reads += state.tables.nodes().len();
+    rival.filter(|_| {
+        Quota::of(state, tenant).cannot_hold(&needed).is_some() || exceeds_cluster(state, &needed)
+    })
+}
+
+/// Returns true if the cluster is too small for a footprint, and has no pool that could grow.
+fn exceeds_cluster(state: &State, needed: &Footprint) -> bool {
+    let capacity = state.capacity();
+    let total =
+        |name: &String| state.index.resources().get(name).map_or(0, |resource| capacity.get(*resource));
+    state.tables.pools().iter().all(|(_, pool)| pool.spec.scaling.is_none())
+        && needed.resources.iter().any(|(name, amount)| *amount > total(name))
+}

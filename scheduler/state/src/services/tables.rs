@@ -1,0 +1,44 @@
+//! The tables that only `services` writes, with the indexes and charges that follow from their records.
+
+use berth_types::id::{AttemptHandle, JobHandle, NodeHandle, RunHandle, SessionId, StepHandle, TenantHandle};
+use berth_types::kv::{KeySpace, KvEntry, Session};
+use berth_types::model::{AttemptHealth, Service, ServiceInstance};
+use imbl::OrdSet;
+
+use super::discovery::names_in;
+use crate::store::{ColdTable, HEALTH_BYTES, INSTANCE_BYTES, SERVICE_BYTES, tables};
+
+tables! {
+    owner: services;
+
+    /// The nodes on which a service's step keeps capacity for tasks that are about to start again, one per task.
+    260: kept_capacity: ColdTable<StepHandle, Vec<NodeHandle>> {
+        /// The steps that keep capacity on each node.
+        index pub(crate) keepers: OrdSet<(NodeHandle, StepHandle)> =
+            |&step, nodes| Vec::from_iter(nodes.iter().map(|node| (*node, step)));
+    },
+    240: services: ColdTable<JobHandle, Service> {
+        charge memory = |&job, service, state|
+            Some((state.job(job).tenant, SERVICE_BYTES + size_of_val(&service.index_order[..]) as u64));
+    },
+    /// The unfinished runs of each service, by index and then by age.
+    241: service_instances: ColdTable<((JobHandle, u32), RunHandle), ServiceInstance> {
+        charge memory = |&((job, _), _), _, state| Some((state.job(job).tenant, INSTANCE_BYTES));
+    },
+    /// Has a record for every live attempt of a service task.
+    242: health: ColdTable<AttemptHandle, AttemptHealth> {
+        charge memory =
+            |&attempt, _, state| Some((state.tenant_of_step(state.step_of_attempt(attempt)), HEALTH_BYTES));
+    },
+    /// The blocks of virtual IP addresses of each service, by its name.
+    270: address_blocks: ColdTable<(TenantHandle, String), Vec<u16>> {
+        charge service_names = |&(tenant, _), blocks| Some((tenant, names_in(blocks)));
+    },
+    300: key_spaces: ColdTable<JobHandle, KeySpace> {
+        charge memory = |&job, space, state| Some((state.job(job).tenant, space.bytes));
+    },
+    /// The keys of each service.
+    301: kv: ColdTable<(JobHandle, String), KvEntry>,
+    /// The sessions of each service's instances.
+    302: sessions: ColdTable<(JobHandle, SessionId), Session>,
+}

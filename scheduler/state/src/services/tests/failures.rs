@@ -1,0 +1,196 @@
+//! Crashes, failed health checks, lost nodes and restores.
+
+use berth_types::assignment::Intent;
+use berth_types::command::{RecoveredAttempt, RecoveredAttempts};
+use berth_types::id::TenantHandle;
+
+use super::*;
+use crate::runs::assignment;
+use crate::services::attempts::last_exit;
+use crate::testing::Fixture;
+
+#[test]
+fn a_crash_loop_is_reported_once_and_does_not_grow_the_state() {
+    let mut world = World::new(1, web("v1", 1));
+    for code in 1..=100 {
+        world.cluster.end(world.attempts()[0], EndReason::FailedExit(code));
+        world.run_for(30);
+    }
+    let (state, instance) = (&world.cluster.state, world.status().instances.remove(0));
+    assert_eq!((state.tables.attempts().len(), instance.restarts), (10, 100));
+    assert_eq!(last_exit(state, instance.run), Some(&EndReason::FailedExit(100)));
+    assert!(matches!(world.notifications()[..], [NotificationEvent::CrashLoop { index: 0, .. }]));
+
+    world.run_for(60);
+    assert_eq!(world.notifications()[1..], [NotificationEvent::CrashLoopEnded]);
+    world.cluster.end(world.attempts()[0], EndReason::Succeeded);
+    assert_eq!(world.phases(), [Phase::Backoff]);
+    world.run_for(1);
+    assert_eq!(world.phases(), [Phase::Ready]);
+}
+
+#[test]
+fn capacity_is_kept_across_a_crash_and_an_update() {
+    let mut world = World::new(2, with_volume(web("v1", 1)));
+    let kept = |world: &World| {
+        world.cluster.state.kept_nodes(world.cluster.step(world.status().instances[0].run, 0)).to_vec()
+    };
+    world.cluster.end(world.attempts()[0], EndReason::FailedExit(1));
+    assert_eq!(kept(&world), [NodeHandle(0)]);
+    world.run_for(60);
+    world.apply(with_volume(web("v2", 1)));
+    assert_eq!(world.phases(), [Phase::Draining, Phase::Waiting]);
+    world.cluster.end(world.attempts()[0], EndReason::Succeeded);
+    assert_eq!(kept(&world), [NodeHandle(0)]);
+}
+
+#[test]
+fn failed_checks_stop_an_instance_only_if_a_new_one_does_better() {
+    let mut world = World::new(3, web("v1", 5));
+    let before = world.attempts();
+    world.is_backend_down = true;
+    before.iter().for_each(|attempt| world.set_ready(*attempt, false));
+    world.run_for(900);
+    world.is_backend_down = false;
+    before.iter().for_each(|attempt| world.set_ready(*attempt, true));
+    world.run_for(60);
+    assert_eq!((&world.attempts(), world.extremes.1), (&before, 10));
+
+    world.set_ready(before[0], false);
+    world.run_for(59);
+    assert_eq!(world.attempts(), before);
+    world.run_for(600);
+    assert_eq!((world.status().ready, &world.attempts()[1..]), (5, &before[1..]));
+}
+
+#[test]
+fn a_successor_survives_the_crash_of_its_predecessor() {
+    let mut world = World::new(2, web("v1", 1));
+    world.drain(0, None);
+    world.run_for(1);
+    assert_eq!(world.phases(), [Phase::Ready; 2]);
+    let before = world.attempts();
+    world.cluster.end(before[0], EndReason::FailedExit(1));
+    world.run_for(60);
+    assert_eq!((world.attempts(), world.extremes), (vec![before[1]], (1, 2)));
+}
+
+#[test]
+fn briefly_failed_checks_do_not_let_an_update_stop_every_instance() {
+    let mut world = World::new(3, with_volume(web("v1", 3)));
+    let before = world.attempts();
+    world.is_backend_down = true;
+    world.apply(with_volume(web("v2", 3)));
+    before[1..].iter().for_each(|attempt| world.set_ready(*attempt, false));
+    world.run_for(59);
+    assert_eq!(world.labels(), ["v2", "v1", "v1"]);
+    world.run_for(2);
+    assert_eq!(world.labels(), ["v2"; 3]);
+}
+
+#[test]
+fn lost_instances_are_replaced_at_once() {
+    let mut world = World::new(3, web("v1", 3));
+    world.partition(0);
+    world.partition(1);
+    assert_eq!((world.status().ready, world.attempts().len()), (1, 3));
+    world.run_for(0);
+    assert_eq!(world.phases(), [Phase::Ready; 3]);
+    world.cluster.node("n0");
+    world.run_for(600);
+    assert_eq!(world.nodes(), [2; 3]);
+}
+
+#[test]
+fn a_lost_instance_yields_its_quota_unless_all_nodes_are_lost() {
+    let mut world = World::new(2, web("v1", 2));
+    Fixture(&mut world.cluster.state.tables)
+        .tenants()
+        .update(&TenantHandle(0), |tenant| tenant.policy.running_max = Some(2));
+    world.cluster.restore();
+    let before = world.attempts();
+    world.partition(0);
+    world.partition(1);
+    world.run_for(120);
+    assert_eq!(world.attempts(), before);
+    world.cluster.node("n1");
+    world.run_for(60);
+    assert_eq!((world.nodes(), world.attempts()[1]), (vec![1, 1], before[1]));
+}
+
+#[test]
+fn a_singleton_waits_for_its_disconnect_timeout_and_a_volume_for_its_node() {
+    let singleton = with(web("v1", 1), |service| service.update.overlap = false);
+    for (spec, after_timeout) in [(singleton, 1), (with_volume(web("v1", 1)), 0)] {
+        let mut world = World::new(2, spec);
+        world.partition(0);
+        world.run_for(600);
+        assert_eq!(world.phases(), [Phase::Lost]);
+        let (node, disconnected_for) = (NodeHandle(0), Millis::from_secs(3_600));
+        let epoch = world.cluster.state.node(node).epoch;
+        world.cluster.execute(Command::AbandonAttempts { node, epoch, disconnected_for });
+        world.run_for(1);
+        assert_eq!(world.nodes(), [after_timeout]);
+        world.cluster.execute(Command::RemoveNode { node: "n0".into(), dead: true });
+        world.run_for(1);
+        assert_eq!(world.nodes(), [1]);
+    }
+}
+
+/// Updates a service from `old` to `new`, and restores a backup from before the update.
+fn restored(old: JobSpec, new: JobSpec) -> World {
+    let mut world = World::new(1, old);
+    let backup = world.cluster.state.clone();
+    world.deploy(new);
+    let newer = world.attempts();
+    let recover = |&attempt: &AttemptHandle| {
+        let assignment = assignment::resolve(&world.cluster.state, attempt, assignment::date_in_utc).unwrap();
+        let Intent::Start(launch) = assignment.intent else { unreachable!() };
+        RecoveredAttempt {
+            attempt,
+            labels: launch.labels,
+            origin: launch.origin,
+            user: launch.user,
+            update: None,
+            acknowledged: false,
+        }
+    };
+    let attempts = newer.iter().map(recover).collect();
+
+    world.cluster.state = backup.restored(2);
+    let node = world.cluster.node("n0");
+    let epoch = world.cluster.state.node(node).epoch;
+    world.cluster.execute(Command::RecordRecoveredAttempts(RecoveredAttempts {
+        node,
+        epoch,
+        attempts,
+        volumes: Some(Vec::new()),
+    }));
+    world.cluster.execute(Command::Resume { force: false, catch_up: false });
+    world.cluster.execute(Command::Adopt);
+    world.run_for(600);
+    assert_eq!((world.rollout(), &world.attempts()), (RolloutState::Paused, &newer));
+    world
+}
+
+#[test]
+fn a_restored_spec_does_not_restart_on_a_newer_volume() {
+    for reason in [EndReason::FailedExit(1), EndReason::Preempted] {
+        let mut world = restored(with_volume(web("v1", 1)), with_volume(web("v2", 1)));
+        world.cluster.end(world.attempts()[0], reason);
+        world.run_for(4_000);
+        assert_eq!(world.phases(), [Phase::Backoff]);
+        world.deploy(with_volume(web("v2", 1)));
+        assert_eq!(world.phases(), [Phase::Ready]);
+        assert_eq!(world.labels(), ["v2"]);
+    }
+}
+
+#[test]
+fn a_restore_keeps_newer_instances_until_a_promotion() {
+    let mut world = restored(web("v1", 2), web("v2", 3));
+    let newer = world.attempts();
+    world.control(ServiceAction::Promote { version: None });
+    world.run_for(600);
+    assert!(world.status().settled && world.attempts().iter().all(|attempt| !newer.contains(attempt)));
+}

@@ -1,0 +1,215 @@
+//! Planned replacements: updates, drains and recycling.
+
+use berth_types::command::ServiceDecision;
+
+use super::*;
+
+#[test]
+fn rolling_updates_keep_all_replicas_ready() {
+    let mut world = World::new(3, web("v0", 3));
+    for version in 1..=10 {
+        let label = format!("v{version}");
+        world.deploy(web(&label, 3));
+        assert_eq!((world.labels(), world.rollout()), (vec![label; 3], RolloutState::Done));
+    }
+    assert_eq!(world.extremes, (3, 4));
+    assert_eq!(world.cluster.state.tables.runs().len(), 3 + 20);
+    assert_eq!(world.notifications(), []);
+}
+
+#[test]
+fn all_causes_share_one_budget() {
+    let spec = |label| with(web(label, 6), |service| service.update.max_parallel = 2);
+    let mut world = World::new(3, spec("v1"));
+    world.drain(0, None);
+    world.control(ServiceAction::Restart { index: Some(1) });
+    world.deploy(spec("v2"));
+    assert!(world.status().settled && !world.nodes().contains(&0));
+    assert_eq!((world.extremes, world.status().updated), ((6, 8), 6));
+}
+
+#[test]
+fn a_drain_migrates_instances_and_a_cordon_does_not() {
+    let mut world = World::new(2, web("v1", 1));
+    world.cluster.execute(Command::CordonNode { node: "n0".into() });
+    world.run_for(600);
+    assert_eq!(world.nodes(), [0]);
+    world.drain(0, None);
+    world.run_for(600);
+    assert_eq!((world.nodes(), world.extremes), (vec![1], (1, 2)));
+}
+
+#[test]
+fn only_a_deadline_evicts_the_last_ready_instance() {
+    let mut world = World::new(1, web("v1", 1));
+    world.drain(0, Some(Millis::from_secs(900)));
+    world.run_for(899);
+    assert_eq!(world.phases(), [Phase::Ready, Phase::Waiting]);
+    world.run_for(1);
+    assert_eq!(world.phases(), [Phase::Waiting]);
+}
+
+#[test]
+fn a_full_cluster_stops_old_instances_first() {
+    let mut world = World::new(1, web("v1", 4));
+    world.deploy(web("v2", 4));
+    assert_eq!((world.rollout(), world.extremes), (RolloutState::Done, (3, 4)));
+}
+
+#[test]
+fn a_bad_version_is_reverted_without_stopping_an_old_instance() {
+    for (label, expected) in [("exits", "exit code 0"), ("hangs", "start_timeout")] {
+        let mut world = World::new(3, web("v1", 3));
+        let before = world.attempts();
+        world.deploy(web(label, 3));
+        assert_eq!((world.rollout(), world.attempts()), (RolloutState::Reverted, before));
+        assert_eq!(
+            (world.cluster.state.job(WEB).version, world.cluster.state.spec_of(WEB)),
+            (3, web("v1", 3))
+        );
+        let notifications = world.notifications();
+        let [NotificationEvent::UpdateFailed { version: 2, reverted: true, reason, .. }] = &notifications[..]
+        else {
+            panic!("{notifications:?}")
+        };
+        assert!(reason.contains(expected), "{reason}");
+    }
+}
+
+#[test]
+fn only_canaries_are_updated_until_the_promotion() {
+    let spec = |label| with(web(label, 3), |service| service.update.canary = 1);
+    let mut world = World::new(3, spec("v1"));
+    world.deploy(spec("v2"));
+    world.cluster.restore();
+    world.control(ServiceAction::Scale { replicas: 4 });
+    world.control(ServiceAction::Restart { index: None });
+    world.run_for(600);
+    assert_eq!(world.rollout(), RolloutState::Canary);
+    assert_eq!(world.labels(), ["v2", "v1", "v1", "v1"]);
+    assert!(matches!(world.control(ServiceAction::Promote { version: Some(1) }), Reply::Rejected(_)));
+    world.control(ServiceAction::Promote { version: Some(2) });
+    world.run_for(600);
+    assert_eq!(world.labels(), ["v2"; 4]);
+    world.control(ServiceAction::Rollback { version: None });
+    world.run_for(600);
+    assert_eq!(world.labels(), ["v1"; 4]);
+}
+
+#[test]
+fn a_fix_follows_a_bad_version_with_volumes() {
+    let mut world = World::new(3, with_volume(web("v1", 3)));
+    let volumes = |world: &World| -> Vec<_> {
+        world
+            .cluster
+            .state
+            .tables
+            .volumes()
+            .iter()
+            .map(|((_, name), volume)| (name.clone(), volume.number))
+            .collect()
+    };
+    let before = volumes(&world);
+    assert_eq!(before[2].0, "data-2");
+    world.deploy(with_volume(web("exits", 3)));
+    assert_eq!((world.rollout(), world.notifications().len()), (RolloutState::Paused, 1));
+    assert_eq!(world.labels(), ["exits", "v1", "v1"]);
+    world.deploy(with_volume(web("v3", 3)));
+    assert_eq!(world.labels(), ["v3"; 3]);
+    assert_eq!((world.extremes, world.nodes()), ((2, 3), vec![0, 1, 2]));
+    world.deploy(with_volume(web("v3", 1)));
+    assert_eq!(volumes(&world), before);
+}
+
+#[test]
+fn a_second_drain_waits_for_an_instance_with_a_volume() {
+    let mut world = World::new(3, with_volume(web("v1", 3)));
+    world.drain(0, None);
+    world.drain(1, None);
+    world.run_for(600);
+    assert_eq!(world.nodes(), [1, 2]);
+    world.undrain(0);
+    world.run_for(600);
+    assert_eq!((world.nodes(), world.extremes), (vec![0, 2], (2, 3)));
+}
+
+#[test]
+fn instances_are_recycled_by_memory_schedule_and_age() {
+    let spec = with(web("v1", 3), |service| {
+        service.recycle.age = Some(Millis::from_secs(10_000));
+        service.recycle.cron =
+            Some(berth_types::job_spec::Cron { expression: "0 3 * * *".into(), timezone: String::new() });
+    });
+    let mut world = World::new(3, spec);
+    for _ in 0..5 {
+        world.report(
+            world.attempts()[0],
+            HealthStatus { ready: true, over_memory: true, ..HealthStatus::default() },
+        );
+        world.run_for(60);
+    }
+    assert_eq!(world.created(), 3 + 5);
+    let at = world.cluster.now;
+    for _ in 0..2 {
+        world.cluster.execute(Command::DecideServices(vec![ServiceDecision::Recycle { job: WEB, at }]));
+        world.run_for(4_000);
+        assert_eq!(world.created(), 3 + 5 + 3);
+    }
+    world.run_for(4_000);
+    assert_eq!((world.created(), world.extremes), (3 + 5 + 3 + 3, (3, 4)));
+}
+
+#[test]
+fn per_node_instances_follow_the_nodes_and_are_drained_last() {
+    let mut world = World::new(2, with(web("v1", 0), |service| service.replicas = Replicas::PerNode));
+    let node = world.cluster.node("n2");
+    world.run_for(60);
+    assert_eq!(world.nodes(), [0, 1, 2]);
+    let run = world.cluster.run(test_job("batch", vec![test_task("a", &[])]));
+    let attempt = world.cluster.place(world.cluster.task(run, 0, 0), node).unwrap();
+    world.drain(2, None);
+    world.run_for(60);
+    assert_eq!(world.nodes(), [0, 1, 2]);
+    world.cluster.end(attempt, EndReason::Succeeded);
+    world.run_for(1);
+    assert_eq!(world.cluster.execute(Command::RemoveNode { node: "n2".into(), dead: false }), Reply::Done);
+    assert_eq!(world.phases(), [Phase::Ready; 2]);
+}
+
+#[test]
+fn a_per_node_update_skips_a_lost_node_and_includes_a_cordoned_one() {
+    for overlap in [true, false] {
+        let spec = |label| {
+            with(web(label, 0), |service| {
+                service.replicas = Replicas::PerNode;
+                service.update = UpdatePolicy { overlap, canary: 1, ..service.update };
+            })
+        };
+        let mut world = World::new(4, spec("v1"));
+        world.partition(0);
+        world.cluster.execute(Command::CordonNode { node: "n1".into() });
+        world.deploy(spec("v2"));
+        assert_eq!(world.rollout(), RolloutState::Canary);
+        world.control(ServiceAction::Promote { version: None });
+        world.run_for(600);
+        assert_eq!(world.rollout(), RolloutState::Done);
+        assert_eq!(world.labels(), ["v1", "v2", "v2", "v2"]);
+        assert!(world.status().blocked.unwrap().starts_with("web-0 cannot"));
+        world.cluster.node("n0");
+        world.undrain(1);
+        world.run_for(600);
+        assert_eq!(world.labels(), ["v2"; 4]);
+    }
+}
+
+#[test]
+fn a_full_cluster_repairs_a_broken_instance_before_it_stops_a_ready_one() {
+    let mut world = World::new(1, web("v1", 4));
+    let before = world.attempts();
+    world.control(ServiceAction::Restart { index: Some(0) });
+    world.run_for(30);
+    world.set_ready(before[3], false);
+    world.run_for(600);
+    assert!(world.status().settled && !world.attempts().contains(&before[0]));
+    assert_eq!(world.extremes, (3, 4));
+}

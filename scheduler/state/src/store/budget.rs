@@ -1,0 +1,91 @@
+//! The work budget of a log entry, and its division between tenants.
+//!
+//! Loops check the budget before each unit of work, and leave the rest to a timer or a work item. A unit, such as
+//! creating the steps of one run, is never split, so an entry can exceed its budget by one unit. The charges decide
+//! which entry makes a change, so they must be the same in all releases that share a feature level.
+
+use std::collections::VecDeque;
+use std::mem;
+
+use berth_types::encoding::hash;
+
+use super::change::Change;
+
+/// Reading this many records costs about as much as one state transition.
+const READS_PER_TRANSITION: usize = 16;
+/// Minimum length of a turn, in transitions. Shorter turns would be spent on finding the work.
+const TURN_MIN: usize = 64;
+
+/// The work that a log entry has done and may do, both counted in reads.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Budget {
+    spent: usize,
+    limit: usize,
+}
+
+impl Budget {
+    pub(crate) fn new(transitions: usize) -> Budget {
+        Budget { spent: 0, limit: transitions.saturating_mul(READS_PER_TRANSITION) }
+    }
+
+    pub(crate) fn transitions_spent(self) -> usize {
+        self.spent / READS_PER_TRANSITION
+    }
+}
+
+impl Change<'_> {
+    pub(crate) fn has_budget(&self) -> bool {
+        self.budget.spent < self.budget.limit
+    }
+
+    /// Charges one transition. Returns false if the budget was already exhausted.
+    pub(crate) fn try_spend(&mut self) -> bool {
+        let has_budget = self.has_budget();
+        self.spend_saturating(1);
+        has_budget
+    }
+
+    /// Charges transitions, even if they exceed the budget.
+    pub(crate) fn spend_saturating(&mut self, transitions: usize) {
+        self.spend_on_reads(transitions.saturating_mul(READS_PER_TRANSITION));
+    }
+
+    /// Charges for reading records or following edges, even if that exceeds the budget.
+    pub(crate) fn spend_on_reads(&mut self, reads: usize) {
+        self.budget.spent = self.budget.spent.saturating_add(reads);
+    }
+
+    /// Does work under a budget of its own, without charging the entry's budget.
+    pub(crate) fn with_separate_budget(&mut self, transitions: usize, work: impl FnOnce(&mut Self)) {
+        let budget = mem::replace(&mut self.budget, Budget::new(transitions));
+        work(self);
+        self.budget = budget;
+    }
+
+    /// Serves queues in round-robin order, each with an equal share of the remaining budget. `serve` returns true if
+    /// its queue needs another turn. Returns the queues that still do when the budget is exhausted.
+    pub(crate) fn take_turns<Q>(
+        &mut self,
+        mut queues: VecDeque<Q>,
+        mut serve: impl FnMut(&mut Self, &mut Q) -> bool,
+    ) -> VecDeque<Q> {
+        if queues.len() > 1 {
+            // One unit of work can use up the whole budget, so no queue may always go first.
+            let first = hash::checksum(&self.entry.index).below(queues.len() as u64);
+            queues.rotate_left(usize::try_from(first).expect("the remainder is less than a length"));
+        }
+        let limit = self.budget.limit;
+        while self.has_budget()
+            && let Some(mut queue) = queues.pop_front()
+        {
+            let share =
+                ((limit - self.budget.spent) / (queues.len() + 1)).max(TURN_MIN * READS_PER_TRANSITION);
+            self.budget.limit = limit.min(self.budget.spent + share);
+            if serve(self, &mut queue) {
+                queues.push_back(queue);
+            }
+            self.budget.limit = limit;
+        }
+        queues
+    }
+}

@@ -1,0 +1,283 @@
+//! The hierarchical quota tree: usage and guarantees per tenant.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use berth_types::id::{ResourceHandle, TenantHandle};
+use berth_types::model::Claim;
+use berth_types::resources::Resources;
+use imbl::{OrdMap, OrdSet};
+
+use super::table::slab::Slab;
+use crate::Tables;
+
+/// The quota accounts of all tenants. Clones are cheap, so the planner tries out placements on a clone.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct QuotaTree {
+    accounts: Slab<Arc<Account>>,
+    /// `(parent, child)` pairs.
+    children: OrdSet<(TenantHandle, TenantHandle)>,
+    /// Total usage of all tenants.
+    used: Resources,
+    /// The sum of all guarantees.
+    guaranteed: Resources,
+    /// Guaranteed capacity that tenants never lend to others, even while it is idle.
+    unlendable: Resources,
+    /// The part of `unlendable` that is currently idle.
+    unlent: Resources,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Account {
+    pub parent: Option<TenantHandle>,
+    /// False if the tenant has no limits at all, which lets placement skip reading its record.
+    pub has_limits: bool,
+    /// Usage and guarantee of the tenant together with all its descendants. The guarantee is at least the sum
+    /// of the descendants' guarantees.
+    pub tree: Balance,
+    /// Usage and guarantee of the tenant's own jobs. They get the part of the guarantee that is not assigned
+    /// to child tenants.
+    pub own: Balance,
+    /// The part of the tenant's guarantee that is never lent to other tenants.
+    pub unlendable: Resources,
+    /// Capacity that stays idle because the tenant's descendants do not lend it to others.
+    pub unlent: Resources,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Balance {
+    pub guarantee: Resources,
+    pub used: Resources,
+    /// The number of live attempts.
+    pub running: u64,
+    /// The sum of [`Claim::burst`] over the live attempts, in bytes.
+    pub burst: u128,
+}
+
+/// A competitor for a parent tenant's resources: a child tenant, or the parent's own jobs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Party {
+    /// A child tenant and its descendants.
+    Tree(TenantHandle),
+    /// The parent's own jobs.
+    Own(TenantHandle),
+}
+
+impl Balance {
+    pub fn borrowed(&self, resource: ResourceHandle) -> u64 {
+        self.used.get(resource).saturating_sub(self.guarantee.get(resource))
+    }
+
+    /// Returns the unused part of the guarantee.
+    pub fn unused(&self, resource: ResourceHandle) -> u64 {
+        self.guarantee.get(resource).saturating_sub(self.used.get(resource))
+    }
+
+    /// Returns true if a request fits within the unused guarantee. Resources without a guarantee are ignored,
+    /// but at least one requested resource must have a guarantee.
+    pub fn covers(&self, requested: &Resources) -> bool {
+        let mut named = requested.iter().filter(|(resource, _)| self.guarantee.get(*resource) > 0).peekable();
+        named.peek().is_some() && named.all(|(resource, amount)| amount <= self.unused(resource))
+    }
+}
+
+impl Account {
+    /// Returns the idle capacity in this subtree that is not lent to outside tenants.
+    fn withheld(&self) -> Resources {
+        let mut withheld = self.unlent.clone();
+        for (resource, unlendable) in self.unlendable.iter() {
+            let idle = unlendable.saturating_sub(self.tree.used.get(resource));
+            withheld.set(resource, withheld.get(resource).max(idle));
+        }
+        withheld
+    }
+}
+
+impl QuotaTree {
+    /// Builds the tree from the tables, with zero usage.
+    pub fn from_tables(tables: &Tables, resources: &OrdMap<String, ResourceHandle>) -> QuotaTree {
+        let mut quotas = QuotaTree::default();
+        for (handle, tenant) in tables.tenants().iter() {
+            quotas.add_tenant(*handle, tenant.parent);
+        }
+        let mut children_first: Vec<_> = tables.tenants().iter().collect();
+        children_first.sort_by_cached_key(|(handle, _)| Reverse(quotas.path(**handle).count()));
+        for (handle, tenant) in children_first {
+            let account = quotas.account_mut(*handle);
+            account.has_limits = !tenant.limit.is_empty()
+                || !tenant.policy.borrowing_limit.is_empty()
+                || tenant.policy.running_max.is_some();
+            let known = |(name, amount): (&String, &u64)| Some((*resources.get(name)?, *amount));
+            account.own.guarantee = tenant.policy.guarantee.iter().filter_map(known).collect();
+            account.own.guarantee.saturating_sub(&account.tree.guarantee);
+            account.tree.guarantee.add(&account.own.guarantee);
+            for (resource, lent) in tenant.policy.lending_limit.iter().filter_map(known) {
+                account.unlendable.set(resource, account.tree.guarantee.get(resource).saturating_sub(lent));
+            }
+            let (guarantee, withheld) = (account.tree.guarantee.clone(), account.withheld());
+            match tenant.parent.map(|parent| quotas.account_mut(parent)) {
+                Some(parent) => {
+                    parent.tree.guarantee.add(&guarantee);
+                    parent.unlent.add(&withheld);
+                }
+                None => {
+                    quotas.guaranteed.add(&guarantee);
+                    quotas.unlent.add(&withheld);
+                }
+            }
+        }
+        QuotaTree { unlendable: quotas.unlent.clone(), ..quotas }
+    }
+
+    /// Adds a tenant that has no guarantee.
+    pub(crate) fn add_tenant(&mut self, tenant: TenantHandle, parent: Option<TenantHandle>) {
+        self.accounts.insert(tenant.into(), Arc::new(Account { parent, ..Account::default() }));
+        self.children.extend(parent.map(|parent| (parent, tenant)));
+    }
+
+    /// Charges `tasks` attempts to a tenant.
+    pub fn allocate(&mut self, tenant: TenantHandle, claim: Claim<'_>, tasks: u32) {
+        let usage = Balance {
+            guarantee: Resources::NONE,
+            used: claim.resources.times(tasks),
+            running: tasks.into(),
+            burst: u128::from(claim.burst) * u128::from(tasks),
+        };
+        self.add_usage(tenant, &usage);
+    }
+
+    /// Adds the usage in a balance to a tenant.
+    pub(crate) fn add_usage(&mut self, tenant: TenantHandle, usage: &Balance) {
+        self.used.add(&usage.used);
+        self.change(tenant, |balance| {
+            balance.used.add(&usage.used);
+            balance.running += usage.running;
+            balance.burst += usage.burst;
+        });
+    }
+
+    /// Reverses [`QuotaTree::allocate`] for one attempt.
+    pub fn release(&mut self, tenant: TenantHandle, claim: Claim<'_>) {
+        self.used.saturating_sub(claim.resources);
+        self.change(tenant, |balance| {
+            balance.used.saturating_sub(claim.resources);
+            balance.running -= 1;
+            balance.burst = balance.burst.saturating_sub(claim.burst.into());
+        });
+    }
+
+    pub fn account(&self, tenant: TenantHandle) -> &Account {
+        self.accounts.get(tenant.into()).expect("every tenant has an account")
+    }
+
+    pub fn accounts(&self) -> impl Iterator<Item = (TenantHandle, &Account)> {
+        self.accounts.iter().map(|(tenant, account)| {
+            (TenantHandle(u32::try_from(tenant).expect("the key is a tenant handle")), &**account)
+        })
+    }
+
+    pub fn balance(&self, party: Party) -> &Balance {
+        match party {
+            Party::Tree(tenant) => &self.account(tenant).tree,
+            Party::Own(tenant) => &self.account(tenant).own,
+        }
+    }
+
+    pub fn used(&self) -> &Resources {
+        &self.used
+    }
+
+    pub fn guaranteed(&self) -> &Resources {
+        &self.guaranteed
+    }
+
+    pub fn unlendable(&self) -> &Resources {
+        &self.unlendable
+    }
+
+    pub fn unlent(&self) -> &Resources {
+        &self.unlent
+    }
+
+    /// Iterates over a tenant and its ancestors, up to the root.
+    pub fn path(&self, tenant: TenantHandle) -> impl Iterator<Item = (TenantHandle, &Account)> {
+        let entry = |tenant| (tenant, self.account(tenant));
+        std::iter::successors(Some(entry(tenant)), move |(_, account)| account.parent.map(entry))
+    }
+
+    /// Returns the top-level tenant that a tenant belongs to, which may be the tenant itself.
+    pub fn top(&self, tenant: TenantHandle) -> TenantHandle {
+        self.path(tenant).last().map_or(tenant, |(top, _)| top)
+    }
+
+    pub fn children(&self, tenant: TenantHandle) -> impl Iterator<Item = TenantHandle> {
+        self.children_from(tenant, TenantHandle(0))
+    }
+
+    /// Iterates over a tenant's children in handle order, beginning at `from`.
+    pub(crate) fn children_from(
+        &self,
+        tenant: TenantHandle,
+        from: TenantHandle,
+    ) -> impl Iterator<Item = TenantHandle> {
+        let all = (tenant, from)..=(tenant, TenantHandle(u32::MAX));
+        self.children.range(all).map(|(_, child)| *child)
+    }
+
+    /// Iterates over a tenant and then its descendants.
+    pub fn subtree(&self, tenant: TenantHandle) -> impl Iterator<Item = TenantHandle> {
+        let mut next = vec![tenant];
+        std::iter::from_fn(move || next.pop().inspect(|tenant| next.extend(self.children(*tenant))))
+    }
+
+    /// Returns true if a tenant is `top` or a descendant of it. `None` means the whole cluster.
+    pub fn is_within(&self, tenant: TenantHandle, top: Option<TenantHandle>) -> bool {
+        top.is_none_or(|top| self.path(tenant).any(|(ancestor, _)| ancestor == top))
+    }
+
+    /// Returns true if a tenant or any of its ancestors has a guarantee.
+    pub fn is_guaranteed(&self, tenant: TenantHandle) -> bool {
+        self.path(tenant).any(|(_, account)| !account.tree.guarantee.is_empty())
+    }
+
+    /// Returns the branch of the tenant tree that contains the jobs of `tenant` but not those of `rival`,
+    /// from the bottom up to the point where the two tenants diverge. It is empty if the tenants are the
+    /// same.
+    pub fn side(&self, tenant: TenantHandle, rival: TenantHandle) -> impl Iterator<Item = Party> {
+        let apart =
+            self.path(tenant).take_while(move |(ancestor, _)| !self.is_within(rival, Some(*ancestor)));
+        let own = (tenant != rival).then_some(Party::Own(tenant));
+        own.into_iter().chain(apart.map(|(ancestor, _)| Party::Tree(ancestor)))
+    }
+
+    /// Returns true if `tenant` exceeds its guarantee for a resource at every level of the tree below its
+    /// common ancestor with `rival`. In that case, no guarantee protects its usage from preemption by
+    /// `rival`.
+    pub fn borrows(&self, tenant: TenantHandle, rival: TenantHandle, resource: ResourceHandle) -> bool {
+        tenant != rival && self.side(tenant, rival).all(|party| self.balance(party).borrowed(resource) > 0)
+    }
+
+    #[inline]
+    fn account_mut(&mut self, tenant: TenantHandle) -> &mut Account {
+        Arc::make_mut(self.accounts.get_mut(tenant.into()).expect("every tenant has an account"))
+    }
+
+    fn change(&mut self, tenant: TenantHandle, change: impl Fn(&mut Balance)) {
+        // The idle capacity that the child account does not lend out, before and after the change.
+        let (mut before, mut after) = (Resources::NONE, Resources::NONE);
+        let mut next = Some(tenant);
+        while let Some(handle) = next {
+            let account = self.account_mut(handle);
+            let withheld = account.withheld();
+            if handle == tenant {
+                change(&mut account.own);
+            }
+            change(&mut account.tree);
+            account.unlent.saturating_sub(&before);
+            account.unlent.add(&after);
+            (before, after, next) = (withheld, account.withheld(), account.parent);
+        }
+        self.unlent.saturating_sub(&before);
+        self.unlent.add(&after);
+    }
+}

@@ -1,0 +1,39 @@
+//! Automatic run requests: from a schedule, a batch, the end of an upstream run, or an external event.
+
+pub mod backfill;
+mod batch;
+mod calendar;
+mod downstream;
+pub mod due;
+pub mod event_queue;
+mod schedule;
+mod tables;
+#[cfg(test)]
+mod tests;
+
+use crate::store::{Change, Shift};
+
+pub(crate) use self::backfill::{backfill, stop_backfills, track_backfill_run};
+pub(crate) use self::batch::{add_batch, advance_batch, control_batch};
+pub(crate) use self::calendar::{delete_calendar, reschedule, set_calendar};
+pub(crate) use self::downstream::{
+    create_downstream_run, forget_join, joined_run_id, revoke_unused_successes, skip_downstream_jobs,
+    skip_downstream_jobs_later, trigger_downstream, trigger_task_dependents, wake_downstream,
+};
+pub(crate) use self::due::intervals::ScheduledDates;
+pub(crate) use self::event_queue::commands::{
+    check_not_poller, emit_trigger_event, enqueue_polled_events, recheck_event_queue, remove_event_queue,
+    remove_poller, start_event_run, sync_event_queue,
+};
+pub(crate) use self::event_queue::{known_files, owner_of_poller, poller_checkpoint, poller_of};
+pub(crate) use self::schedule::{begin_schedule, end_schedule, fire_all, has_fired};
+pub(crate) use self::tables::{OwnIndexes, OwnTables};
+
+pub(crate) fn rewind_triggers(cx: &mut Change<'_>, shift: Shift) {
+    tables::batches::rewrite(cx.state, |batch| {
+        shift.move_event(&mut batch.created);
+        batch.ended = batch.ended.map(|at| shift.event(at));
+    });
+    tables::event_queues::rewrite(cx.state, |queue| queue.due = queue.due.map(|due| shift.deadline(due)));
+    tables::trigger_events::rewrite(cx.state, |event| shift.move_event(&mut event.received));
+}

@@ -1,0 +1,144 @@
+//! Backfills: batches that run one job for a list of past logical dates.
+
+use std::sync::Arc;
+
+use berth_types::command::BackfillRequest;
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::id::{JobHandle, RunHandle};
+use berth_types::model::{Backfill, Batch, BatchState, BatchWork, DateState, RunCause, RunState, WorkItem};
+use berth_types::reason::EndReason;
+
+use super::batch::{add_batch, set_batch_state};
+use super::tables;
+use crate::runs;
+use crate::runs::RunRequest;
+use crate::store::Change;
+
+/// Maximum number of logical dates per backfill.
+pub const LOGICAL_DATES_MAX: usize = 10_000;
+/// Upper bound for a backfill's `max_parallel`.
+const PARALLEL_MAX: u32 = 100;
+/// Scanning this many dates costs about as much as reading one record.
+const DATES_PER_READ: usize = 4;
+
+pub(crate) fn backfill(cx: &mut Change<'_>, request: BackfillRequest) -> Result<Reply, Rejection> {
+    let BackfillRequest { tenant, job, logical_dates, max_parallel, no_downstream, rerun } = request;
+    let job = runs::resolve_job(cx, &tenant, &job)?;
+    let parallel = (1..=PARALLEL_MAX).contains(&max_parallel);
+    if logical_dates.is_empty() || logical_dates.len() > LOGICAL_DATES_MAX || !parallel {
+        let message = format!(
+            "a backfill requires 1 to {LOGICAL_DATES_MAX} logical dates and a parallelism of 1 to \
+                 {PARALLEL_MAX}"
+        );
+        return Err(Rejection::Invalid(message));
+    }
+    if runs::depends_on_past(cx.state, job) && !logical_dates.is_sorted() {
+        return Err(Rejection::Invalid(
+            "a job with `depends_on_past` must be backfilled oldest date first".into(),
+        ));
+    }
+    let dates = Arc::new(logical_dates.into_iter().map(|date| (date, DateState::Pending)).collect());
+    let work = BatchWork::Backfill(Backfill { job, dates, round: 0, rerun, no_downstream });
+    Ok(Reply::BatchStarted { id: add_batch(cx, job, max_parallel, work)? })
+}
+
+/// Requests a run for the next date that needs one, if the backfill's limit allows it. Returns the backfill's
+/// new state.
+pub(super) fn advance_backfill(
+    cx: &mut Change<'_>,
+    id: u64,
+    batch: &Batch,
+    backfill: &Backfill,
+) -> BatchState {
+    let Backfill { job, round, rerun, no_downstream, .. } = *backfill;
+    cx.spend_on_reads(backfill.dates.len() / DATES_PER_READ);
+    let running = backfill.count(DateState::Running);
+    if running == 0 && backfill.count(DateState::Pending) == 0 {
+        return if backfill.count(DateState::Failed) == 0 {
+            BatchState::Succeeded
+        } else {
+            BatchState::Failed
+        };
+    }
+    let at_limit = if runs::depends_on_past(cx.state, job) {
+        // Keep one more date waiting, so that no newer run gets in between. Runs for later dates do not count,
+        // because they wait for the next one.
+        let earlier = backfill.dates.iter().take_while(|(_, state)| *state != DateState::Pending);
+        earlier.filter(|(_, state)| *state == DateState::Running).count() > 1
+    } else {
+        running >= batch.max_parallel as usize
+    };
+    // A backfill that has no run left to wake it exceeds the job's limit of waiting runs by one.
+    let is_full = at_limit || (running > 0 && runs::has_too_many_waiting(cx.state, job));
+    if batch.state == BatchState::Paused || is_full || backfill.count(DateState::Pending) == 0 {
+        return batch.state;
+    }
+    let mut dates = Vec::clone(&backfill.dates);
+    let mut next = None;
+    for (date, state) in dates.iter_mut().filter(|(_, state)| *state == DateState::Pending) {
+        if rerun || !cx.state.is_backfilled(job, *date, no_downstream) {
+            (next, *state) = (Some(*date), DateState::Running);
+            break;
+        }
+        *state = DateState::Skipped;
+    }
+    update_backfill(cx, id, |backfill| backfill.dates = Arc::new(dates));
+    if let Some(date) = next {
+        let request = RunRequest::new(RunCause::Backfill { id, round }, date);
+        runs::request_run(cx, job, RunRequest { no_downstream, ..request });
+    }
+    cx.enqueue_work(WorkItem::Batch(id));
+    BatchState::Running
+}
+
+/// Updates the backfill that a run belongs to, if any, after the run has finished, or was retried or adopted.
+pub(crate) fn track_backfill_run(cx: &mut Change<'_>, handle: RunHandle) {
+    let run = cx.state.run(handle);
+    let (RunCause::Backfill { id, .. }, date) = (run.cause, run.logical_date) else { return };
+    let progress = match run.state {
+        RunState::Ended { reason: EndReason::Succeeded, .. } => DateState::Succeeded,
+        RunState::Ended { reason: EndReason::Skipped(_), .. } => DateState::Skipped,
+        RunState::Ended { .. } => DateState::Failed,
+        RunState::Waiting(_) | RunState::Active | RunState::Cancelling { .. } => DateState::Running,
+    };
+    update_backfill(cx, id, |backfill| {
+        let dates = Arc::make_mut(&mut backfill.dates).iter_mut();
+        dates.filter(|(other, _)| *other == date).for_each(|(_, state)| *state = progress);
+    });
+    let state = cx.state.tables.batches().get(&id).map(|batch| batch.state);
+    if let Some(BatchState::Succeeded | BatchState::Failed) = state {
+        set_batch_state(cx, id, BatchState::Running);
+    }
+    cx.enqueue_work(WorkItem::Batch(id));
+}
+
+pub(super) fn requeue_failed_dates(cx: &mut Change<'_>, id: u64) {
+    update_backfill(cx, id, |backfill| {
+        backfill.round = backfill.round.wrapping_add(1);
+        let dates = Arc::make_mut(&mut backfill.dates).iter_mut();
+        dates
+            .filter(|(_, state)| *state == DateState::Failed)
+            .for_each(|(_, state)| *state = DateState::Pending);
+    });
+}
+
+/// Cancels the unfinished backfills of a job that is being stopped or deleted. The caller cancels their runs.
+pub(crate) fn stop_backfills(cx: &mut Change<'_>, job: JobHandle) {
+    let is_own =
+        |batch: &Batch| batch.ended.is_none() && batch.backfill().is_some_and(|backfill| backfill.job == job);
+    let batches = cx.state.tables.batches().iter();
+    for id in batches.filter(|(_, batch)| is_own(batch)).map(|(id, _)| *id).collect::<Vec<_>>() {
+        set_batch_state(cx, id, BatchState::Cancelled);
+    }
+}
+
+fn update_backfill(cx: &mut Change<'_>, id: u64, change: impl FnOnce(&mut Backfill)) {
+    let backfill = cx.state.tables.batches().get(&id).and_then(Batch::backfill);
+    // The whole record is hashed again.
+    cx.spend_on_reads(backfill.map_or(0, |backfill| backfill.dates.len() / DATES_PER_READ));
+    tables::batches::update(cx.state, &id, |batch| {
+        if let BatchWork::Backfill(backfill) = &mut batch.work {
+            change(backfill);
+        }
+    });
+}

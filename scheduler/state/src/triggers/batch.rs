@@ -1,0 +1,182 @@
+//! What backfills and repairs have in common: their records and limits, and the `ControlBatch` command.
+
+use std::collections::BTreeSet;
+
+use berth_types::command::BatchAction;
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::id::{JobHandle, RunHandle};
+use berth_types::model::{Batch, BatchState, BatchWork, CancelCause, PostponedWork, WorkItem};
+
+use super::backfill::{advance_backfill, requeue_failed_dates};
+use super::tables;
+use crate::runs::{ALL_DATES, WAITING_MAX};
+use crate::store::{Change, FairCache};
+use crate::{hooks, runs};
+
+/// Maximum number of unfinished backfills per tenant.
+const BACKFILLS_MAX: usize = 100;
+/// Maximum number of unfinished repairs per tenant. It is lower because a repair can cover many more windows.
+const REPAIRS_MAX: usize = 16;
+/// The weight of a finished batch itself. Each of its logical dates and time windows adds 1.
+const BATCH_WEIGHT: u64 = 250;
+/// Maximum total weight of the finished batches, which is enough for 2,000 small ones.
+const RETAINED_MAX: u64 = 500_000;
+
+/// Adds a running batch for a job, and returns its ID.
+pub(crate) fn add_batch(
+    cx: &mut Change<'_>,
+    job: JobHandle,
+    max_parallel: u32,
+    work: BatchWork,
+) -> Result<u64, Rejection> {
+    runs::check_runnable(cx.state, job)?;
+    let (tenant, job) = (cx.state.job(job).tenant, cx.state.job(job).name.clone());
+    let limit = match work {
+        BatchWork::Backfill(_) => BACKFILLS_MAX,
+        BatchWork::Repair(_) => REPAIRS_MAX,
+    };
+    let counts = |batch: &Batch| {
+        batch.ended.is_none() && batch.tenant == tenant && batch.work.as_str() == work.as_str()
+    };
+    if cx.state.tables.batches().iter().filter(|(_, batch)| counts(batch)).count() >= limit {
+        let what = format!("unfinished {}s per tenant (see `berth batch list`)", work.as_str());
+        return Err(Rejection::Full { what, limit: limit as u64 });
+    }
+    evict_old_batches(cx);
+    cx.state.tables.header.next.batch += 1;
+    let (id, by, state) = (cx.state.tables.header.next.batch, cx.actor.clone(), BatchState::Running);
+    let batch = Batch { tenant, job, by, created: cx.now, ended: None, state, max_parallel, work };
+    tables::batches::insert(cx.state, id, batch);
+    cx.enqueue_work(WorkItem::Batch(id));
+    Ok(id)
+}
+
+pub(crate) fn control_batch(cx: &mut Change<'_>, id: u64, action: BatchAction) -> Result<Reply, Rejection> {
+    let batch = cx.state.tables.batches().get(&id).ok_or(Rejection::UnknownBatch(id))?;
+    let has_downstream_runs = || {
+        let jobs = batch.backfill().into_iter().flat_map(|backfill| jobs_downstream_of(cx, backfill.job));
+        let mut runs = jobs.flat_map(|job| cx.state.index.active_runs_of(job)).take(WAITING_MAX);
+        runs.any(|run| runs::is_caused_by_backfill(cx.state, cx.state.run(run), id))
+    };
+    let job = batch.backfill().map(|backfill| cx.state.tables.jobs().get(backfill.job));
+    let invalid =
+        |cause: &str| Err(Rejection::Invalid(format!("cannot {} batch {id}: {cause}", action.as_str())));
+    match (batch.state, action) {
+        (BatchState::Succeeded, _) if action != BatchAction::Cancel || !has_downstream_runs() => {
+            return invalid("it has already succeeded");
+        }
+        (BatchState::Cancelled, _) => return invalid("it has already been cancelled"),
+        (_, BatchAction::Pause) if batch.ended.is_some() => return invalid("it has already failed"),
+        (_, BatchAction::Resume) if job.is_some_and(|job| job.is_none_or(|job| job.deleted)) => {
+            return invalid("its job was deleted");
+        }
+        (_, BatchAction::Pause) => set_batch_state(cx, id, BatchState::Paused),
+        (_, BatchAction::Resume) => {
+            set_batch_state(cx, id, BatchState::Running);
+            requeue_failed_dates(cx, id);
+            hooks::requeue_failed_windows(cx, id);
+            wake_runs_of_batch(cx, id);
+            cx.enqueue_work(WorkItem::Batch(id));
+        }
+        (_, BatchAction::Cancel) => {
+            set_batch_state(cx, id, BatchState::Cancelled);
+            cancel_runs_of_batch(cx, id);
+            hooks::abandon_rebuilds(cx, id);
+        }
+    }
+    Ok(Reply::Done)
+}
+
+/// Requests a batch's next run if it may, and updates the batch's state.
+pub(crate) fn advance_batch(cx: &mut Change<'_>, id: u64) {
+    let Some(batch) = cx.state.tables.batches().get(&id).filter(|batch| batch.ended.is_none()) else {
+        return;
+    };
+    let batch = batch.clone();
+    let job = cx.state.job_named(batch.tenant, &batch.job);
+    if runs::postpone_if_full(cx, batch.tenant, job, PostponedWork::Batch(id)) {
+        return;
+    }
+    let state = match &batch.work {
+        BatchWork::Backfill(backfill) => advance_backfill(cx, id, &batch, backfill),
+        BatchWork::Repair(_) => hooks::advance_repair(cx, id, &batch),
+    };
+    set_batch_state(cx, id, state);
+}
+
+pub(super) fn set_batch_state(cx: &mut Change<'_>, id: u64, state: BatchState) {
+    let Some(before) = cx.state.tables.batches().get(&id).filter(|batch| batch.state != state) else {
+        return;
+    };
+    let has_ended = match state {
+        BatchState::Succeeded | BatchState::Cancelled => true,
+        // A failed repair stays open, because it continues by itself once its failed windows are rebuilt.
+        BatchState::Failed => before.backfill().is_some(),
+        BatchState::Running | BatchState::Waiting | BatchState::Paused => false,
+    };
+    let batch = Batch { state, ended: has_ended.then_some(cx.now), ..before.clone() };
+    if let Some(repair) = batch.repair().filter(|_| has_ended || state == BatchState::Failed) {
+        hooks::notify_repair_ended(cx, id, state, repair);
+    }
+    tables::batches::insert(cx.state, id, batch);
+}
+
+fn wake_runs_of_batch(cx: &mut Change<'_>, id: u64) {
+    if let Some(job) = job_of_backfill(cx, id) {
+        return runs::wake_runs(cx, job, ALL_DATES, |run| run.cause.batch() == Some(id));
+    }
+    let runs: Vec<RunHandle> = hooks::runs_of_repair(cx.state, id).collect();
+    runs.into_iter().for_each(|run| cx.enqueue_work(WorkItem::Admit(run)));
+}
+
+fn cancel_runs_of_batch(cx: &mut Change<'_>, id: u64) {
+    let by = cx.actor.clone();
+    if let Some(job) = job_of_backfill(cx, id) {
+        for job in std::iter::once(job).chain(jobs_downstream_of(cx, job)) {
+            cx.spend_on_reads(1);
+            runs::cancel_runs(cx, job, runs::existing_runs(cx), CancelCause::Backfill(id), Some(&by));
+        }
+        return;
+    }
+    for run in hooks::runs_of_repair(cx.state, id).collect::<Vec<_>>() {
+        let (job, only) = (cx.state.run(run).job, run..RunHandle(run.0 + 1));
+        runs::cancel_runs(cx, job, only, CancelCause::Repair(id), Some(&by));
+    }
+}
+
+/// Returns the jobs in which a backfill of this job can have caused runs. There are none if it no longer exists.
+fn jobs_downstream_of(cx: &Change<'_>, job: JobHandle) -> BTreeSet<JobHandle> {
+    cx.state.tables.jobs().get(job).map(|_| runs::descendants(cx.state, job)).unwrap_or_default()
+}
+
+fn job_of_backfill(cx: &Change<'_>, id: u64) -> Option<JobHandle> {
+    cx.state.tables.batches().get(&id).and_then(Batch::backfill).map(|backfill| backfill.job)
+}
+
+/// Evicts finished batches above the limit: the oldest ones of the tenant that has the most.
+/// Once the budget is exhausted, the next new batch continues.
+fn evict_old_batches(cx: &mut Change<'_>) {
+    let (tables, quotas) = (&cx.state.tables, cx.state.index.quotas.clone());
+    let finished = || tables.batches().iter().filter(|(_, batch)| batch.ended.is_some());
+    let weight =
+        |batch: &Batch| BATCH_WEIGHT + batch.backfill().map_or(0, |backfill| backfill.dates.len() as u64);
+    // This upper bound usually saves counting the windows of each repair.
+    if finished().map(|(_, batch)| weight(batch)).sum::<u64>() + tables.rebuilds().len() as u64
+        <= RETAINED_MAX
+    {
+        return;
+    }
+    let mut cache = FairCache::default();
+    for (&id, batch) in finished() {
+        cache.insert(&quotas, Some(batch.tenant), id, weight(batch) + cx.state.rebuilds(id).count() as u64);
+    }
+    while let Some(id) = cache.victim(RETAINED_MAX)
+        && let Some(batch) = tables::batches::remove(cx.state, &id)
+    {
+        cache.remove(&quotas, Some(batch.tenant), &id);
+        hooks::delete_rebuilds(cx, id);
+        if !cx.has_budget() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,221 @@
+//! Finds due work: scheduled times that need a decision, and other timers. The leader calls these functions
+//! with its own clock and calendar, and proposes the results. No other member computes scheduled times, so
+//! members may have different time zone data.
+
+mod decisions;
+pub(super) mod intervals;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use berth_types::command::{Fire, FireDecision, TRANSITIONS_MAX};
+use berth_types::id::{JobHandle, TenantHandle};
+use berth_types::job_spec::{Calendar, MISFIRE_GRACE, ScheduleOwner};
+use berth_types::model::{Job, PostponedWork, Superseded, Timer};
+use berth_types::reason::SkipReason;
+use berth_types::time::Timestamp;
+
+use self::decisions::Evaluator;
+use crate::State;
+
+pub use self::intervals::intervals;
+
+/// Maximum number of run-or-skip decisions per schedule in one command. The next command continues with the
+/// rest.
+pub const DECISIONS_MAX: usize = 100;
+/// The number of calendar evaluations that the tenants share in one command. The next command continues with the rest.
+const EVALUATIONS_MAX: usize = 50_000;
+/// Minimum share of [`EVALUATIONS_MAX`] for one tenant.
+const TENANT_EVALUATIONS_MIN: usize = 1_000;
+/// A single calendar call can exceed a tenant's share many times over. That does not reduce the shares of the other
+/// tenants until this many have used [`EVALUATIONS_MAX`] each.
+const OVERDRAFTS_MAX: usize = 4;
+/// Maximum number of due timers or runs that are divided among their tenants for one command.
+const SCANNED_MAX: usize = 16 * TRANSITIONS_MAX;
+
+/// Decides whether to run or skip each scheduled time that is due at `now`. Makes at most `max` decisions,
+/// and no more than fit in one command; the remaining times stay due. Also computes the first scheduled time
+/// of each new schedule. Tenants get equal shares of the decisions and of the calendar evaluations.
+pub fn fires(state: &State, calendar: &mut dyn Calendar, now: Timestamp, max: usize) -> Vec<Fire> {
+    let tenants = shortest_first(jobs_due(state, now), |job| state.owner_of_job(job));
+    let evaluations = (EVALUATIONS_MAX / tenants.len().max(1)).max(TENANT_EVALUATIONS_MIN);
+    let (mut fires, mut left, mut evaluated) = (Vec::new(), max.min(TRANSITIONS_MAX), 0);
+    for (served, jobs) in tenants.iter().enumerate() {
+        if left == 0 || evaluated >= OVERDRAFTS_MAX * EVALUATIONS_MAX {
+            break;
+        }
+        let mut evaluator = Evaluator::new(calendar, now, evaluations);
+        let own = fires_of(state, &mut evaluator, jobs, now, left.div_ceil(tenants.len() - served));
+        left = left.saturating_sub(own.iter().map(|fire| fire.decisions.len().max(1)).sum());
+        evaluated += evaluator.spent().min(EVALUATIONS_MAX);
+        fires.extend(own);
+    }
+    fires
+}
+
+/// Makes up to `max` decisions for these jobs.
+fn fires_of(
+    state: &State,
+    evaluator: &mut Evaluator<'_>,
+    jobs: &[JobHandle],
+    now: Timestamp,
+    max: usize,
+) -> Vec<Fire> {
+    let (mut fires, mut left) = (Vec::new(), max);
+    for &handle in jobs {
+        let job = state.job(handle);
+        for schedule in &job.superseded {
+            let owner = state.schedule_owner(job.tenant, &job.name, &schedule.when);
+            if left > 0 && !evaluator.is_exhausted() && evaluator.supports(&schedule.when, owner) {
+                fires.push(fire_superseded(evaluator, handle, owner, schedule, now));
+                left -= 1;
+            }
+        }
+        if left == 0 || evaluator.is_exhausted() {
+            break;
+        }
+        if let Some(fire) = fire(state, evaluator, handle, job, left.min(DECISIONS_MAX)) {
+            left = left.saturating_sub(fire.decisions.len().max(1));
+            fires.push(fire);
+        }
+    }
+    fires
+}
+
+/// Groups items by tenant. The tenants with the fewest items come first, so that the others can use what they leave
+/// of their shares.
+fn shortest_first<T: Copy>(
+    items: impl Iterator<Item = T>,
+    owner_of: impl Fn(T) -> Option<TenantHandle>,
+) -> Vec<Vec<T>> {
+    let mut groups: BTreeMap<TenantHandle, Vec<T>> = BTreeMap::new();
+    for (tenant, item) in items.take(SCANNED_MAX).filter_map(|item| Some((owner_of(item)?, item))) {
+        groups.entry(tenant).or_default().push(item);
+    }
+    let mut groups: Vec<Vec<T>> = groups.into_values().collect();
+    groups.sort_by_key(Vec::len);
+    groups
+}
+
+/// Returns the due timers other than schedule timers, by tenant and oldest first. Those that belong to the cluster
+/// have no tenant.
+pub fn timers_by_tenant(
+    state: &State,
+    now: Timestamp,
+) -> BTreeMap<Option<TenantHandle>, VecDeque<(Timestamp, Timer)>> {
+    let due = state.tables().timers().iter().map(|(key, ())| *key).take_while(|(at, _)| *at <= now);
+    let mut groups: BTreeMap<_, VecDeque<_>> = BTreeMap::new();
+    for (at, timer) in due.filter(|(_, timer)| !matches!(timer, Timer::Fire(_))).take(SCANNED_MAX) {
+        groups.entry(owner_of(state, timer)).or_default().push_back((at, timer));
+    }
+    groups
+}
+
+fn owner_of(state: &State, timer: Timer) -> Option<TenantHandle> {
+    let tables = state.tables();
+    let owner_of_step = |step| state.owner_of_run(tables.steps().get(step)?.run);
+    match timer {
+        Timer::Fire(job)
+        | Timer::StopJob(job)
+        | Timer::Service(job)
+        | Timer::Resume(job)
+        | Timer::Postponed(PostponedWork::Dispatch(job))
+        | Timer::EventQueue(job)
+        | Timer::Missing { job, .. } => state.owner_of_job(job),
+        Timer::Cancel(run)
+        | Timer::Kill(run)
+        | Timer::CompactRun(run)
+        | Timer::Start(run)
+        | Timer::Timeout(run)
+        | Timer::QueueTimeout(run)
+        | Timer::ServiceStall { run, .. }
+        | Timer::Deadline(run) => state.owner_of_run(run),
+        Timer::RetryStep(step) | Timer::GangTimeout { step, .. } | Timer::CompactArray { step, .. } => {
+            owner_of_step(step)
+        }
+        Timer::Retry(task) | Timer::ControlTimeout(task) => owner_of_step(tables.tasks().get(task)?.step),
+        Timer::Health(attempt) => {
+            owner_of_step(tables.tasks().get(tables.attempts().get(attempt)?.task)?.step)
+        }
+        Timer::ExpireRun(id) => state.owner_of_job(tables.summaries().get(&id)?.job),
+        Timer::RetryInstances(tenant) => Some(tenant),
+        Timer::Postponed(PostponedWork::Batch(id)) => Some(tables.batches().get(&id)?.tenant),
+        Timer::Postponed(PostponedWork::StartQueued(dataset)) => Some(state.dataset(dataset).tenant),
+        Timer::Evacuate(_)
+        | Timer::DrainDeadline(_)
+        | Timer::PerNodeServices(_)
+        | Timer::ExpireRequest(_)
+        | Timer::ExpireDetails
+        | Timer::WorkItems => None,
+    }
+}
+
+/// Returns the time of the earliest timer of any kind, including schedule timers.
+pub fn next_timer(state: &State) -> Option<Timestamp> {
+    state.tables().timers().iter().next().map(|((at, _), ())| *at)
+}
+
+/// Returns true if any timer other than a schedule timer is due, meaning that
+/// [`berth_types::command::Command::Advance`] has work to do.
+pub fn advance_needed(state: &State, now: Timestamp) -> bool {
+    timers_due(state, now).any(|timer| !matches!(timer, Timer::Fire(_)))
+}
+
+fn jobs_due(state: &State, now: Timestamp) -> impl Iterator<Item = JobHandle> + '_ {
+    timers_due(state, now).filter_map(|timer| if let Timer::Fire(job) = timer { Some(job) } else { None })
+}
+
+fn timers_due(state: &State, now: Timestamp) -> impl Iterator<Item = Timer> + '_ {
+    state.tables().timers().iter().take_while(move |((at, _), ())| *at <= now).map(|((_, timer), ())| *timer)
+}
+
+fn fire(
+    state: &State,
+    evaluator: &mut Evaluator<'_>,
+    handle: JobHandle,
+    job: &Job,
+    max: usize,
+) -> Option<Fire> {
+    let cursor = job.cursor?;
+    let schedule = state.spec(job.spec).schedule.as_ref()?;
+    let owner = state.schedule_owner(job.tenant, &job.name, &schedule.when);
+    if !evaluator.supports(&schedule.when, owner) {
+        return None;
+    }
+    let (decisions, next) = evaluator.decide(schedule, owner, cursor, job.updated, max);
+    let has_changes = !decisions.is_empty() || next != cursor.next;
+    has_changes.then_some(Fire {
+        job: handle,
+        generation: cursor.generation,
+        expected: cursor.last,
+        decisions,
+        next,
+    })
+}
+
+/// Builds a single decision that skips the remaining due times of a schedule that has been replaced. As an
+/// exception, if only one time remains and it has just passed, it still runs, provided that the job has a new
+/// schedule.
+fn fire_superseded(
+    evaluator: &mut Evaluator<'_>,
+    job: JobHandle,
+    owner: ScheduleOwner<'_>,
+    schedule: &Superseded,
+    now: Timestamp,
+) -> Fire {
+    let Superseded { generation, when, last: expected, until } = schedule;
+    let (skipped, next) = evaluator.count(when, owner, *expected, *until);
+    let decision = skipped.map(|(logical_date, count)| {
+        let runs = count == 1 && logical_date + MISFIRE_GRACE >= now;
+        let moved_to = evaluator.run_for(when, owner, logical_date).moved_to;
+        FireDecision { logical_date, skip: (!runs).then_some(SkipReason::Superseded), count, moved_to }
+    });
+    Fire {
+        job,
+        generation: *generation,
+        expected: *expected,
+        decisions: decision.into_iter().collect(),
+        next,
+    }
+}

@@ -1,0 +1,176 @@
+//! Applies the catch-up policy to one schedule: decides which due times run and which are skipped as missed.
+
+use std::collections::VecDeque;
+
+use berth_types::command::FireDecision;
+use berth_types::job_spec::{
+    CATCH_UP_MAX, CATCH_UP_WINDOW, Calendar, MISFIRE_GRACE, Missed, Recurrence, Schedule, ScheduleOwner,
+};
+use berth_types::model::Cursor;
+use berth_types::reason::SkipReason;
+use berth_types::time::Timestamp;
+
+use super::EVALUATIONS_MAX;
+
+/// Iterates over scheduled times, with an evaluation budget that is shared across schedules.
+pub(super) struct Evaluator<'a> {
+    calendar: &'a mut dyn Calendar,
+    now: Timestamp,
+    /// The budget, in calendar evaluations.
+    limit: usize,
+    spent: usize,
+}
+
+/// A range of consecutive scheduled times that one decision skips, as `(last time, number of times)`.
+type SkippedRange = (Timestamp, u32);
+
+impl Evaluator<'_> {
+    pub(super) fn new(calendar: &mut dyn Calendar, now: Timestamp, limit: usize) -> Evaluator<'_> {
+        Evaluator { calendar, now, limit, spent: 0 }
+    }
+
+    pub(super) fn spent(&self) -> usize {
+        self.spent
+    }
+
+    fn left(&self) -> usize {
+        self.limit.saturating_sub(self.spent)
+    }
+
+    /// Returns true if the remaining evaluation budget is too small to process another schedule.
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.left() <= 2 * CATCH_UP_MAX as usize
+    }
+
+    pub(super) fn supports(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>) -> bool {
+        self.charge(|calendar| calendar.supports(when, owner))
+    }
+
+    fn next(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>, after: Timestamp) -> Option<Timestamp> {
+        // Ignore a time that is not after `after`. Otherwise, the leader would process the same times
+        // forever.
+        self.charge(|calendar| calendar.next_after(when, owner, after)).filter(|next| *next > after)
+    }
+
+    fn start_of(&mut self, when: &Recurrence, owner: ScheduleOwner<'_>, time: Timestamp) -> Timestamp {
+        if when.moves_times() { self.charge(|calendar| calendar.start_of(when, owner, time)) } else { time }
+    }
+
+    /// Calls the calendar and charges the evaluations that it took. A cached result counts as one.
+    fn charge<T>(&mut self, call: impl FnOnce(&mut dyn Calendar) -> T) -> T {
+        let before = self.calendar.evaluations();
+        let result = call(self.calendar);
+        let evaluations = usize::try_from(self.calendar.evaluations() - before).unwrap_or(usize::MAX);
+        self.spent = self.spent.saturating_add(evaluations.max(1));
+        result
+    }
+
+    /// Counts the scheduled times in `(after, until]`. Also returns the first time that was not counted.
+    pub(super) fn count(
+        &mut self,
+        when: &Recurrence,
+        owner: ScheduleOwner<'_>,
+        after: Timestamp,
+        until: Timestamp,
+    ) -> (Option<SkippedRange>, Option<Timestamp>) {
+        let (mut range, mut next) = (None, self.next(when, owner, after));
+        while let Some(at) = next.filter(|at| *at <= until && (self.left() > 0 || range.is_none())) {
+            add(&mut range, at);
+            next = self.next(when, owner, at);
+        }
+        (range, next)
+    }
+
+    /// Decides whether to run or skip a schedule's earliest due times, making at most `max` decisions. Also
+    /// returns when the next undecided time is due. `updated` is when the job was last applied.
+    pub(super) fn decide(
+        &mut self,
+        schedule: &Schedule,
+        owner: ScheduleOwner<'_>,
+        cursor: Cursor,
+        updated: Timestamp,
+        max: usize,
+    ) -> (Vec<FireDecision>, Option<Timestamp>) {
+        let (now, rule, spent_before) = (self.now, schedule.catch_up, self.spent);
+        let (runs_max, window) = match rule.missed {
+            Missed::Skip => (1, rule.window.or(Some(MISFIRE_GRACE))),
+            Missed::Latest => (1, rule.window),
+            Missed::All => (rule.max.unwrap_or(CATCH_UP_MAX) as usize, rule.window.or(Some(CATCH_UP_WINDOW))),
+        };
+        let oldest = window.map_or(Timestamp(0), |window| now - window);
+        // A schedule with a maximum run count stops firing once it reaches that count.
+        let mut remaining = cursor.remaining.map_or(usize::MAX, |left| left as usize);
+        // The newest due times run, and all older ones are skipped.
+        let mut skipped = None;
+        let mut runs: VecDeque<FireDecision> = VecDeque::new();
+        let when = &schedule.when;
+        let mut next = match cursor.next {
+            Some(next) if next > cursor.last && !when.moves_times() => Some(next),
+            _ => self.next(when, owner, cursor.last),
+        }
+        .map(|time| self.run_for(when, owner, time));
+        while let Some(newest) = next.filter(|run| run.due() <= now && remaining > 0) {
+            if self.left() == 0 && skipped.is_some() {
+                // The evaluation budget is exhausted. Some times in `runs` may still have to be skipped, so leave
+                // them to the next command.
+                next = runs.pop_front().or(next);
+                runs.clear();
+                break;
+            }
+            // A schedule that needs a whole budget to find this few times cannot look far enough ahead to tell
+            // which are the newest, so those that it has found run.
+            if (1..runs_max).contains(&runs.len()) && self.spent - spent_before >= EVALUATIONS_MAX {
+                break;
+            }
+            // Any number of times can have moved to one day.
+            if runs.len() > runs_max.max(max) {
+                break;
+            }
+            runs.push_back(newest);
+            let is_superseded = |run: &FireDecision| start(run) < start(&newest) && start(&newest) <= now;
+            // An earlier version of the job may have had its own run for a time that was moved back.
+            let is_missed = |run: &FireDecision| {
+                start(run) < oldest || (start(run) < run.logical_date && start(run) <= updated)
+            };
+            while let Some(first) = runs.front().copied()
+                && (is_missed(&first) || (runs.len() > runs_max && is_superseded(&first)))
+            {
+                add(&mut skipped, first.logical_date);
+                runs.pop_front();
+            }
+            remaining -= 1;
+            next = self.next(when, owner, newest.logical_date).map(|time| self.run_for(when, owner, time));
+        }
+        if remaining == 0 {
+            next = None;
+        }
+        let skip = skipped.map(|(logical_date, count)| FireDecision {
+            skip: Some(SkipReason::CatchUp),
+            count,
+            ..self.run_for(when, owner, logical_date)
+        });
+        let mut decisions: Vec<FireDecision> = skip.into_iter().chain(runs).collect();
+        next = decisions.get(max).copied().or(next);
+        decisions.truncate(max);
+        (decisions, next.map(FireDecision::due))
+    }
+
+    /// Returns the decision that runs a scheduled time.
+    pub(super) fn run_for(
+        &mut self,
+        when: &Recurrence,
+        owner: ScheduleOwner<'_>,
+        time: Timestamp,
+    ) -> FireDecision {
+        let moved_to = Some(self.start_of(when, owner, time)).filter(|start| *start != time);
+        FireDecision { logical_date: time, skip: None, count: 1, moved_to }
+    }
+}
+
+fn start(run: &FireDecision) -> Timestamp {
+    run.moved_to.unwrap_or(run.logical_date)
+}
+
+fn add(range: &mut Option<SkippedRange>, at: Timestamp) {
+    *range = Some((at, range.map_or(0, |(_, count)| count).saturating_add(1)));
+}

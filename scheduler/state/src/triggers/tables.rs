@@ -1,0 +1,36 @@
+//! The tables that only `triggers` writes, with the indexes and charges that follow from their records.
+
+use std::sync::Arc;
+
+use berth_types::encoding::canonical::Digested;
+use berth_types::id::{JobHandle, TenantHandle};
+use berth_types::model::{Batch, EventQueue, LatestJoin, TriggerEvent};
+use berth_types::time::business::BusinessCalendar;
+use imbl::OrdSet;
+
+use crate::store::{ColdTable, Memory, checkpoint_memory, tables};
+
+tables! {
+    owner: triggers;
+
+    19: joins: ColdTable<JobHandle, LatestJoin>,
+    /// Backfills and repairs, by ID.
+    40: batches: ColdTable<u64, Batch>,
+    130: event_queues: ColdTable<(TenantHandle, JobHandle), EventQueue>,
+    131: trigger_events: ColdTable<(JobHandle, u64), TriggerEvent> {
+        /// The job, name and ID of each event, to detect duplicates. File events have no name and are left to
+        /// `known_files`, because a deleted file may reappear.
+        index pub(crate) event_ids: OrdSet<(JobHandle, String, String)> =
+            |&(job, _), event| (!event.name.is_empty()).then(|| (job, event.name.clone(), event.id.clone()));
+        charge memory = |&(job, _), event, state| Some((state.job(job).tenant, event.memory()));
+    },
+    /// Files that a job's poller has seen, as sorted hashes of URI and version.
+    132: known_files: ColdTable<JobHandle, Arc<Vec<u64>>>,
+    /// What a job's queue poller reported together with its latest events. Only the poller interprets it.
+    133: poller_checkpoints: ColdTable<JobHandle, Arc<String>> {
+        charge memory = |&job, text, state| Some((state.job(job).tenant, checkpoint_memory(text)));
+    },
+    150: calendars: ColdTable<(TenantHandle, String), Digested<BusinessCalendar>> {
+        charge memory = |&(tenant, _), calendar| Some((tenant, calendar.memory()));
+    },
+}

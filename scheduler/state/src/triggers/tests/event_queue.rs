@@ -1,0 +1,266 @@
+//! Tests of external events and their queues.
+
+use berth_types::assignment::{FileSource, Intent};
+use berth_types::command::reply::{Rejection, Reply};
+use berth_types::command::{Command, Emit, PauseRequest};
+use berth_types::fixtures::{test_job, test_node, test_task};
+use berth_types::id::RunHandle;
+use berth_types::job_spec::template::Template;
+use berth_types::job_spec::{Data, Events, ExecutorKind, Input, JobSpec, Queue, Uri};
+use berth_types::reason::EndReason;
+use berth_types::time::Millis;
+use berth_types::time::window::Size;
+
+use crate::recovery::tests::original::OriginalCluster;
+use crate::runs::assignment;
+use crate::store::SharedResource;
+use crate::testing::{Cluster, submit};
+
+const SECOND: Millis = Millis(1000);
+
+fn job(change: impl FnOnce(&mut Events)) -> JobSpec {
+    let (names, quiet, max_wait) = (vec!["order".to_owned()], Millis(0), Millis::from_secs(300));
+    let mut events = Events { names, files: None, queue: None, every: SECOND, quiet, max_wait, max: 100 };
+    change(&mut events);
+    JobSpec {
+        events: Some(events),
+        params: vec![Events::param()],
+        concurrency_limit: Some(1),
+        ..test_job("load", vec![test_task("t", &[])])
+    }
+}
+
+fn unlimited(change: impl FnOnce(&mut Events)) -> JobSpec {
+    JobSpec { concurrency_limit: None, ..job(change) }
+}
+
+impl Cluster {
+    fn emit(&mut self, id: &str) -> Reply {
+        self.execute(Command::Emit(Emit {
+            tenant: "default".into(),
+            name: "order".into(),
+            id: id.into(),
+            data: String::new(),
+        }))
+    }
+
+    /// Returns one string for each event-triggered run, listing the events that it received.
+    fn batches(&self) -> Vec<String> {
+        let runs = self.state.tables.runs().iter();
+        runs.filter_map(|(_, run)| Some(run.params.as_ref()?["events"].replace('\n', " "))).collect()
+    }
+
+    fn wait(&mut self, duration: Millis) {
+        self.sleep(duration);
+        self.advance_all();
+    }
+}
+
+#[test]
+fn deduplicates_events_and_queues_them_behind_active_run() {
+    let mut cluster = Cluster::new();
+    let node = cluster.node("n");
+    cluster.execute(submit(job(|_| {}), None));
+    for id in ["1", "2", "1", "3", "2"] {
+        cluster.emit(id);
+        cluster.restore();
+    }
+    assert_eq!(cluster.emit("1"), Reply::Emitted { jobs: Vec::new(), duplicates: vec!["load".into()] });
+    assert_eq!(cluster.batches(), ["1"]);
+    let attempt = cluster.place(cluster.task(cluster.active()[0], 0, 0), node).unwrap();
+    cluster.end(attempt, EndReason::FailedExit(1));
+    assert_eq!(cluster.batches(), ["1", "2 3"]);
+}
+
+#[test]
+fn batch_starts_on_quiet_period_max_wait_or_max_size() {
+    let mut cluster = Cluster::new();
+    let rule = |events: &mut Events| {
+        (events.quiet, events.max_wait, events.max) = (Millis(2500), Millis(5000), 4);
+    };
+    cluster.execute(submit(unlimited(rule), None));
+    for (id, pause_ms) in [
+        ("a", 2000),
+        ("b", 3000),
+        ("c", 2000),
+        ("d", 2000),
+        ("e", 2000),
+        ("f", 0),
+        ("g", 0),
+        ("h", 0),
+        ("i", 0),
+        ("j", 0),
+    ] {
+        cluster.emit(id);
+        cluster.wait(Millis(pause_ms));
+    }
+    assert_eq!(cluster.batches(), ["a b", "c d e", "f g h i"]);
+}
+
+#[test]
+fn queues_events_while_paused_and_rejects_unknown_name() {
+    let mut cluster = Cluster::new();
+    let is_unknown = |reply| matches!(reply, Reply::Rejected(Rejection::Invalid(why)) if why.contains("subscribes to event `order`"));
+    assert!(is_unknown(cluster.emit("1")));
+    cluster.execute(submit(job(|_| {}), None));
+    let pause = |pause| Command::PauseJob { tenant: "default".into(), job: "load".into(), pause };
+    cluster.execute(pause(Some(PauseRequest { note: String::new(), until: None })));
+    cluster.emit("1");
+    cluster.emit("2");
+    assert!(cluster.batches().is_empty() && matches!(cluster.emit("a\nb"), Reply::Rejected(_)));
+    cluster.execute(pause(None));
+    assert_eq!(cluster.batches(), ["1 2"]);
+}
+
+#[test]
+fn input_uri_selects_run_window() {
+    let mut cluster = Cluster::new();
+    let inputs = vec![Input::new(Uri(Template::parse("/in/${window:%Y-%m-%d}/*.csv").unwrap()))];
+    let data =
+        Data { size: Size::Day, timezone: String::new(), inputs, outputs: Vec::new(), rebuilds: false };
+    cluster.execute(submit(JobSpec { data: Some(data), ..unlimited(|events| events.quiet = SECOND) }, None));
+    for file in ["/in/2026-03-01/a.csv", "/in/2026-03-01/b.csv", "/in/2026-03-07/a.csv"] {
+        cluster.emit(file);
+    }
+    cluster.wait(Millis(2000));
+    let windows = cluster.active().into_iter().map(|run| {
+        crate::lineage::window_name(&cluster.state, cluster.state.run(run).target.as_ref().unwrap().window)
+    });
+    assert_eq!(Vec::from_iter(windows), ["default/load 2026-03-01", "default/load 2026-03-07"]);
+}
+
+/// Returns a cluster that runs `spec`, and a function that finishes a run of its poller with a report and returns the
+/// conditions that the run was given.
+fn polling(spec: JobSpec) -> (Cluster, impl Fn(&mut Cluster, &str) -> String) {
+    let mut cluster = Cluster::new();
+    let mut node = test_node("n");
+    node.facts.capacity.insert("memory".into(), 1 << 30);
+    node.facts.executors.insert(ExecutorKind::Transfer, node.facts.executors[&ExecutorKind::Fake].clone());
+    let Reply::Registered { node, .. } = cluster.execute(Command::RegisterNode(node)) else { panic!() };
+    cluster.execute(submit(spec, None));
+    let poll = move |cluster: &mut Cluster, report: &str| {
+        cluster.sleep(SECOND);
+        cluster.fire_all();
+        let run: RunHandle =
+            cluster.active().into_iter().find(|run| cluster.state.run(*run).params.is_none()).unwrap();
+        let attempt = cluster.place(cluster.task(run, 0, 0), node).unwrap();
+        let Intent::Start(launch) =
+            assignment::resolve(&cluster.state, attempt, assignment::date_in_utc).unwrap().intent
+        else {
+            panic!()
+        };
+        let FileSource::Text(spec_file) = launch.files[0].source.clone() else { panic!() };
+        cluster.end_with_output(attempt, EndReason::Succeeded, report);
+        spec_file
+    };
+    (cluster, poll)
+}
+
+#[test]
+fn queue_poller_accepts_messages_once_and_only_with_their_checkpoint() {
+    let queue = Queue { location: Template::literal("azqueue://acme/orders"), base64: false };
+    let (mut cluster, poll) = polling(unlimited(|events| events.queue = Some(queue)));
+    let first = poll(&mut cluster, "message=1 a\nmessage=2 b\ncheckpoint=one\n");
+    assert_eq!(first, "every 1000\nmessages azqueue://acme/orders\n");
+    cluster.restore();
+    assert!(poll(&mut cluster, "message=2 b\nmessage=3 c\ncheckpoint=two\n").ends_with("checkpoint one\n"));
+    cluster.state.limits.trigger_events = 1;
+    assert!(poll(&mut cluster, "message=4 d\nmessage=5 e\ncheckpoint=full\n").ends_with("checkpoint two\n"));
+    assert!(poll(&mut cluster, "message=4 d\ncheckpoint=three\n").ends_with("checkpoint two\n"));
+    assert_eq!(cluster.batches(), ["a b", "c", "d"]);
+
+    let tenant = cluster.state.tenant_named("default").unwrap();
+    let used = |cluster: &Cluster| cluster.state.share(tenant, SharedResource::Memory).held;
+    let before = used(&cluster);
+    poll(&mut cluster, &format!("checkpoint={}\n", "x".repeat(50_000)));
+    assert!(used(&cluster) > before + 40_000);
+    cluster.restore();
+
+    cluster.execute(submit(unlimited(|events| events.files = Some(Template::literal("/in/"))), None));
+    assert!(used(&cluster) < before + 40_000);
+    let exists = |name| cluster.state.job_named(tenant, name).is_some();
+    assert!(exists("load-files") && !exists("load-queue"));
+}
+
+#[test]
+fn file_poller_follows_job_lifecycle_and_deduplicates_files() {
+    let (mut cluster, list) = polling(unlimited(|events| events.files = Some(Template::literal("/in/"))));
+    list(&mut cluster, "file=a /in/1\nfile=b /in/2\n");
+    assert_eq!(
+        list(&mut cluster, "file=b /in/2\nfile=c /in/3\ngone=a\n"),
+        "every 1000\nnew /in/\nknown a b\n"
+    );
+    assert!(list(&mut cluster, "file=a /in/1\n").ends_with("known b c\n"));
+    assert_eq!(cluster.batches(), ["/in/1 /in/2", "/in/3", "/in/1"]);
+
+    assert!(matches!(
+        cluster.execute(submit(test_job("load-files", vec![test_task("t", &[])]), None)),
+        Reply::Rejected(_)
+    ));
+    cluster.sleep(SECOND);
+    cluster.fire_all();
+    let (tenant, job) = ("default".to_owned(), "load".to_owned());
+    cluster.execute(Command::StopJob { tenant: tenant.clone(), job: job.clone() });
+    assert!(cluster.active().is_empty());
+    assert_eq!(cluster.execute(Command::DeleteJob { tenant, job }), Reply::Done);
+    assert!(cluster.state.index.jobs().is_empty() && cluster.state.tables.trigger_events().is_empty());
+}
+
+#[test]
+fn restore_does_not_duplicate_run_for_queued_events() {
+    let mut original = OriginalCluster::new();
+    original.cluster.execute(submit(unlimited(|events| events.quiet = SECOND), None));
+    original.cluster.emit("1");
+    original.cluster.emit("2");
+    original.cluster.wait(Millis(100));
+    original.cluster.advance();
+    original.save();
+    original.cluster.wait(Millis(2000));
+    original.start(original.cluster.active()[0], 0, 0, 0);
+    let mut restored = original.restore(&[0, 1]);
+    restored.emit("3");
+    let mut restored = restored.resumed();
+    restored.wait(Millis(2000));
+    assert_eq!(restored.batches(), ["1 2", "3"]);
+}
+
+#[test]
+fn input_wildcard_matches_part_of_name() {
+    for (input, file) in [
+        ("/in/${window:%Y%m%d}-*.csv", "/in/20260301-a.csv.csv"),
+        ("/in/*/${window:%Y/%m/%d}/", "/in/oslo/2026/03/01/a.csv"),
+        ("/in/*-${window:%Y%m%d}.csv", "/in/größe-1-20260301.csv"),
+    ] {
+        let mut cluster = Cluster::new();
+        let inputs = vec![Input::new(Uri(Template::parse(input).unwrap()))];
+        let data =
+            Data { size: Size::Day, timezone: String::new(), inputs, outputs: Vec::new(), rebuilds: false };
+        cluster.execute(submit(JobSpec { data: Some(data), ..job(|_| {}) }, None));
+        cluster.emit(file);
+        let window = cluster.state.run(cluster.active()[0]).target.as_ref().unwrap().window;
+        assert_eq!(crate::lineage::window_name(&cluster.state, window), "default/load 2026-03-01", "{input}");
+    }
+}
+
+#[test]
+fn full_event_queue_does_not_block_other_jobs() {
+    let mut cluster = Cluster::new();
+    cluster.execute(submit(job(|events| events.names = vec!["stuck".into()]), None));
+    cluster.execute(submit(JobSpec { name: "other".into(), ..job(|_| {}) }, None));
+    let pause = Some(PauseRequest { note: String::new(), until: None });
+    cluster.execute(Command::PauseJob { tenant: "default".into(), job: "load".into(), pause });
+    let emit = |id: u32| {
+        Command::Emit(Emit {
+            tenant: "default".into(),
+            name: "stuck".into(),
+            id: id.to_string(),
+            data: String::new(),
+        })
+    };
+    cluster.state.limits.trigger_events = 2;
+    (0..2).for_each(|id| drop(cluster.execute(emit(id))));
+    assert!(
+        matches!(cluster.execute(emit(2)), Reply::Rejected(Rejection::Full { what, .. }) if what.contains("`load`"))
+    );
+    assert!(matches!(cluster.emit("1"), Reply::Emitted { .. }));
+}
